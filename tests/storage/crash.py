@@ -2,10 +2,11 @@
 
 Theory of operation. A child process opens the tree and writes from several threads, each under a
 prefix of its own, operations that follow from the seed. Beside the tree lies a file of expected
-state: for each thread, how many operations it has begun and how many have returned, kept up by a
-shared memory map, which outlives the process as the page cache does. After the kill the parent
-opens the tree, computes from the seed what each thread had done, and compares every entry: all
-that returned must be there, what was begun may be, and nothing else.
+state: for each thread, how many operations it has begun and how many have returned. It is a shared
+memory map, which outlives the process as the page cache does.
+
+After the kill, the parent opens the tree and compares every entry with the operations that the seed
+gives. All returned operations must be there, begun operations may be, and nothing else may.
 
 A write that has returned survives the death of its process without any sync; that is the
 contract (loss of power is the simulator's subject: ``hatch run simulate storage``).
@@ -187,7 +188,7 @@ class Loop:
         """One life: start, wait, kill, verify.
 
         Raises:
-            AssertionError: if what is on the disk is not what was written.
+            AssertionError: the disk's contents differ from the writes.
         """
         life = self.kills
         state = ExpectedState(self.directory / "expected")

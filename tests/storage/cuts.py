@@ -1,20 +1,20 @@
 """One random run of a tree, with the power cut at its file-system calls, and what must hold.
 
-Theory of operation. A run writes random operations to a tree on a simulated disk. Before each
-call that reaches the disk, the disk as a power cut would leave it is cloned, and a second tree
-is opened on the clone, while the first one is in the middle of whatever it does. So one run of
-n calls gives n power cuts for little more than the price of n recoveries.
+Theory of operation. A run writes random operations to a tree on a simulated disk. Before each call
+that reaches the disk, the disk as a power cut would leave it is cloned. A second tree is opened on
+the clone, while the first one is in the middle of its operation. So one run of n calls gives n
+power cuts for little more than the price of n recoveries.
 
 What must hold after each cut (scenario 1 and more):
 
 1. The tree opens.
-2. What it holds equals the model after the first p operations, for a p that is at least the last
-   operation known to be durable and at most the last one begun: a prefix in commit order.
-   Batches count as one operation, so none is half there.
-3. A second cut right after recovery, before any write, changes nothing (scenario 6); also where
-   the first was only the death of the process, so that much of what was served was not synced.
+2. The tree equals the model after the first p operations: a prefix in commit order. That prefix
+   includes the last durable operation, and ends no later than the last one begun. Batches count as
+   one operation, so none is half there.
+3. A second cut right after recovery, before any write, changes nothing (scenario 6). That also
+   holds after a mere process kill, which leaves much data unsynced.
 4. A cut at any call of the recovery itself is survived just the same.
-5. What is written and synced after recovery is there after the next cut, on top of 2.
+5. Data written and synced after recovery is there after the next cut, on top of 2.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class BrokenPromiseError(AssertionError):
 
 @dataclass(slots=True)
 class History:
-    """What was written so far, and what of it is known to be durable."""
+    """The writes so far, and how many of them are known to be durable."""
 
     states: list[Entries] = field(default_factory=lambda: [{}])
     """The entries after each operation; index 0 is the empty tree."""

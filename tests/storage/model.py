@@ -1,4 +1,4 @@
-"""What the engine must equal: a sorted dictionary, operations on it, and random ones of them.
+"""The engine's reference model: a sorted dictionary, and random operations on it.
 
 An operation is plain data, so the same list can be applied to the model and to a tree under any
 options, printed from a failing seed, and repeated.

@@ -37,4 +37,5 @@ def random_options(source: random.Random) -> dict[str, Any]:
         "cache_bytes": source.choice((0, 1024, 1 << 20)),
         "key_partitioner": source.choice((None, None, first_byte)),
         "automatic_compaction": source.random() < 0.85,
+        "raw_values_in_log": source.random() < 0.5,
     }

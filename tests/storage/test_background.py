@@ -245,7 +245,7 @@ def test_failed_cleaning_up_of_a_failed_flush_is_left_to_the_next_open() -> None
 
 
 def loads() -> list[Callable[[LSMTree], int]]:
-    """A load into an empty tree, and one above what was written."""
+    """A load into an empty tree, and a load over existing data."""
 
     def above(tree: LSMTree) -> int:
         tree.put(b"a", b"old")

@@ -104,8 +104,8 @@ def test_footer_that_is_none() -> None:
     with pytest.raises(CorruptionError, match="outside"):
         decode_footer(footer_with(index_offset=15), "1.sst", 20)
     with pytest.raises(FormatVersionError) as caught:
-        decode_footer(footer_with(version=2), "1.sst", 20)
-    assert caught.value.found == 2
+        decode_footer(footer_with(version=3), "1.sst", 20)
+    assert caught.value.found == 3
 
 
 def manifest_of(*payloads: Any) -> bytes:

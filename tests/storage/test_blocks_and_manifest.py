@@ -52,7 +52,7 @@ def test_footer_of_a_wrong_shape_is_refused() -> None:
     from streambus_storage import _sstable_format as table
 
     for version, magic, error in (
-        (2, table.TABLE_MAGIC, FormatVersionError),
+        (3, table.TABLE_MAGIC, FormatVersionError),
         (1, b"x" * 8, CorruptionError),
     ):
         head = table._FOOTER.pack(10, 20, 0, 10, 5, 1, version, magic)

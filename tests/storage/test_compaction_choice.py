@@ -1,4 +1,4 @@
-"""What is chosen for compaction, and that every choice keeps the tree's rules."""
+"""The choice of compactions; every choice keeps the tree's invariants."""
 
 from __future__ import annotations
 
@@ -156,7 +156,7 @@ def test_every_plan_can_be_carried_out_and_planning_ends(
         else:
             taken = {t.number for _, t in plan.inputs}
             newest_level = min(level for level, _ in plan.inputs)
-            # Nothing newer goes past what is left behind, and the output has room in its level.
+            # No newer data moves below older data, and the output has room in its level.
             for level in range(newest_level, plan.level + 1):
                 for left in present.overlapping(level, plan.lower, plan.upper):
                     if left.number in taken:

@@ -1,4 +1,4 @@
-"""Data blocks: what is packed and what is decoded give the same answers, and bad bytes none."""
+"""Data blocks: the packed and decoded forms agree, and invalid bytes are refused."""
 
 from __future__ import annotations
 
@@ -26,7 +26,9 @@ keys = st.binary(max_size=3) | st.sampled_from([b"k" * size for size in (255, 25
 stored = st.one_of(
     st.binary(max_size=5),
     st.none(),
-    st.builds(RawValue, st.integers(0, 1 << 40), st.integers(0, 1 << 30), st.integers(0, 9)),
+    st.builds(
+        RawValue, st.integers(0, 1 << 40), st.integers(0, 1 << 30), st.integers(0, 9), st.just(3)
+    ),
     st.sampled_from([b"v" * size for size in (255, 256, 40_000, 70_000)]),
 )
 

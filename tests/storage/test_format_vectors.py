@@ -13,6 +13,7 @@ from xxhash import xxh3_64_intdigest
 from streambus_storage import FormatVersionError, Options, RealFileSystem
 from streambus_storage._cache import BlockCache
 from streambus_storage._data_block import MISSING, RawValue
+from streambus_storage._jobs import single_table
 from streambus_storage._levels import TableMeta
 from streambus_storage._manifest_format import (
     decode_current,
@@ -132,3 +133,26 @@ def test_sstable_vector_reads_and_is_written_again(tmp_path: Path) -> None:
     writer.extend([key for key, _ in entries], [value for _, value in entries])
     assert writer.finish(1, 0) == meta
     assert again.read_bytes() == data
+
+
+def test_vector_of_a_value_in_the_log_reads_and_is_written_again(tmp_path: Path) -> None:
+    vector = load("kept-value.json")
+    manifest = bytes.fromhex(vector["manifest"])
+    state, _ = decode_manifest(manifest, 1, "vector")
+    assert encode_manifest_header(1) + encode_edit(state.whole(), 1) == manifest
+    ((_, meta),) = state.version.tables()
+    assert meta.log is not None
+    assert list(meta.log) == vector["part"]
+    (tmp_path / "000001.sst").write_bytes(bytes.fromhex(vector["table"]))
+    (tmp_path / "000001.wal").write_bytes(bytes.fromhex(vector["segment"]))
+    table = single_table(RealFileSystem(), str(tmp_path), meta, BlockCache(0), OpenFiles(9))
+    places = []
+    for key, value in vector["entries"]:
+        found = table.get(bytes.fromhex(key))
+        if isinstance(found, RawValue):
+            places += [found.offset, found.length]
+            assert table.read_raw(found).hex() == value
+        else:
+            assert isinstance(found, bytes)
+            assert found.hex() == value
+    assert places == vector["place"]

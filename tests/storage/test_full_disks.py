@@ -7,7 +7,6 @@ import errno
 import os
 import shutil
 import subprocess
-import time
 import traceback
 from typing import TYPE_CHECKING, Literal
 
@@ -32,6 +31,7 @@ from tests.storage.scenarios.disk import (
     record_cuts,
     tables,
 )
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -114,7 +114,7 @@ def test_sweep_that_is_cut_at_any_call_leaves_a_state_that_was() -> None:
 
 
 def put_until_full(world: SimulatedWorld, tree: LSMTree) -> None:
-    """Let the disk be full to the last byte, what was set aside for the log included."""
+    """Fill the disk to the last byte, including the log's preallocated space."""
     world.disk.capacity_bytes = world.disk.used_bytes
     for size in (100_000, 1_000, 0):
         with pytest.raises(DiskFullError):
@@ -138,7 +138,7 @@ def test_full_disk_gives_space_back_by_its_reserve_and_writes_go_on() -> None:
     assert not any(path.endswith("/RESERVE") for path in world.disk.files())
     with pytest.raises(DiskFullError):
         tree.put(b"c", b"")  # there is room, but not for puts
-    tree.delete_range(b"a", b"a1")  # goes on, on what is left of the reserve
+    tree.delete_range(b"a", b"a1")  # succeeds on the rest of the reserve
     settle(world)
     tree.put(b"c", b"v", sync=True)
     assert any(path.endswith("/RESERVE") for path in world.disk.files())
@@ -403,13 +403,6 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
         subprocess.run(["umount", str(mounted)], check=True)
 
 
-def wait_for(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
-
-
 def test_real_file_system_that_is_full(small_disk: Path) -> None:
     path = str(small_disk / "tree")
     options = Options(memtable_bytes=1 << 20, table_bytes=1 << 20, stall_seconds_max=60)
@@ -432,10 +425,10 @@ def test_real_file_system_that_is_full(small_disk: Path) -> None:
                 tree.put(b"more", b"x" * 4000)
         for number in range(0, 20_000, 100):  # as a retention does it, piece by piece
             tree.delete_range(b"log%06d" % number, b"log%06d" % (number + 100))
-        wait_for(lambda: _has_room(lambda: tree.put(b"again", b"v")))
+        wait_until(lambda: _has_room(lambda: tree.put(b"again", b"v")))
         # What the file system shows as free it may still refuse, until its journal is written.
-        wait_for(lambda: _has_room(tree.flush))
-        wait_for(lambda: os.statvfs(small_disk).f_bavail > 20_000)
+        wait_until(lambda: _has_room(tree.flush))
+        wait_until(lambda: os.statvfs(small_disk).f_bavail > 20_000)
         tree.sync()
         assert os.path.exists(reserve)
         assert len(list(tree.scan(prefix=b"kept"))) == 300
@@ -493,7 +486,7 @@ def fill_logs(world: SimulatedWorld, tree: LSMTree) -> dict[bytes, bytes]:
 
 @pytest.mark.parametrize("reopened", [False, True])
 def test_small_disk_full_of_log_segments_comes_back_by_a_range_delete(reopened: bool) -> None:
-    """What was deleted since is not flushed: there would be no room for it."""
+    """Deleted data is not flushed: there would be no room for it."""
     world = new_world()
     options = {"reserve_bytes": 10_000, "memtable_bytes": 20_000}
     tree = open_tree(world, **options)

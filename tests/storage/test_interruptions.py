@@ -8,21 +8,22 @@ from __future__ import annotations
 
 import contextlib
 import sys
+import threading
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from streambus_storage import LSMTree, Options
+from streambus_storage import LSMTree, Options, ThreadScheduler
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-# What is raised in a destructor, Python itself ignores, and says so.
+# Python ignores an exception in a destructor, with a warning.
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 
-OPTIONS = Options(memtable_bytes=50_000, helper_processes=False)
+OPTIONS = Options(memtable_bytes=50_000, helper_processes=False, raw_values_in_log=True)
 PACKAGE = "streambus_storage"
 
 
@@ -31,13 +32,19 @@ class Interrupted(BaseException):
 
 
 @contextlib.contextmanager
-def interrupted_at(moment: int) -> Iterator[list[int]]:
-    """Raise at the n-th moment within the package; yield what is left of the moments."""
+def interrupted_at(moment: int, *, deeper: bool = False) -> Iterator[list[int]]:
+    """Raise at the n-th moment within the package; yield the remaining moments.
+
+    ``deeper``: also within functions of the standard library that the package calls.
+    """
     left = [moment]
 
     def look(frame: Any, event: str, argument: object) -> None:
         del argument
-        if event in ("call", "c_return") and f"/{PACKAGE}/" in frame.f_code.co_filename:
+        if event not in ("call", "c_return"):
+            return
+        callers = (frame, frame.f_back) if deeper else (frame,)
+        if any(each and f"/{PACKAGE}/" in each.f_code.co_filename for each in callers):
             left[0] -= 1
             if not left[0]:
                 sys.setprofile(None)
@@ -60,6 +67,29 @@ def moments(step: int) -> Iterator[int]:
 
 def entries(tree: LSMTree) -> int:
     return sum(1 for _ in tree.scan())
+
+
+def test_interrupted_wake_loses_none_that_follows() -> None:
+    ran = threading.Semaphore(0)
+
+    def step() -> bool:
+        ran.release()
+        return False
+
+    worker = ThreadScheduler().worker("test", step)
+    worker.wake()
+    assert ran.acquire(timeout=60)
+    for moment in count(1):
+        with interrupted_at(moment, deeper=True) as left:
+            worker.wake()
+        while ran.acquire(timeout=0.01):  # it sleeps again
+            pass
+        worker.wake()
+        assert ran.acquire(timeout=60), f"never woken after an interruption at moment {moment}"
+        if left[0] > 0:
+            break
+    assert moment > 3
+    worker.stop()
 
 
 def test_interrupted_opening_leaves_no_lock(tmp_path: Path) -> None:
@@ -122,8 +152,34 @@ def use_compact(tree: LSMTree) -> None:
     tree.compact()
 
 
+def use_short_scans(tree: LSMTree) -> None:
+    list(tree.scan(limit=3))
+    list(tree.keys(limit=3, reverse=True))
+
+
+def use_transaction(tree: LSMTree) -> None:
+    tree.transact(lambda own: own.put(b"sum", own.get(b"sum", b"") + b"1"))
+
+
+def use_large_batch(tree: LSMTree) -> None:
+    with tree.batch() as batch:
+        for number in range(12):
+            batch.put(b"d%d" % number, b"x" * 10_000)
+
+
 @pytest.mark.parametrize(
-    "use", [use_scan, use_snapshot, use_flush, use_sync, use_many_puts, use_compact]
+    "use",
+    [
+        use_scan,
+        use_snapshot,
+        use_flush,
+        use_sync,
+        use_many_puts,
+        use_compact,
+        use_short_scans,
+        use_transaction,
+        use_large_batch,
+    ],
 )
 def test_tree_goes_on_after_an_interruption(use: Callable[[LSMTree], None], tmp_path: Path) -> None:
     with LSMTree.open(tmp_path / "tree", OPTIONS) as tree:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import threading
-import time
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from streambus_storage import ClosedError, FilterVerdict, LSMTree, Options
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -43,7 +43,7 @@ class LateLock:
 
 
 class Outcome(threading.Thread):
-    """Calls something in a thread of its own, and keeps what came of it."""
+    """Calls a function in its own thread, and keeps the outcome."""
 
     def __init__(self, call: Callable[[], Any]) -> None:
         super().__init__(daemon=True)
@@ -60,14 +60,6 @@ class Outcome(threading.Thread):
         self.join(PATIENCE_SECONDS)
         assert not self.is_alive()
         return self.value
-
-
-def until(condition: Callable[[], bool]) -> None:
-    """Wait for another thread to come somewhere."""
-    end = time.monotonic() + PATIENCE_SECONDS
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.001)
 
 
 def make_late(tree: LSMTree, call: Callable[[], Any]) -> tuple[LateLock, Outcome]:
@@ -117,7 +109,7 @@ def test_writers_overtaken_by_a_load_wait_and_come_after_it(tmp_path: Path) -> N
         next_one = Outcome(lambda: tree.put(b"next", b"1"))
         next_one.start()
         lock.go.set()
-        until(lambda: len(scheduler._waiting) == 3)  # the load, and both writers
+        wait_until(lambda: len(scheduler._waiting) == 3)  # the load, and both writers
         assert tree.get(b"loaded") is None
         go.set()
         loaded = load.finish()
@@ -145,7 +137,7 @@ def test_compaction_that_is_waited_for_ends_with_an_error_when_the_tree_closes(
     assert merging.wait(PATIENCE_SECONDS)
     closing = Outcome(tree.close)
     closing.start()
-    until(lambda: tree._store.closing)
+    wait_until(lambda: tree._store.closing)
     with pytest.raises(ClosedError, match="being closed"):
         tree.put(b"k", b"3")
     go.set()

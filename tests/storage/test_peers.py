@@ -1,11 +1,12 @@
-"""Our answers to calls that LevelDB (by plyvel) and LMDB have answered; see `peers`."""
+"""Our answers to calls that other stores have answered; see `peers` and `peer_walks`."""
 
 from __future__ import annotations
 
 import json
 from typing import TYPE_CHECKING, Any
 
-from streambus_storage import LSMTree, Options
+from streambus_storage import Expiring, LSMTree, Options
+from tests.storage.peer_walks import LIMIT, WALKS, cache_steps, family_steps, shown
 from tests.storage.peers import RECORD
 
 if TYPE_CHECKING:
@@ -70,3 +71,41 @@ def test_ours_answers_as_leveldb_and_lmdb_do(tmp_path: Path) -> None:
                 assert ours.answer(*call) == answer, (number, call)
                 asked += answer is not None
     assert asked > 200
+
+
+def test_named_trees_and_a_follower_answer_as_rocksdb_does(tmp_path: Path) -> None:
+    answers = []
+    with (
+        LSMTree.open(tmp_path, Options(memtable_bytes=100_000, reserve_bytes=0)) as writer,
+        LSMTree.open(tmp_path, read_only=True) as reader,
+    ):
+        for operations, catches_up, family, start in family_steps():
+            with writer.batch() as batch:
+                for name, method, arguments in operations:
+                    getattr(batch.named(name), method)(*arguments)
+            if catches_up:
+                reader.catch_up()
+            parts = writer.named(family), reader.named(family)
+            answers.append(" | ".join(shown(p.count(), p.scan(start, limit=LIMIT)) for p in parts))
+    assert answers == json.loads(WALKS.read_text("ascii"))["rocksdb"]
+
+
+def test_entries_expire_as_in_diskcache(tmp_path: Path) -> None:
+    answers, now = [], 0
+    with LSMTree.open(tmp_path) as tree:
+        cache = Expiring(tree, clock=lambda: now)
+        for now, written, ttl_seconds, read in cache_steps():
+            cache.put(written, b"%d" % now, ttl_seconds=ttl_seconds)
+            value = cache.get(read)
+            answers.append(f"{value.decode()} {cache.ttl_seconds(read)}" if value else "missing")
+    assert answers == json.loads(WALKS.read_text("ascii"))["diskcache"]
+
+
+def test_a_view_transacts_and_iterates_as_a_dict_does(tmp_path: Path) -> None:
+    expected = {b"a": b"1", b"b": b"1"}
+    with LSMTree.open(tmp_path) as tree:
+        part = tree.named("part")
+        tree[b"a"], part[b"a"] = b"outside", b"1"
+        part.transact(lambda own: own.put(b"b", own[b"a"]))
+        assert list(part.items()) == list(expected.items())
+        assert list(part.values()) == list(expected.values())

@@ -45,7 +45,7 @@ def behind(world: SimulatedWorld, depth: int, **options: Any) -> LSMTree:
 
 
 def pressure(tree: LSMTree) -> Pressure:
-    """What the tree says now."""
+    """The tree's current pressure."""
     return tree.pressure
 
 
@@ -154,7 +154,7 @@ def test_memtable_that_outgrew_itself_is_frozen_by_the_next_write() -> None:
 def test_writer_that_finds_less_pressure_than_was_remembered_goes_on_at_once() -> None:
     world = new_world()
     with behind(world, 5) as tree:
-        tree._store.pace = STANDING  # what was true before another thread's merge ended
+        tree._store.pace = STANDING  # stale: from before another thread's merge ended
         begin = world.clock.now()
         tree.put(b"k", b"v")
         assert world.clock.now() == begin

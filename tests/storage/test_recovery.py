@@ -1,4 +1,4 @@
-"""Opening what is no whole tree: files that are missing, too long, or somebody else's."""
+"""Opening an incomplete tree: missing, overlong or foreign files."""
 
 from __future__ import annotations
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import random
 from typing import TYPE_CHECKING
@@ -194,6 +195,20 @@ def test_destroyed_tree_is_gone_and_what_is_left_by_a_cut_is_empty() -> None:
             whole += bool(found)
             assert not found or whole == number + 1, "it was empty before"
     assert 0 < whole < len(disks)
+
+
+def test_a_tree_can_be_destroyed_on_a_full_disk() -> None:
+    world, _, _ = written(4)
+    world.disk.capacity_bytes = world.disk.used_bytes
+    disks = record_cuts(world)
+    destroy(PATH, world.options(**SMALL))
+    world.disk.on_call = None
+    assert not world.disk.exists(PATH)
+    for disk in disks:  # whatever an interruption leaves, a second call removes
+        left = SimulatedWorld(disk=disk)
+        with contextlib.suppress(NotATreeError):
+            destroy(PATH, left.options(**SMALL))
+        assert not disk.exists(PATH) or disk.list_directory(PATH) in ([], ["LOCK"])
 
 
 def test_destroy_and_repair_touch_nothing_else(tmp_path: Path) -> None:

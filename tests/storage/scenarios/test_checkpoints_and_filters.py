@@ -124,7 +124,7 @@ def test_17_ingest_over_a_memtable_with_a_snapshot_in_the_middle_is_atomic_under
         for at, item in enumerate(loaded.items()):
             if at == 100:
                 views.append(tree.snapshot())
-                tree.put(b"055", b"between")  # the load is newer than what came while it was read
+                tree.put(b"055", b"between")  # the load is newer than concurrent writes
             yield item
 
     disks = record_cuts(world)

@@ -105,7 +105,7 @@ def test_08_manifest_fails_and_the_inputs_are_kept(kind: str, effect: str, durin
 
 
 def fill_until_full(world: SimulatedWorld, tree: LSMTree) -> dict[bytes, bytes]:
-    """Write until the disk is full; what was accepted."""
+    """Write until the disk is full; return the accepted writes."""
     accepted: dict[bytes, bytes] = {}
     for number in range(10_000):
         key, value = b"%05d" % number, b"v" * 100
@@ -277,7 +277,7 @@ def test_torture_each_call_that_can_fail_fails_once() -> None:
 def work_through(
     world: SimulatedWorld, written: dict[bytes, bytes], acknowledged: dict[bytes, bytes]
 ) -> None:
-    """Write in all ways, flush, compact, reopen, read; remember what was acknowledged."""
+    """Write in all ways, flush, compact, reopen, read; remember the acknowledged writes."""
     for turn in range(2):
         tree = open_tree(world, level0_trigger=2)
         try:

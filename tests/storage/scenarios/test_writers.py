@@ -26,7 +26,7 @@ BATCHES = 40
 
 
 def test_23_batches_of_many_threads_are_atomic_and_in_one_order(tmp_path: Path) -> None:
-    """Log order = sequence order = visibility: what was seen last is what recovery finds."""
+    """Log order = sequence order = visibility: recovery finds the last visible state."""
     order: list[tuple[int, int, int]] = []
     with LSMTree.open(str(tmp_path / "tree"), Options(memtable_bytes=20_000)) as tree:
         torn: list[object] = []

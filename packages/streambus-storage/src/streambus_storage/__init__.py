@@ -5,7 +5,7 @@ Start here: this root is the whole public API (`errors` and `testing` excepted).
 together. `_options` explains every knob, `_filesystem` and `_scheduler` are the doors to the
 world.
 
-What can be read in a tree can be read in its parts: `_reading` is common to `LSMTree`, `Snapshot`,
+A tree and its parts offer the same reads: `_reading` is common to `LSMTree`, `Snapshot`,
 `Transaction` and `TreeView`. Above the tree, and made of nothing but its public calls, are
 `Expiring` and `AsyncLSMTree`. `repair` and `destroy` work on a closed tree's directory.
 """
@@ -30,6 +30,7 @@ from streambus_storage._options import (
 from streambus_storage._pressure import Pressure
 from streambus_storage._scan import Scan
 from streambus_storage._scheduler import Scheduler, ThreadScheduler, Worker
+from streambus_storage._scrubbing import Damage, Scrubbed
 from streambus_storage._snapshot import Snapshot
 from streambus_storage._sstable_reader import ValueLocation
 from streambus_storage._stats import LevelStats, TreeStats
@@ -66,7 +67,7 @@ if TYPE_CHECKING:
     from streambus_storage._expiring import Expiring
     from streambus_storage._repairing import Loss, RepairReport, repair
 else:
-    # A program that opens a tree shall not load what few programs use.
+    # Opening a tree must not load rarely used modules.
     _LOADED_AT_FIRST_USE = {
         "AsyncLSMTree": "_aio",
         "Expiring": "_expiring",
@@ -101,6 +102,7 @@ __all__ = [
     "ConflictError",
     "CorruptionError",
     "Cursor",
+    "Damage",
     "DiskFullError",
     "Estimate",
     "Expiring",
@@ -127,6 +129,7 @@ __all__ = [
     "RepairReport",
     "Scan",
     "Scheduler",
+    "Scrubbed",
     "Snapshot",
     "StorageError",
     "StorageIOError",

@@ -1,8 +1,8 @@
 """`AsyncLSMTree`: a tree for programs with an event loop, which it never blocks.
 
 A write goes into memory and into the system's page cache, which takes microseconds: it is done at
-once, in the loop. Where it would have to wait, the task waits, and not the loop. What may have to
-read from the disk, or takes long, is done in a worker thread.
+once, in the loop. Where it would have to wait, the task waits, and not the loop. Calls that may
+read from disk or take long run in a worker thread.
 """
 
 from __future__ import annotations
@@ -13,8 +13,9 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from streambus_storage._batch import WriteBatch
-from streambus_storage._loops import Bell, in_thread, sleep
+from streambus_storage._loops import Bell, in_thread, in_thread_shielded, sleep
 from streambus_storage._options import Options
+from streambus_storage._reading import as_limit
 from streambus_storage._tree import LSMTree
 from streambus_storage.errors import StorageError, WriteStallError
 
@@ -31,14 +32,17 @@ if TYPE_CHECKING:
 ENTRIES_AT_ONCE = 256
 """Entries that one visit to a worker thread brings from a scan."""
 
+WRITES_AT_ONCE = 100
+"""After so many writes other tasks get their turn: about every third of a millisecond."""
+
 PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.001, 0.05
 
 
 class AsyncLSMTree:
     """A tree on asyncio or trio. Open it with ``await AsyncLSMTree.open(path)``.
 
-    It has what programs do all the time; the rest is `run`. A task that is cancelled while it
-    writes may have written, as after a KeyboardInterrupt.
+    It has the common methods; `run` calls any other. A task that is cancelled while it writes may
+    have written, as after a KeyboardInterrupt.
 
     Attributes:
         tree: The tree itself. Its calls block.
@@ -48,6 +52,7 @@ class AsyncLSMTree:
         """Use `AsyncLSMTree.open`."""
         self.tree = tree
         self._stall_seconds_max = stall_seconds_max
+        self._writes = 0
 
     @classmethod
     async def open(
@@ -80,14 +85,15 @@ class AsyncLSMTree:
         await self.close()
 
     async def close(self) -> None:
-        """Close the tree; see `LSMTree.close`."""
-        await in_thread(self.tree.close)
+        """Close the tree, also in a cancelled task; see `LSMTree.close`."""
+        await in_thread_shielded(self.tree.close)
 
     async def run(self, work: Callable[[LSMTree], T]) -> T:
         """Call ``work(tree)`` in a worker thread, and return its result.
 
-        ``await tree.run(LSMTree.compact)``, or with a function of your own, such as one that
-        calls `LSMTree.transact`. A write in it that would have to wait raises `WriteStallError`.
+        ``await tree.run(LSMTree.compact)``, or with a function of your own, for example a function
+        that calls `LSMTree.transact`. A write in it that would have to wait raises
+        `WriteStallError`.
         """
         return await in_thread(lambda: work(self.tree))
 
@@ -100,6 +106,12 @@ class AsyncLSMTree:
     async def delete(self, key: Buffer, *, sync: bool = False) -> int:
         """Remove ``key``, whether it is there or not; see `LSMTree.delete`."""
         return await self._write(lambda: self.tree.delete(key), sync=sync)
+
+    async def delete_range(
+        self, start: Buffer | None, stop: Buffer | None, *, sync: bool = False
+    ) -> int:
+        """Remove all keys with start <= key < stop; see `LSMTree.delete_range`."""
+        return await self._write(lambda: self.tree.delete_range(start, stop), sync=sync)
 
     async def write(self, batch: WriteBatch, *, sync: bool = False) -> int:
         """Write a batch atomically; see `LSMTree.write`."""
@@ -127,6 +139,10 @@ class AsyncLSMTree:
             pause = min(2 * pause, PAUSE_SECONDS_MAX)
         if sync:
             await self.wait_durable(sequence)
+        else:
+            self._writes += 1
+            if self._writes % WRITES_AT_ONCE == 0:
+                await sleep(0)
         return sequence
 
     async def wait_durable(self, sequence: int) -> None:
@@ -145,9 +161,9 @@ class AsyncLSMTree:
 
     # -- reading -----------------------------------------------------------------------------
 
-    async def get(self, key: Buffer) -> bytes | None:
-        """Return the value of ``key``, or None; see `LSMTree.get`."""
-        return await in_thread(lambda: self.tree.get(key))
+    async def get(self, key: Buffer, default: bytes | None = None) -> bytes | None:
+        """Return the value of ``key``, or ``default``; see `LSMTree.get`."""
+        return await in_thread(lambda: self.tree.get(key, default))
 
     async def multi_get(self, keys: Iterable[Buffer]) -> list[bytes | None]:
         """Return the values of many keys at one moment, None where there is none."""
@@ -163,7 +179,8 @@ class AsyncLSMTree:
         limit: int | None = None,
     ) -> AsyncIterator[Pair]:
         """Iterate over the entries of a range, as they are at this call; see `LSMTree.scan`."""
-        return _entries(self.tree.scan(start, stop, prefix=prefix, reverse=reverse, limit=limit))
+        scan = self.tree.scan(start, stop, prefix=prefix, reverse=reverse)
+        return _entries(scan, as_limit(limit))
 
     def keys(
         self,
@@ -175,12 +192,17 @@ class AsyncLSMTree:
         limit: int | None = None,
     ) -> AsyncIterator[bytes]:
         """Iterate over keys alone; see `LSMTree.keys`."""
-        return _entries(self.tree.keys(start, stop, prefix=prefix, reverse=reverse, limit=limit))
+        scan = self.tree.keys(start, stop, prefix=prefix, reverse=reverse)
+        return _entries(scan, as_limit(limit))
 
 
-async def _entries(scan: Scan[Entry]) -> AsyncIterator[Entry]:
-    """Yield what a scan yields, fetched in a worker thread."""
+async def _entries(scan: Scan[Entry], limit: int | None) -> AsyncIterator[Entry]:
+    """Yield up to ``limit`` entries of a scan, fetched in a worker thread.
+
+    The scan must have no limit of its own: a short scan reads when it is made, within the loop.
+    """
     with scan:
-        while some := await in_thread(lambda: list(islice(scan, ENTRIES_AT_ONCE))):
+        wanted = islice(scan, limit)
+        while some := await in_thread(lambda: list(islice(wanted, ENTRIES_AT_ONCE))):
             for entry in some:
                 yield entry

@@ -72,8 +72,11 @@ class WriteBatch(Divisible["WriteBatch"]):
             InvalidTypeError: A key or a value is not bytes-like.
             InvalidArgumentError: One is too long, or the columns differ in length.
         """
-        checked_keys = [prefixed_key(self._prefix, key) for key in keys]
-        checked_values = [as_value(value) for value in values]
+        checked_keys, checked_values = list(keys), list(values)
+        if self._prefix or not _are_bytes(checked_keys, KEY_BYTES_MAX):
+            checked_keys = [prefixed_key(self._prefix, key) for key in checked_keys]
+        if not _are_bytes(checked_values, VALUE_BYTES_MAX):
+            checked_values = [as_value(value) for value in checked_values]
         if len(checked_keys) != len(checked_values):
             raise InvalidArgumentError(f"{len(checked_keys)} keys and {len(checked_values)} values")
         self.keys += checked_keys
@@ -90,7 +93,7 @@ class WriteBatch(Divisible["WriteBatch"]):
         self.values.append(None)
 
     def delete_range(self, start: Buffer | None, stop: Buffer | None) -> None:
-        """Add a delete of everything in [start, stop), of what the batch put before it too.
+        """Add a delete of [start, stop), which also covers this batch's earlier puts.
 
         None leaves the range open at that end.
 
@@ -102,7 +105,7 @@ class WriteBatch(Divisible["WriteBatch"]):
         self.ranges.append((len(self), first, end))
 
     def append(self, other: WriteBatch) -> None:
-        """Add all operations of another batch, behind those that are here.
+        """Append all operations of another batch to this batch.
 
         Raises:
             InvalidTypeError: It is no `WriteBatch`.
@@ -124,3 +127,8 @@ class WriteBatch(Divisible["WriteBatch"]):
         self.keys.clear()
         self.values.clear()
         self.ranges.clear()
+
+
+def _are_bytes(column: list[bytes], length_max: int) -> bool:
+    """Report whether all items are bytes within the limit, without a call for each of them."""
+    return set(map(type, column)) == {bytes} and max(map(len, column)) <= length_max

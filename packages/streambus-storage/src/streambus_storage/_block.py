@@ -1,8 +1,8 @@
 """A table's blocks as they are stored: compressed, checked, each in its place.
 
-A block on disk is its payload, then a trailer: one byte for the codec and the xxh3-64 checksum
-of payload and codec, seeded with the block's offset in its file (so that a block read from the
-wrong place is found out). What the payload of a data block is, `_data_block` says.
+A block on disk is its payload, then a trailer: one byte for the codec and the xxh3-64 checksum of
+payload and codec. The checksum is seeded with the block's file offset, which detects a read from
+the wrong place. `_data_block` describes the payload of a data block.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ def seal(payload: bytes, offset: int, codec: int = CODEC_NONE) -> bytes:
 def opened(data: bytes, path: str, offset: int) -> tuple[bytes, int]:
     """Return the payload of a stored block, checked and expanded, and its size.
 
-    What is not compressed is not copied either: the block's trailer follows it.
+    An uncompressed block is not copied either: the block's trailer follows it.
 
     Raises:
         CorruptionError: It is cut short, its checksum does not match, or it does not expand.

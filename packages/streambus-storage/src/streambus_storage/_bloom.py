@@ -3,8 +3,8 @@
 One hash, one word, one comparison: that is what a pure-Python reader can afford (about 0.25 µs).
 With 10 bits per key about 2 % of the absent keys get through.
 
-For a filter of n words and h = xxh3_64(key): the word is ``h mod n``; the bits in it are the
-four 6-bit numbers that make up the top 24 bits of h.
+For a filter of n words and h = xxh3_64(key): the word is ``h mod n``. The bits in it are the four
+6-bit numbers that make up the top 24 bits of h.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Filter:
         self.words = words
 
     def may_hold(self, key: bytes) -> bool:
-        """Tell whether ``key`` may be among the keys that the filter was built from."""
+        """Report whether ``key`` may be among the keys that the filter was built from."""
         h = hash_key(key)
         words = self.words
         mask = _PAIR[h >> 52] | _PAIR[(h >> 40) & 4095]

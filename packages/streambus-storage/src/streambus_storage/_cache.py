@@ -1,8 +1,8 @@
 """The block cache: blocks of all tables of a tree, within a limit of bytes.
 
-A table keeps its own blocks in a list, so that a hit costs an index and no hash; the
-cache only decides which block leaves, by the clock algorithm: a hand goes round, spares the
-blocks that were used since it came last, and drops the others.
+A table keeps its own blocks in a list, so that a hit costs an index and no hash. The cache only
+decides which block leaves, by the clock algorithm. A hand goes round, spares the blocks that were
+used since it came last, and drops the others.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Cached(Protocol):
-    """What is put into the cache.
+    """An entry of the cache.
 
     Attributes:
         cost: Bytes that it takes.
@@ -48,7 +48,7 @@ class Owner(Protocol):
 
 
 class BlockCache:
-    """See the module. Thread-safe; ``_lock`` guards everything but the owners' lists.
+    """A clock cache of blocks. Thread-safe; ``_lock`` guards everything but the owners' lists.
 
     Attributes:
         bytes: Held at present.
@@ -61,7 +61,7 @@ class BlockCache:
         self._remains = remains
         self.bytes = 0
         self.bytes_max = bytes_max
-        self._hits = 0  # of blocks whose own count was cleared
+        self._hits = 0  # hits of blocks whose own count was cleared
         self.misses = 0
         self._lock = threading.Lock()
         self._clock: deque[Place] = deque()
@@ -90,7 +90,7 @@ class BlockCache:
                 self._evict_one()
 
     def leave(self, blocks: list[Any]) -> None:
-        """Take leave of a dying owner's blocks. Called from its destructor: takes no lock."""
+        """Hand over a dying owner's blocks. Called from its destructor: takes no lock."""
         if self._remains is not None:
             self._remains.leave(blocks)
 

@@ -1,4 +1,4 @@
-"""`Changes`: what a transaction has changed and not written yet, and how it looks over a view."""
+"""`Changes`: a transaction's uncommitted writes, and their overlay on a view."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ class Changes:
 
     Attributes:
         values: By key; None: it was deleted.
-        deleted: Ranges, sorted and disjoint. What `values` has of them came later.
+        deleted: Ranges, sorted and disjoint. Keys of `values` in these ranges were written later.
     """
 
     def __init__(self) -> None:
         self.values: dict[bytes, bytes | None] = {}
         self.deleted: list[Range] = []
-        self._order: list[bytes] | None = []  # the keys in order; None: to be sorted anew
+        self._order: list[bytes] | None = []  # the keys in order; None: to be sorted again
 
     def put(self, key: bytes, value: bytes | None) -> None:
         """Store a value; None deletes."""

@@ -16,7 +16,7 @@ from streambus_storage._directories import make_durable_directory
 from streambus_storage._errors_io import translate
 from streambus_storage._manifest import Manifest
 from streambus_storage._manifest_format import ManifestState
-from streambus_storage._names import TEMPORARY, table_path
+from streambus_storage._names import TEMPORARY, segment_path, table_path
 from streambus_storage.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -51,8 +51,14 @@ def write_checkpoint(tree: Flushable, store: Store, directory: str) -> None:
         try:
             for number, table in tables.by_number.items():
                 _link_or_copy(fs, table.path, table_path(temporary, number))
+            kept = tables.version.kept_segments()
+            for number in kept:
+                source = segment_path(store.directory, number)
+                _link_or_copy(fs, source, segment_path(temporary, number))
             state = ManifestState(
-                version=tables.version, next_table=max(tables.by_number, default=0) + 1
+                version=tables.version,
+                next_table=max(tables.by_number, default=0) + 1,
+                next_segment=max(kept, default=0) + 1,
             )
             Manifest(fs, temporary, 1, state).close()
             fs.sync_directory(temporary)

@@ -27,12 +27,22 @@ OK, FAILED, NOT_FOUND, CHECK_FAILED, INTERRUPTED = 0, 1, 5, 8, 130
 ALONE = "python -m streambus_storage"
 
 
+class _Parser(argparse.ArgumentParser):
+    """A parser whose help has the headings of the other ``streambus`` commands."""
+
+    def format_help(self) -> str:
+        self._positionals.title, self._optionals.title = "Arguments", "Options"
+        return super().format_help().replace("usage: ", "Usage: ", 1)
+
+
 def build_parser(program: str = ALONE) -> argparse.ArgumentParser:
     """Return the parser of the command line; ``program`` is what the user typed for it."""
-    parser = argparse.ArgumentParser(
+    parser = _Parser(
         prog=program, description="Look into a tree, without changing it, or repair it."
     )
-    actions = parser.add_subparsers(dest="action", required=True)
+    actions = parser.add_subparsers(
+        title="Commands", metavar="COMMAND", dest="action", required=True
+    )
     for name, text in (
         ("verify", "read and check every block; exit code 8 if one is damaged"),
         ("dump", "print entries in order of their keys"),

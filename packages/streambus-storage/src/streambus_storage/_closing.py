@@ -24,7 +24,7 @@ def seal(store: Store) -> None:
     """
     if store.failure is not None:
         return
-    with store.write_lock:  # from here on nothing is appended: what is synced is all
+    with store.write_lock:  # no append follows, so the sync covers everything
         if store.segment is not None:  # None: an earlier attempt was interrupted
             store.unsynced, store.segment = [*store.unsynced, store.segment], None
     store.commit.wait(store.last_sequence)

@@ -1,20 +1,22 @@
-"""What to compact next: a pure function from a version to a plan.
+"""The choice of the next compaction: a pure function from a version to a plan.
 
 Theory of operation. In order of preference:
 
 1. Drop: tables that lie wholly under range deletes go, unread.
-2. Level 0, when more than `level0_trigger` of its tables overlap at one place: the tables
-   around the deepest place, with everything that overlaps them, go to the base level. Tables
+2. Level 0 is compacted when more than `level0_trigger` of its tables overlap at one place. The
+   tables around the deepest place, with everything that overlaps them, go to the base level. Tables
    of level 0 that overlap nothing are never merged: they cost a reader nothing.
-3. A level that is over its target: the table with the least overlap below it goes one level
-   down; if nothing overlaps there, it is moved without being read.
+3. A level that is over its target: the table with the least overlap below it goes one level down.
+   If nothing overlaps there, it is moved without being read.
 4. Tables of level 0 that overlap nothing anywhere, once there are many, go to the deepest level
    unread. (They came to level 0 because a merge was running around them.)
 5. A table with more than `holes_max` holes is rewritten in place.
+6. Where less than half of a segment of the log is still used by tables, they are merged, one after
+   the other. A merge writes values into the new tables, so that the segment can go.
 
-The base level and the targets follow the data (as in RocksDB's dynamic levels): the deepest
-level has no target, each one above it a `level_multiplier`-th of the one below, and the base
-is the first whose target is worth having. So a small tree has one level below 0 only.
+The base level and the targets follow the data (as in RocksDB's dynamic levels). The deepest level
+has no target, and each level above it has a `level_multiplier`-th of the one below. The base is the
+first whose target is worth having. So a small tree has one level below 0 only.
 """
 
 from __future__ import annotations
@@ -31,6 +33,13 @@ if TYPE_CHECKING:
     from streambus_storage._options import Options
 
 DEEPEST = LEVELS - 1
+
+WASTED = "a log segment is wasted"
+"""The reason of a merge that gives more room back than it takes, in the end."""
+
+USED_SHARE = 0.45
+"""The share of a log segment that must be in use for the segment to stay. Less than `KEPT_SHARE` of
+a flush, so that no new one is wasted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +59,7 @@ class Move:
 
     Attributes:
         tables: Nothing overlaps them on the way.
-        level: The new one.
+        level: Their new level.
     """
 
     tables: tuple[TableMeta, ...]
@@ -66,7 +75,7 @@ class Merge:
         level: Level of the output.
         lower: Least key of the inputs.
         upper: End of their range, exclusive.
-        reason: Why, for statistics and logs.
+        reason: The reason for the merge, for statistics and logs.
     """
 
     inputs: tuple[tuple[int, TableMeta], ...]
@@ -123,8 +132,8 @@ def place(version: Version, table: TableMeta, busy: tuple[bytes, bytes] | None) 
     """Choose the level of a freshly flushed table: the deepest if it overlaps nothing, else 0.
 
     Args:
-        version: The present one.
-        table: The new one.
+        version: The current version.
+        table: The flushed table.
         busy: The key range of the compaction that is running: its outputs may come to lie
             anywhere in it.
     """
@@ -136,7 +145,7 @@ def place(version: Version, table: TableMeta, busy: tuple[bytes, bytes] | None) 
 
 
 def choose(version: Version, options: Options) -> Plan | None:
-    """Return what to do next, or None."""
+    """Return the next compaction, or None."""
     covered = version.covered()
     if covered:
         return Drop(tuple(covered))
@@ -160,7 +169,24 @@ def choose(version: Version, options: Options) -> Plan | None:
         for at, table in version.tables():
             if len(version.holes_in(table)) > options.holes_max and at:
                 return _merge([(at, table)], at, "too many holes")
-    return None
+    return _from_wasted_segment(version, shape.base)
+
+
+def _from_wasted_segment(version: Version, base: int) -> Plan | None:
+    """Take a table off a segment of the log that is wasted for the most part."""
+    used: dict[int, int] = {}
+    rows = [(level, table, table.log) for level, table in version.tables() if table.log is not None]
+    for _, _, log in rows:
+        used[log.segment] = used.get(log.segment, 0) + log.bytes
+    wasted = [row for row in rows if used[row[2].segment] < row[2].length * USED_SHARE]
+    if not wasted:
+        return None
+    # Take the segment that needs the least room first: on a full disk there may be just enough for
+    # it.
+    level, table, _ = min(wasted, key=lambda row: (used[row[2].segment], row[2].segment))
+    if level == 0:
+        return _from_level0(version, base, table.lower)
+    return _merge([(level, table)], level, WASTED)
 
 
 def isolated(version: Version) -> list[TableMeta]:
@@ -197,7 +223,7 @@ def _from_level(version: Version, level: int) -> Plan:
 
     def cost(table: TableMeta) -> tuple[float, bytes]:
         overlap = version.overlapping(below, table.lower, table.upper)
-        return sum(other.size for other in overlap) / max(1, table.size), table.lower
+        return sum(other.weight for other in overlap) / max(1, table.weight), table.lower
 
     table = min(version.levels[level], key=cost)
     overlap = version.overlapping(below, table.lower, table.upper)
@@ -211,7 +237,7 @@ def closure(
 ) -> list[tuple[int, TableMeta]]:
     """Return all tables of ``levels`` that overlap [lower, upper), or each other, and so on.
 
-    Newest first. What is left behind in these levels then shares no key with what is taken.
+    Newest first. The tables that stay in these levels then share no key with the chosen ones.
     """
     found: list[tuple[int, TableMeta]] = []
     while True:
@@ -228,8 +254,8 @@ def closure(
 def whole_range(version: Version, start: bytes, stop: bytes, *, force: bool) -> Merge | None:
     """Return the plan that brings [start, stop) into one level.
 
-    None if it is in one level already, without deletes or holes; ``force``: merge all the same
-    (a compaction filter is to see the entries).
+    None if it is in one level already, without deletes or holes. ``force`` merges anyway, so that a
+    compaction filter sees the entries.
     """
     inputs = closure(version, start, stop, range(LEVELS))
     if not inputs:

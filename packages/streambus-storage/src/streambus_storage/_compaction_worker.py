@@ -1,4 +1,4 @@
-"""Carries out compaction plans; see `_compaction_choice` for what is chosen and why."""
+"""Carries out compaction plans; `_compaction_choice` chooses them."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING, Any
 
-from streambus_storage._compaction_choice import Drop, Merge, Move, choose, whole_range
+from streambus_storage._compaction_choice import WASTED, Drop, Merge, Move, choose, whole_range
 from streambus_storage._errors_io import again, frameless
 from streambus_storage._jobs import MergeJob, Merging
 from streambus_storage._levels import VersionEdit
@@ -14,7 +14,7 @@ from streambus_storage._new_tables import new_tables
 from streambus_storage._pacer import Cancelled, Pacer
 from streambus_storage._store import Compacting
 from streambus_storage._worker_process import Helper, portable
-from streambus_storage.errors import BackgroundError, StorageError
+from streambus_storage.errors import BackgroundError, DiskFullError, StorageError
 
 if TYPE_CHECKING:
     from streambus_storage._compaction_choice import Plan
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from streambus_storage._view import Tables
 
 RETRY_SECONDS = 1.0
-"""After a failure that may pass, compaction is tried again so much later, then after twice..."""
+"""The first pause before a compaction is retried after a transient failure; it then doubles."""
 
 RETRY_SECONDS_MAX = 60.0
 
@@ -41,7 +41,7 @@ class Compactor:
         self._store = store
         self.paused = False
         self._retry_seconds = RETRY_SECONDS
-        self._error: StorageError | None = None  # of the last compaction
+        self._error: StorageError | None = None  # from the last compaction
         self._asked: list[tuple[bytes, bytes, list[StorageError | None]]] = []
         self._helper = Helper(store)
         self.worker = store.scheduler.worker("streambus-storage-compaction", self._step)
@@ -82,6 +82,7 @@ class Compactor:
             return False
         error: StorageError | None = None
         worked = False
+        plan: Plan | None = None
         try:
             plan, tables = self._plan(asked)
             if plan is not None:
@@ -91,7 +92,10 @@ class Compactor:
             return False
         except StorageError as exc:
             error = store.background_error = self._error = frameless(exc)
-            if asked is None and store.failure is None:
+            frees = isinstance(plan, Merge) and plan.reason == WASTED
+            if frees and isinstance(exc, DiskFullError) and store.spend_reserve():
+                self.worker.wake()
+            elif asked is None and store.failure is None:
                 logger.warning("compaction failed, its inputs are kept: %s", exc)
                 self.worker.wake(self._retry_seconds)
                 self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS_MAX)
@@ -197,7 +201,7 @@ class Compactor:
         counters.merges += 1
         counters.filtered_entries += merging.filtered
         counters.compaction_bytes += sum(table.size for table in outputs)
-        counters.compaction_read_bytes += sum(table.size for _, table in plan.inputs)
+        counters.compaction_read_bytes += sum(table.weight for _, table in plan.inputs)
 
 
 def _drop(plan: Drop, version: Version) -> VersionEdit:

@@ -21,9 +21,9 @@ if TYPE_CHECKING:
 class Cursor:
     """Moves over the entries of a range, as they were when it was made. For one thread at a time.
 
-    Each movement returns whether there is an entry. A new cursor is before the first one, and so is
-    one that has moved back over it; one that has moved on over the last entry is behind it. Close
-    it, or use it as a context manager: like a snapshot, it keeps memtables and table files.
+    Each movement returns whether there is an entry. A new cursor stands before the first entry.
+    Moving past either end leaves the cursor just outside that end. Close it, or use it as a context
+    manager: like a snapshot, it keeps memtables and table files.
     """
 
     __slots__ = (
@@ -59,7 +59,7 @@ class Cursor:
         self.close()
 
     def close(self) -> None:
-        """Give up what the cursor holds. Closing twice does nothing."""
+        """Release the cursor's memory and files. Closing twice does nothing."""
         self._leave(self._low)
         self._capture.release.now()
 
@@ -120,13 +120,14 @@ class Cursor:
 
         Raises:
             ClosedError: The cursor or the tree was closed.
-            CorruptionError, StorageIOError: What follows cannot be read; the cursor stays.
+            CorruptionError, StorageIOError: The next entry cannot be read; the cursor stays.
         """
         if self._at + 1 < len(self._keys):
             self._at += 1
             return True
         low = successor(self._keys[-1]) if self._keys else self._gap
         slices = self._ahead or self._slices(low, self._high)
+        self._ahead = None  # an iterator that has raised would look used up at the next call
         part = next(slices, None)
         self._note(low, self._high if part is None else successor(part[0][-1]))
         return self._enter(part, slices, None)
@@ -138,6 +139,7 @@ class Cursor:
             return True
         high = self._keys[0] if self._keys else self._gap
         slices = self._behind or self._slices(self._low, high, reverse=True)
+        self._behind = None  # as in `next`
         part = next(slices, None)
         self._note(self._low if part is None else part[0][0], high)
         return self._enter(part, None, slices)

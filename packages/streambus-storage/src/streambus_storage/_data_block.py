@@ -1,9 +1,9 @@
 """The payload of a data block, and its two forms in memory.
 
 A payload is the entries, then an index of them; docs/formats/sstable.md describes it. `Packed` is
-the payload as it is: a lookup finds its entry by the index and decodes nothing else, and a cache
-holds twice as many of them. `Columns` is what one C call makes of all entries, or of a few: that
-is what scans read. Both answer the same questions in the same way.
+the payload undecoded. A lookup finds its entry by the index and decodes nothing else, and a cache
+holds twice as many of them. `Columns` holds some or all entries, decoded by one C call; scans read
+this form. Both answer the same questions in the same way.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ if TYPE_CHECKING:
     from streambus_storage._cache import Place
 
 PACKED_BYTES = 200
-"""What Python needs for a packed block beside its payload."""
+"""Python's memory overhead for a packed block."""
 
 ENTRY_BYTES = 120
-"""What Python needs for a decoded entry: two bytes headers (66), list slots, allocation."""
+"""Python's overhead for a decoded entry: two bytes headers (66), list slots, allocation."""
 
 WIDE_BYTES = 1 << 16
 """A payload of this size or more has places of 32 bits in its index, a smaller one of 16."""
@@ -49,17 +49,19 @@ SHORT_BYTES = 256
 
 SHORT_HEAD = 0xC4
 SHORT_HEAD_BYTES = 2
-"""What msgpack puts in front of a short key or value: this byte, and the length."""
+"""The msgpack header of a short key or value: this byte, and the length."""
 
 _LOW_BYTE = 0 if sys.byteorder == "little" else 7
 
 
 class RawValue(NamedTuple):
-    """Where a raw value lies in its table's file."""
+    """A raw value's location: in its table's file, or in a segment of the log that was kept."""
 
     offset: int
     length: int
     checksum: int
+    segment: int = 0
+    """Number of the segment; 0: the table's own file."""
 
 
 StoredValue = bytes | RawValue | None
@@ -88,7 +90,7 @@ def encode_entries(
     Args:
         keys: Ascending.
         values: Beside them: bytes, `RawValue`, or None for a deleted key.
-        marks: What `marks_of` returns for the keys.
+        marks: The result of `marks_of` for the keys.
         ends: Where each entry ends, if that is known already; see `short_ends`.
     """
     size = len(keys)
@@ -107,8 +109,8 @@ def short_ends(lengths: list[int], before: int) -> Iterable[int]:
     """Return where the entries of a block end, if all keys and values are short.
 
     Args:
-        lengths: Of all keys and values up to each of the entries.
-        before: Of all keys and values in front of the block.
+        lengths: The cumulative length of keys and values up to each entry.
+        before: The total length of keys and values before the block.
     """
     return map(add, lengths, count(2 * SHORT_HEAD_BYTES - before, 2 * SHORT_HEAD_BYTES))
 
@@ -135,9 +137,7 @@ class Columns:
 
     __slots__ = ("cost", "is_plain", "keys", "place", "used", "values")
 
-    def __init__(
-        self, keys: list[bytes], values: list[Any], *, is_plain: bool, stored: int
-    ) -> None:
+    def __init__(self, keys: list[bytes], values: list[Any], is_plain: bool, stored: int) -> None:
         self.keys = keys
         self.values = values
         self.is_plain = is_plain
@@ -170,7 +170,7 @@ class Columns:
         if begin == 0 and end == len(self.keys):
             return self
         keys, values = self.keys[begin:end], self.values[begin:end]
-        return Columns(keys, values, is_plain=self.is_plain, stored=0)
+        return Columns(keys, values, self.is_plain, 0)
 
 
 class Packed:
@@ -222,11 +222,6 @@ class Packed:
     def __len__(self) -> int:
         return self._count
 
-    def _place(self, row: int) -> tuple[int, int]:
-        """Return where an entry begins and ends."""
-        start, end = self._pair.unpack_from(self._payload, self._starts + row * self._width)
-        return start, end
-
     def entry(self, row: int) -> tuple[bytes, StoredValue]:
         """Decode one entry.
 
@@ -243,11 +238,11 @@ class Packed:
         return key, self._checked([key], [value])[0]
 
     def ends_with(self, key: bytes) -> bool:
-        """Tell whether ``key`` is the last one; raises as `entry`."""
+        """Report whether ``key`` is the last one; raises as `entry`."""
         if len(key) >= SHORT_BYTES:
             return self.entry(self._count - 1)[0] == key
-        start, _ = self._place(self._count - 1)
-        return self._payload.startswith(bytes((SHORT_HEAD, len(key))) + key, start)
+        start, _ = self._pair.unpack_from(self._payload, self._marks - 2 * self._width)
+        return self._payload.startswith(b"%c%c%b" % (SHORT_HEAD, len(key), key), start)
 
     def get(self, key: bytes) -> StoredValue | Missing:
         """Return the value of ``key``, or `MISSING`.
@@ -268,16 +263,22 @@ class Packed:
 
     def row(self, key: bytes) -> int:
         """Return how many keys are less than ``key``; raises as `get`."""
-        payload, starts, pair, width = self._payload, self._starts, self._pair, self._width
-
-        def key_of(row: int) -> bytes:
-            start, _ = pair.unpack_from(payload, starts + row * width)
-            if payload[start] != SHORT_HEAD:
-                return self.entry(row)[0]
-            begin = start + SHORT_HEAD_BYTES
-            return payload[begin : begin + payload[start + 1]]
-
-        return bisect_left(range(self._count), key, key=key_of)
+        payload, starts, width = self._payload, self._starts, self._width
+        unpack = self._pair.unpack_from
+        low, high = 0, self._count
+        while low < high:  # a third faster than `bisect_left` with a function for the key
+            row = (low + high) >> 1
+            start, _ = unpack(payload, starts + row * width)
+            if payload[start] == SHORT_HEAD:
+                begin = start + SHORT_HEAD_BYTES
+                found = payload[begin : begin + payload[start + 1]]
+            else:
+                found = self.entry(row)[0]
+            if found < key:
+                low = row + 1
+            else:
+                high = row
+        return low
 
     def rows(self, begin: int, end: int) -> Columns:
         """Decode the entries from ``begin`` to before ``end``, at least one.
@@ -285,18 +286,20 @@ class Packed:
         Raises:
             CorruptionError: They are not keys and values.
         """
-        payload = self._payload[self._place(begin)[0] : self._place(end - 1)[1]]
+        unpack, whole, width = self._pair.unpack_from, self._payload, self._width
+        start, _ = unpack(whole, self._starts + begin * width)
+        _, stop = unpack(whole, self._starts + (end - 1) * width)
+        payload = whole[start:stop]
         try:
             flat = msgpack.unpackb(_ARRAY.pack(ARRAY_32, 2 * (end - begin)) + payload)
         except (ValueError, TypeError, msgpack.UnpackException) as exc:
             raise CorruptionError(self._path, self._offset, f"not msgpack: {exc}") from exc
-        keys, values = flat[::2], flat[1::2]
+        keys, values, is_plain = flat[::2], flat[1::2], True
         try:
             b"".join(flat)  # a third of the time that looking at each type takes
         except TypeError:
-            values = self._checked(keys, values)
-            return Columns(keys, values, is_plain=False, stored=len(payload))
-        return Columns(keys, values, is_plain=True, stored=len(payload))
+            values, is_plain = self._checked(keys, values), False
+        return Columns(keys, values, is_plain, len(payload))
 
     def _checked(self, keys: list[Any], values: list[Any]) -> list[StoredValue]:
         """Return the values with places instead of rows of three numbers.
@@ -309,12 +312,12 @@ class Packed:
             type(None),
             list,
         }:
-            reason = "a block holds what is neither key nor value"
+            reason = "a block holds an item that is neither key nor value"
             raise CorruptionError(self._path, self._offset, reason)
         return [self._raw(value) if type(value) is list else value for value in values]
 
     def _raw(self, row: list[Any]) -> RawValue:
-        if [type(cell) for cell in row] != [int, int, int]:
-            reason = "a raw value's place is not three numbers"
+        if len(row) not in (3, 4) or set(map(type, row)) != {int}:
+            reason = "a raw value's place is not three or four numbers"
             raise CorruptionError(self._path, self._offset, reason)
         return RawValue(*row)

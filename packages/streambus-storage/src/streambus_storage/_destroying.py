@@ -7,7 +7,7 @@ import os
 from typing import TYPE_CHECKING
 
 from streambus_storage._directories import as_path
-from streambus_storage._errors_io import translate
+from streambus_storage._errors_io import translate, translated
 from streambus_storage._locking import lock_directory
 from streambus_storage._manifest import Manifest
 from streambus_storage._manifest_format import ManifestState
@@ -16,29 +16,32 @@ from streambus_storage._names import (
     DAMAGED,
     LOCK,
     RESERVE,
+    TEMPORARY,
     manifest_path,
     segment_path,
     sort_names,
     table_path,
 )
 from streambus_storage._options import Options
-from streambus_storage.errors import NotATreeError
+from streambus_storage.errors import DiskFullError, NotATreeError
 
 if TYPE_CHECKING:
+    from streambus_storage._filesystem import FileSystem
     from streambus_storage._names import Listing
 
 
 def destroy(path: str | os.PathLike[str], options: Options | None = None) -> None:
     """Remove the tree in a directory, damaged or not, and the directory if nothing else is in it.
 
-    If it is interrupted, what is left opens as an empty tree; call it again.
+    If it is interrupted, the directory opens as an empty tree, or, on a full disk, not at all: call
+    it again.
 
     Args:
         path: The directory.
-        options: Of the tree; only `Options.file_system` matters.
+        options: The tree's options; only `Options.file_system` matters.
 
     Raises:
-        InvalidTypeError, InvalidArgumentError: The path is no path.
+        InvalidTypeError, InvalidArgumentError: The path is not valid.
         NotATreeError: There is no tree. Nothing was removed.
         LockedError: It is open for writing.
         StorageIOError, DiskFullError: The system refused.
@@ -55,12 +58,20 @@ def destroy(path: str | os.PathLike[str], options: Options | None = None) -> Non
     try:
         with translate(directory, "destroy"):
             number = max(listing.manifests, default=0) + 1
-            Manifest(fs, directory, number, ManifestState()).close()  # from here on it is empty
+            try:
+                Manifest(fs, directory, number, ManifestState()).close()  # from here on it is empty
+            except OSError as exc:
+                if not isinstance(translated(directory, "destroy", exc), DiskFullError):
+                    raise
+                _remove(fs, os.path.join(directory, CURRENT))  # from here on it does not open
+                fs.sync_directory(directory)
             for name in _contents(directory, listing):
-                fs.unlink(name)
+                _remove(fs, name)
             fs.sync_directory(directory)
-            fs.unlink(os.path.join(directory, CURRENT))
-            fs.unlink(manifest_path(directory, number))
+            for name in (CURRENT, CURRENT + TEMPORARY):
+                _remove(fs, os.path.join(directory, name))
+            fs.sync_directory(directory)  # CURRENT must not outlive what it names
+            _remove(fs, manifest_path(directory, number))
             if fs.list_directory(directory) == [LOCK]:
                 fs.unlink(os.path.join(directory, LOCK))
                 fs.remove_directory(directory)
@@ -68,6 +79,12 @@ def destroy(path: str | os.PathLike[str], options: Options | None = None) -> Non
     finally:
         with contextlib.suppress(OSError):
             lock.release()
+
+
+def _remove(fs: FileSystem, path: str) -> None:
+    """Remove a file, if it is there."""
+    if fs.exists(path):
+        fs.unlink(path)
 
 
 def _contents(directory: str, listing: Listing) -> list[str]:

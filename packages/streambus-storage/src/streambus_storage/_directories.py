@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from typing import TYPE_CHECKING
 
@@ -27,6 +28,21 @@ def make_durable_directory(file_system: FileSystem, path: str) -> None:
         file_system.make_directory(missing[0])
     for directory in reversed(missing):
         file_system.sync_directory(os.path.dirname(directory))
+
+
+def sync_names_above(file_system: FileSystem, path: str) -> None:
+    """Make the names of a directory, and of all above it, durable.
+
+    The process that made it may have been killed before that.
+
+    Raises:
+        OSError: That failed. Directories that may not be read are left out: they are older.
+    """
+    directory = os.path.abspath(path)
+    while (parent := os.path.dirname(directory)) != directory:
+        with contextlib.suppress(PermissionError):
+            file_system.sync_directory(parent)
+        directory = parent
 
 
 def as_path(path: str | os.PathLike[str]) -> str:

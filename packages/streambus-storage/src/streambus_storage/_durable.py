@@ -1,4 +1,4 @@
-"""What of a tree survives the loss of power, and how to wait for it."""
+"""Which writes of a tree survive a loss of power, and how to wait for that."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Durable:
-    """The part of `LSMTree` that knows the disk. Many who wait share one sync."""
+    """The durability calls of `LSMTree`. Concurrent waiters share one sync."""
 
     _store: Store
 
@@ -42,8 +42,9 @@ class Durable:
         """Return when everything up to ``sequence`` is durable, syncing if nobody else does.
 
         Args:
-            sequence: What a write returned.
-            timeout: In seconds; for a sync by another thread. (One's own takes what it takes.)
+            sequence: The sequence number that a write returned.
+            timeout: Seconds to wait for another thread's sync. The caller's own sync has no time
+                limit.
 
         Raises:
             InvalidTypeError, InvalidArgumentError: No write has returned this yet.

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from streambus_storage._view import Tables
 
 Found = tuple[bytes, Any]
-"""A key with what is stored: bytes, a place, or None for a deleted one."""
+"""A key with its stored value: bytes, a place, or None for a deleted one."""
 
 
 class Undecided(Exception):  # noqa: N818 - not an error: the caller scans then

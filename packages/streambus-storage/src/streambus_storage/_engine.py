@@ -23,17 +23,17 @@ if TYPE_CHECKING:
 
 
 class Engine:
-    """See the module.
+    """Starts and closes the workers of one tree.
 
     Attributes:
-        directory: Of the tree.
+        directory: The tree's directory.
         has_threads: Its workers are threads; False: a simulated scheduler runs them.
         ended: Set when everything is closed, and the lock is given back.
-        store: What the parts share.
+        store: The state that the parts share.
         writer: Puts writes into log and memtable.
         flusher: Puts memtables into tables.
         compactor: Merges tables.
-        follower: Shows what a writer writes later; None: the tree is open for writing.
+        follower: Follows another process's writes; None: the tree is open for writing.
     """
 
     def __init__(self, opened: Opened) -> None:
@@ -47,7 +47,7 @@ class Engine:
         self._closes = False  # a thread is closing the tree; guarded by the rotation's lock
         self.compactor = Compactor(store)
         self.flusher = Flusher(store, self.compactor.worker.wake)
-        self._housekeeper = Housekeeper(store)
+        self._housekeeper = Housekeeper(store, self.compactor.worker.wake)
         self.writer = Writer(store, self.flusher, self.compactor.worker, self._housekeeper)
         _lives.watch(self)
 
@@ -72,7 +72,7 @@ class Engine:
     def close(self) -> None:
         """See `LSMTree.close`. While another thread closes the tree, nothing is done.
 
-        If a signal's handler raises meanwhile, the next call goes on.
+        If a signal's handler raises meanwhile, the next call continues.
         """
         if self.ended.is_set():
             return
@@ -111,7 +111,7 @@ class Engine:
     def abandon_in_child(self) -> None:  # pragma: no cover - in a forked child: not measured
         """Close this copy of the tree in a forked child: no lock is taken, nothing written.
 
-        A tree that is open read-only goes on in both processes.
+        A tree that is open read-only continues in both processes.
         """
         if self._lock is None:
             self.store.renew_in_child()

@@ -17,7 +17,7 @@ _FULL = frozenset((errno.ENOSPC, errno.EDQUOT))
 
 
 def translated(path: str, operation: str, cause: OSError) -> StorageError:
-    """Return the error of this package that says what ``cause`` means."""
+    """Translate ``cause`` into this package's error."""
     kind = DiskFullError if cause.errno in _FULL else StorageIOError
     return kind(path, operation, cause)
 
@@ -37,7 +37,7 @@ def frameless(error: SomeError) -> SomeError:
 def again(error: SomeError) -> SomeError:
     """Return a copy of an error that is kept, to be raised.
 
-    One that is raised itself, time and again, gathers the frames of all who met it.
+    Raising the same exception object repeatedly would pile up the frames of every caller.
     """
     fresh = copy.copy(error)
     fresh.__cause__ = error

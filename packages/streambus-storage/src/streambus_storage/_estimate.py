@@ -54,10 +54,10 @@ def _in_table(table: Table, low: bytes, high: bytes) -> Estimate:
     meta = table.meta
     alive = meta.entries - meta.tombstones
     if low <= table.lower and table.upper <= high:
-        return Estimate(alive, meta.size)
+        return Estimate(alive, meta.weight)
     index = table.index()
     first, last = bisect_left(index.last_keys, low), bisect_left(index.last_keys, high)
     # A range ends somewhere within its last block: half of it, as a rule.
     inside = sum(index.counts[first:last]) + sum(index.counts[last : last + 1]) // 2
     share = inside / meta.entries
-    return Estimate(int(alive * share), int(meta.size * share))
+    return Estimate(int(alive * share), int(meta.weight * share))

@@ -1,11 +1,12 @@
 """`Expiring`: entries with a time to live, in a part of a tree.
 
-A value is stored behind its deadline, so that nobody sees an expired one. A list of its own, in
-order of the deadlines, tells what is due: each write removes some of it, `Expiring.sweep` all.
+A value is stored behind its deadline, so that nobody sees an expired one. A separate index orders
+the keys by deadline. Each write removes some expired entries, and `Expiring.sweep` removes all.
 """
 
 from __future__ import annotations
 
+import contextlib
 import math
 import struct
 import threading
@@ -14,7 +15,14 @@ from bisect import bisect_right
 from typing import TYPE_CHECKING
 
 from streambus_storage._keys import as_key, as_value
-from streambus_storage.errors import ConflictError, InvalidArgumentError, NotFoundError
+from streambus_storage.errors import (
+    ConflictError,
+    DiskFullError,
+    InvalidArgumentError,
+    InvalidTypeError,
+    NotFoundError,
+    WriteStallError,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -34,6 +42,9 @@ SWEPT_BY_A_WRITE = 10
 """Expired entries that a write removes, if there are any: more than it adds."""
 
 SWEPT_AT_ONCE = 1_000
+
+TTL_SECONDS_MAX = 1e15
+"""The deadline must fit into 63 bits of milliseconds."""
 
 
 class Expiring:
@@ -68,11 +79,8 @@ class Expiring:
             sync: Return only when the write is durable.
         """
         name, content = as_key(key), as_value(value)
-        now, deadline = self._now(), 0
-        if ttl_seconds is not None:
-            if not 0 < ttl_seconds < math.inf:
-                raise InvalidArgumentError(f"ttl_seconds must be positive, not {ttl_seconds}")
-            deadline = now + max(1, int(ttl_seconds * 1000))
+        now = self._now()
+        deadline = 0 if ttl_seconds is None else now + _as_milliseconds(ttl_seconds)
         with self._view.batch(sync=sync) as batch:
             batch.put(ENTRIES + name, _DEADLINE.pack(deadline) + content)
             if deadline:
@@ -81,7 +89,9 @@ class Expiring:
             with self._lock:
                 self._due = min(self._due, deadline)
         if now >= self._due:
-            self._sweep_some(now, SWEPT_BY_A_WRITE)
+            # These errors would tell the caller that nothing was written. A later write sweeps.
+            with contextlib.suppress(DiskFullError, WriteStallError):
+                self._sweep_some(now, SWEPT_BY_A_WRITE)
 
     def get(self, key: Buffer, default: bytes | None = None) -> bytes | None:
         """Return the value of ``key``, or ``default``; raises as `LSMTree.get`."""
@@ -137,7 +147,7 @@ class Expiring:
         return not deadline or deadline > now
 
     def _sweep_some(self, now: int, count_max: int) -> tuple[int, bool]:
-        """Remove what is due first; return the number of entries, and whether more may be due."""
+        """Remove the earliest expired entries; return their number, and whether more may be due."""
         with self._lock:
             self._due = math.inf  # writes that come meanwhile lower it again
         removed, following = 0, float(now)
@@ -172,3 +182,15 @@ class Expiring:
                     removed += 1
             own.delete_range(DEADLINES, stop)
         return removed
+
+
+def _as_milliseconds(ttl_seconds: object) -> int:
+    """Check a time to live, and return it in milliseconds, at least 1."""
+    if not isinstance(ttl_seconds, int | float):
+        raise InvalidTypeError(f"ttl_seconds must be a number, not {type(ttl_seconds).__name__}")
+    if not 0 < ttl_seconds <= TTL_SECONDS_MAX:
+        raise InvalidArgumentError(
+            f"ttl_seconds must be positive and at most {TTL_SECONDS_MAX:g}, not {ttl_seconds};"
+            " None keeps an entry for ever"
+        )
+    return max(1, int(ttl_seconds * 1000))

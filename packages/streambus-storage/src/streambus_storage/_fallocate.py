@@ -1,7 +1,7 @@
 """fallocate(2): room on the disk for a file, beyond its length.
 
-`os.posix_fallocate` makes the file longer, so that recovery would have to tell what was written
-from what was not; the system call leaves the length alone.
+`os.posix_fallocate` makes the file longer, so that recovery would have to tell written bytes from
+unwritten ones; the system call leaves the length alone.
 """
 
 from __future__ import annotations

@@ -4,9 +4,9 @@ Rules of the door, for the real implementation here and for simulated ones alike
 
 - Paths are `str`. Failures are `OSError` (or its subclasses) exactly as the system raises them;
   the engine turns them into its own errors at one place.
-- What was appended has reached the operating system when `append` returns: it survives the
-  death of the process, not the loss of power. `sync` makes the content and the length of one
-  file survive that too.
+- Appended data has reached the operating system when `append` returns: it survives the death of the
+  process, not the loss of power. `sync` makes the content and the length of one file survive that
+  too.
 - Names (create, rename, link, unlink) survive a loss of power only after `sync_directory` of
   the directory that holds them.
 - A failed `append` leaves `size` where it was; bytes beyond `size` may then be garbage, and
@@ -56,8 +56,8 @@ class AppendFile(Protocol):
     def reserve(self, length: int) -> None:
         """Set room aside on the disk, so that appending up to ``length`` bytes needs none.
 
-        Neither content nor length of the file change. A length up to `size` gives back what was
-        set aside and not used. Where the system has no such thing, nothing happens.
+        Neither content nor length of the file change. A length up to `size` gives back the unused
+        reserved space. Where the system has no such thing, nothing happens.
         """
 
     def sync(self) -> None:
@@ -92,7 +92,7 @@ class FileLock(Protocol):
         """Give the lock back. Releasing twice does nothing."""
 
     def abandon(self) -> None:
-        """Let go of the handle in a forked child without ending the parent's lock."""
+        """Drop the handle in a forked child without releasing the parent's lock."""
 
 
 class FileSystem(Protocol):
@@ -108,7 +108,7 @@ class FileSystem(Protocol):
         """Open an existing file for reading."""
 
     def rename(self, source: str, target: str) -> None:
-        """Give a file another name, atomically replacing what had it."""
+        """Give a file another name, atomically replacing a file of that name."""
 
     def link(self, source: str, target: str) -> None:
         """Give a file a second name; `FileExistsError` if it is taken."""
@@ -117,7 +117,7 @@ class FileSystem(Protocol):
         """Remove a name; open handles stay readable."""
 
     def exists(self, path: str) -> bool:
-        """Tell whether a file or directory has this name."""
+        """Report whether a file or directory has this name."""
 
     def list_directory(self, path: str) -> list[str]:
         """Return the names in a directory, in no particular order."""
@@ -142,7 +142,7 @@ _ORPHANED_LOCK_SECONDS = 5.0
 
 
 def _is_running(holder: bytes) -> bool:
-    """Tell whether the process that a lock's file names is there; also if it names none."""
+    """Report whether the process that a lock's file names is there; also if it names none."""
     try:
         os.kill(int(holder), 0)
     except ProcessLookupError:
@@ -155,8 +155,8 @@ def _is_running(holder: bytes) -> bool:
 class RealAppendFile:
     """`AppendFile` on a file descriptor, by positioned writes.
 
-    Positioned, because a partly failed write must be overwritten by the next one and must not
-    leave a hole of garbage in the middle of a log.
+    Writes are positioned, so that the next write overwrites a partly failed write. No garbage stays
+    in the middle of a log.
     """
 
     __slots__ = ("_fd", "path", "size")

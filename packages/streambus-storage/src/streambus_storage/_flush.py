@@ -1,7 +1,7 @@
 """Flushing: frozen memtables become tables, oldest first.
 
-One worker flushes, one memtable at a time, so the flush mark only ever rises and no log segment
-goes before everything in it, and everything older, is in tables.
+One worker flushes, one memtable at a time, so the flush mark only ever rises. No log segment goes
+before everything in it, and everything older, is in tables.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from streambus_storage._compaction_choice import place
 from streambus_storage._errors_io import again, frameless
 from streambus_storage._intervals import flatten, union
 from streambus_storage._jobs import FlushJob, write_memtable
+from streambus_storage._kept_segment import LogPart
 from streambus_storage._levels import VersionEdit
 from streambus_storage._new_tables import new_tables
 from streambus_storage._pacer import Cancelled, Pacer
@@ -31,8 +32,11 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("streambus_storage")
 
+KEPT_SHARE = 0.5
+"""Values stay in a log segment if they make up this share of it; the rest is wasted space."""
+
 RETRY_SECONDS = 0.5
-"""After a failure that may pass, such as a full disk, the flush is tried again so much later."""
+"""The pause before a flush is retried after a transient failure, such as a full disk."""
 
 
 class Flusher:
@@ -43,7 +47,7 @@ class Flusher:
         self._store = store
         self._after = after
         self._failures = 0
-        self._error: StorageError | None = None  # of the last flush
+        self._error: StorageError | None = None  # from the last flush
         self._helper = Helper(store)
         self.worker = store.scheduler.worker("streambus-storage-flush", self._step)
 
@@ -76,7 +80,7 @@ class Flusher:
             store.background_error = self._error = frameless(exc)
             self._failures += 1
             store.scheduler.notify()
-            store.remove_unwanted()  # those that somebody still read when they were given up
+            store.remove_unwanted()  # tables that were still being read when they were dropped
             if store.failure is None:
                 self.worker.wake(RETRY_SECONDS)
             return False
@@ -137,11 +141,12 @@ class Flusher:
         store = self._store
         pacer = self._pacer()
         deleted = self._deleted_since(memtable)
+        part = self._staying_part(memtable)
 
         def write(builder: TableBuilder, tick: Callable[[int], None]) -> None:
             with store.write_lock:
                 moment = memtable.order.moment(is_last=True)
-            write_memtable(memtable, moment, builder, tick, deleted)
+            write_memtable(memtable, moment, builder, tick, deleted, part)
 
         with new_tables(
             store,
@@ -150,11 +155,31 @@ class Flusher:
             clean=memtable.last_sequence,
             write=write,
             helper=self._helper,
-            job=self._job(memtable, deleted),
+            job=self._job(memtable, deleted) if part is None else None,
         ) as tables:
             store.install(lambda version: self._edit(version, memtable, tables), flushed=memtable)
         store.counters.flushes += 1
         store.counters.flush_bytes += sum(table.size for table in tables)
+
+    def _staying_part(self, memtable: MemTable) -> LogPart | None:
+        """Return the memtable's segment, durable, if large values shall stay in it; else None.
+
+        Raises:
+            StorageError: The log could not be synced.
+        """
+        entries, places = memtable.entries, memtable.places
+        if not places:
+            return None
+        length = self._store.segment_length(memtable.segment)
+        size = sum(
+            len(entries[key][1])
+            for key, (sequence, _) in places.items()
+            if entries[key][0] == sequence
+        )
+        if length is None or size < length * KEPT_SHARE:
+            return None
+        self._store.commit.wait(memtable.last_sequence)
+        return LogPart(memtable.segment, length, 0)
 
     def _deleted_since(self, memtable: MemTable) -> tuple[Range, ...]:
         """Return what newer memtables delete by range, once that is durable.

@@ -1,11 +1,12 @@
-"""Reading a tree beside its living writer: one moment of it, and the moments after that.
+"""Reading a tree beside its running writer: one moment of it, and the moments after that.
 
 Rules:
 
-- All files of a moment are opened before any of them is read: what the writer removes meanwhile
-  can still be read. If a file is gone already, the manifest has changed, and is read again.
+- All files of a moment are opened before any of them is read: a file that the writer removes
+  meanwhile can still be read. If a file is gone already, the manifest has changed, and is read
+  again.
 - A failure counts as damage only if the writer has changed nothing since the last attempt.
-- `Follower.catch_up` reads what was appended to the log since, into memtables of its own, and
+- `Follower.catch_up` reads the records appended to the log since, into memtables of its own, and
   takes over the tables that are new. Each record becomes visible whole, in the log's order.
 """
 
@@ -47,11 +48,11 @@ ATTEMPT_SECONDS_MAX = 10.0
 PAUSE_SECONDS = 0.001
 
 UNDISTURBED_ATTEMPTS = 3
-"""What fails so often while nobody writes will fail for ever."""
+"""After this many failures without a concurrent write, an error counts as permanent."""
 
 
 class Moment(NamedTuple):
-    """What a writer changes: if it is the same as before, nobody has written meanwhile.
+    """A fingerprint of the writer's files; it is unchanged if nothing was written.
 
     Attributes:
         manifest: Its number, and where its edits end.
@@ -67,10 +68,10 @@ class Tail:
     """How far a segment of the log was read.
 
     Attributes:
-        seed: Of its records' checksums: tells it from another segment of the same number.
+        seed: The seed of its records' checksums: tells it from another segment of the same number.
         memtable: Holds its writes.
         place: Where the next record begins, and its sequence number; None: nothing was read yet.
-            They change together, so that an interrupted reader goes on where it was.
+            They change together, so that an interrupted reader continues where it was.
     """
 
     seed: int
@@ -82,8 +83,8 @@ class Follower:
     """Shows a tree as its writer leaves it. The store's rotation lock guards catching up.
 
     Attributes:
-        store: What is shown.
-        report: What the opening found in the log.
+        store: The state that readers see.
+        report: The report of the log's recovery.
     """
 
     def __init__(self, directory: str, options: Options) -> None:
@@ -111,7 +112,7 @@ class Follower:
         self.store = self._undisturbed(self._begin)
 
     def _undisturbed(self, attempt: Callable[[], Result]) -> Result:
-        """Return what an attempt returns that no writer has disturbed.
+        """Return the result of an attempt that no writer has disturbed.
 
         Raises:
             WaitTimeoutError: There was none in ten seconds.
@@ -182,11 +183,11 @@ class Follower:
         return store
 
     def catch_up(self) -> None:
-        """Show what the writer has written since.
+        """Make the writer's newer writes visible.
 
         Raises:
             ClosedError: The tree was closed, or another tree has taken its place.
-            StorageError: As for the opening; what was shown before is shown still.
+            StorageError: As for the opening; readers still see the previous state.
         """
         store = self.store
         with store.rotate_lock:
@@ -215,7 +216,7 @@ class Follower:
                 self._read_on(files, segment, tails[segment.number])
 
     def _show(self, store: Store, tables: Tables, sequence: int) -> None:
-        """Make the tails' memtables, and tables, what is read from now on."""
+        """Publish the tails' memtables and these tables to readers."""
         memtables = [tail.memtable for _, tail in sorted(self._tails.items(), reverse=True)]
         with store.write_lock:
             active = memtables[0] if memtables else store.present().active
@@ -225,7 +226,7 @@ class Follower:
     def _read_on(self, files: LogFiles, segment: Segment, tail: Tail) -> None:
         """Store what a segment has gained, up to a record that is not whole yet.
 
-        What follows on a gap does not have the next sequence number, and is left for later.
+        A record after a gap does not have the next sequence number, and is left for later.
         """
         store = self.store
         begin, following = tail.place or (WAL_HEADER_BYTES, store.last_sequence + 1)

@@ -2,9 +2,9 @@
 
 Rules:
 
-- ``_sync_lock`` is held during a sync; who waits for it finds, when it gets it, that the sync
-  it waited for has usually covered its own write. A blocking waiter syncs in its own thread;
-  the sync worker does it for callbacks.
+- ``_sync_lock`` is held during a sync. A thread that waited for the lock usually finds that this
+  sync has covered its own write. A blocking waiter syncs in its own thread; the sync worker does it
+  for callbacks.
 - ``durable`` only rises, and is changed under ``_sync_lock``.
 - A failed sync is final: `fail` is called, and every waiter gets the error.
 - Callbacks run without any lock held.
@@ -31,7 +31,7 @@ logger = logging.getLogger("streambus_storage")
 
 
 class GroupCommit:
-    """See the module's rules.
+    """Shares each sync of the log among all waiting writers.
 
     Attributes:
         durable: Everything up to this sequence number is durable.
@@ -53,8 +53,8 @@ class GroupCommit:
         Args:
             scheduler: Runs the sync worker.
             durable: Everything up to it is durable.
-            unsynced: Returns the last sequence number and the segments that hold what is not
-                synced, oldest first.
+            unsynced: Returns the last sequence number and the segments that hold unsynced writes,
+                oldest first.
             synced: Called after a sync, under the sync lock, with the sequence it reached.
             fail: Called with the error that ends it.
         """
@@ -92,12 +92,12 @@ class GroupCommit:
             raise WaitTimeoutError(f"sequence {sequence} was not durable in {timeout_seconds} s")
         with self._sync_lock:
             self._sync(sequence)
-        self._scheduler.notify()  # those who wait for the lock, but not for ever
+        self._scheduler.notify()  # wake threads that wait for the lock with a timeout
         if self._waiters:
             self._worker.wake()
 
     def _sync(self, sequence: int) -> None:
-        """Sync what was written so far, unless ``sequence`` is durable already. Lock held."""
+        """Sync all writes so far, unless ``sequence`` is durable already. Lock held."""
         if self.durable >= sequence:
             return
         if self.failure is not None:
@@ -134,7 +134,7 @@ class GroupCommit:
             self._worker.wake()
 
     def _step(self) -> bool:
-        """Serve the waiters: sync for the newest, then call those that are served."""
+        """Serve the waiters: sync for the newest, then call all that the sync covers."""
         with self._waiters_lock:
             if not self._waiters:
                 return False
@@ -165,13 +165,13 @@ class GroupCommit:
                 logger.exception("a callback of on_durable raised")
 
     def close(self, failure: StorageError | None) -> None:
-        """Stop the worker. Who still waits gets what is true: durable, or the error.
+        """Stop the worker. Each remaining waiter learns its outcome: durable, or the error.
 
         Args:
             failure: Why the tree had failed, if it had.
         """
         self._worker.stop()
-        with self._sync_lock:  # the files will be closed: what is not durable now, never will be
+        with self._sync_lock:  # the files will be closed: no further write becomes durable
             self.closed = True
             self.failure = self.failure or failure
         self._serve(self.failure or ClosedError("the tree was closed before it was durable"))

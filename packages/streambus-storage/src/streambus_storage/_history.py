@@ -1,4 +1,4 @@
-"""What was written since a transaction began: is anything of it what the transaction has read?
+"""Conflict detection: has any key that a transaction read been written since it began?
 
 Memtables know the sequence number of each write; tables do not. So a memtable that is flushed while
 transactions live is kept for them, a few of them at most.
@@ -19,23 +19,26 @@ if TYPE_CHECKING:
     from streambus_storage._memtable import MemTable
 
 FLUSHED_MAX = 4
-"""Memtables that are kept for transactions. One that lasts longer must be tried again."""
+"""The most memtables kept for transactions. A transaction that outlasts them must retry."""
 
 FIRST_KEYS = 16
 """Most transactions go over a few keys only."""
 
 
 class History:
-    """See the module. Guarded by the tree's write lock, but for the end of a transaction."""
+    """The writes that open transactions may conflict with.
+
+    Guarded by the tree's write lock, except for the end of a transaction.
+    """
 
     def __init__(self) -> None:
         self._begun: list[int] = []  # sequence numbers at which living transactions began
         self._ended: deque[int] = deque()  # those of some that have ended since
         self._flushed: list[MemTable] = []
-        self._forgotten = -1  # what was written up to here nobody knows any more
+        self._forgotten = -1  # writes up to this sequence number are no longer tracked
 
     def begin(self, sequence: int) -> Release:
-        """Keep what is written from now on, until the result is released or dropped."""
+        """Track all writes from now on, until the result is released or dropped."""
         self._forget_ended()
         self._begun.append(sequence)
         ended = self._ended
@@ -65,10 +68,10 @@ class History:
         """Raise `ConflictError` if any of this was written after sequence number ``begun``.
 
         Args:
-            memtables: Those that are not in tables yet.
+            memtables: The memtables that are not flushed yet.
             begun: Where the transaction began.
-            keys: What it has read, or looked for in vain.
-            ranges: What it has scanned.
+            keys: The keys that the transaction has read, found or not.
+            ranges: The ranges that it has scanned.
         """
         if not (keys or ranges):  # it has only written: nothing can have changed under it
             return

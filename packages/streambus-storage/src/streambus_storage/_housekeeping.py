@@ -3,7 +3,7 @@
 - The next log segment is prepared: that takes several syncs, and a writer must not wait for them.
 - The reserve is set aside (`_reserve`).
 - A tree that its block cache can hold is read ahead by the system when it is opened.
-- Tables that lie wholly under range deletes go, without a flush: the deletes are in the log, which
+- Tables that lie wholly under range deletes go, without a flush. The deletes are in the log, which
   is synced first, and an edit of the manifest is all it takes. So space comes back in a tree that
   nobody writes to, and on a disk that is full.
 """
@@ -20,23 +20,27 @@ from streambus_storage._options import LEVELS
 from streambus_storage.errors import DiskFullError, StorageError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from streambus_storage._intervals import Range
     from streambus_storage._levels import TableMeta, Version
     from streambus_storage._store import Store
 
 RETRY_SECONDS = 0.5
-"""After a failure that may pass, such as a full disk, it is tried again so much later."""
+"""The pause before a retry after a transient failure, such as a full disk."""
 
 SWEEP_SECONDS = 1.0
-"""Range deletes are gathered for so long: a sweep costs two syncs."""
+"""How long range deletes are collected before a sweep, which costs two syncs."""
 
 
 class Housekeeper:
     """One worker of a tree; see the module."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, after: Callable[[], None]) -> None:
+        """``after`` is called when a sweep has dropped tables."""
         self._store = store
-        self._error: StorageError | None = None  # of the last step
+        self._after = after
+        self._error: StorageError | None = None  # from the last step
         self._cold = True  # nothing was read ahead yet
         self._swept = 0  # range deletes up to this sequence number were looked at
         self.worker = store.scheduler.worker("streambus-storage-housekeeping", self._step)
@@ -60,7 +64,7 @@ class Housekeeper:
         if self._cold:
             self._cold = False
             self._read_ahead()
-        store.remove_unwanted()  # those that somebody still read when they were given up
+        store.remove_unwanted()  # tables that were still being read when they were dropped
         try:
             self._sweep()
             store.take_reserve()
@@ -88,17 +92,17 @@ class Housekeeper:
                 store.prepared = store.create_segment()
 
     def _read_ahead(self) -> None:
-        """Have a small tree brought into memory: in long runs, not a block at a time as it is read.
+        """Read a small tree into memory in long runs, instead of block by block on demand.
 
-        One that is larger than the block cache is left to its readers: who reads single keys of
-        it wants single blocks, and for a scan the system reads ahead by itself.
+        A table that is larger than the block cache is left to its readers. A point read wants
+        single blocks, and for a scan the system reads ahead by itself.
         """
         store = self._store
         tables = store.present().tables.by_number.values()
         if sum(table.meta.size for table in tables) > store.options.cache_bytes:
             return
         for table in tables:
-            # Whoever reads the table will say what is wrong with it.
+            # A later read of the table reports the error.
             with contextlib.suppress(OSError):
                 file = store.file_system.open_read(table.path)
                 try:
@@ -127,6 +131,7 @@ class Housekeeper:
                     raise
                 store.install(lambda version: self._edit(version, newest))
             store.remove_unwanted()
+            self._after()
         self._swept = newest
 
     def _newest_range_delete(self) -> int:

@@ -1,8 +1,8 @@
 """Ingesting: a bulk load that goes straight into tables, without log and memtable.
 
-The tables are built first, while everybody goes on writing. Then, with writers held off, the
-memtables are flushed (what was written before must lie below the load), the tables get their
-numbers, and one edit of the manifest makes them all visible and durable.
+The tables are built first, while writes continue. Then, with writers held off, the memtables are
+flushed (earlier writes must lie below the load). The tables get their numbers, and one edit of the
+manifest makes them all visible and durable.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 Rules:
 
-- Ranges are half-open, sorted and disjoint. Each carries the sequence number of the newest
-  range delete over it; what is older than that sequence number, and under it, is gone.
+- Ranges are half-open, sorted and disjoint. Each carries the sequence number of the newest range
+  delete over it; older writes in that range are deleted.
 - Immutable: `add` returns a new map, so a reader that holds one sees the deletes of its time
   and no later ones.
 
@@ -22,7 +22,7 @@ Range = tuple[bytes, bytes]
 
 
 class Intervals:
-    """See the module's rules. Falsy when empty."""
+    """An immutable map from deleted ranges to sequence numbers. Falsy when empty."""
 
     __slots__ = ("sequences", "starts", "stops")
 
@@ -85,7 +85,7 @@ class Intervals:
         return Intervals(sorted(rows))
 
     def above(self, sequence: int, start: bytes, stop: bytes) -> list[Range]:
-        """Return what of [start, stop) was deleted after ``sequence``, neighbours joined."""
+        """Return the parts of [start, stop) deleted after ``sequence``, neighbours joined."""
         first, last = self._touched(start, stop)
         found: list[Range] = []
         for index in range(first, last):
@@ -125,7 +125,7 @@ def union(left: list[Range], right: list[Range]) -> list[Range]:
 
 
 def visible(start: bytes, stop: bytes, holes: list[Range]) -> list[Range]:
-    """Return what is left of [start, stop) without the (sorted, disjoint) holes."""
+    """Return the remainder of [start, stop) without the (sorted, disjoint) holes."""
     if not holes:
         return [(start, stop)] if start < stop else []
     left: list[Range] = []
@@ -143,12 +143,12 @@ def visible(start: bytes, stop: bytes, holes: list[Range]) -> list[Range]:
 
 
 def covers(holes: list[Range], start: bytes, stop: bytes) -> bool:
-    """Tell whether [start, stop) lies in one of the (sorted, disjoint) holes."""
+    """Return whether [start, stop) lies in one of the (sorted, disjoint) holes."""
     index = bisect_right(holes, start, key=lambda hole: hole[0]) - 1
     return index >= 0 and stop <= holes[index][1]
 
 
 def inside(holes: list[Range], key: bytes) -> bool:
-    """Tell whether ``key`` lies in one of the (sorted, disjoint) holes."""
+    """Return whether ``key`` lies in one of the (sorted, disjoint) holes."""
     index = bisect_right(holes, key, key=lambda hole: hole[0]) - 1
     return index >= 0 and key < holes[index][1]

@@ -1,8 +1,8 @@
-"""What the background turns into tables: a memtable, or tables that are to be merged.
+"""Background jobs that write tables: the flush of a memtable, and the merge of tables.
 
-The work itself, whoever does it: a worker thread of the tree, or a helper process
-(`_worker_process`), which gets a job by value and reads what it needs from the files. A frozen
-memtable need not be sent: its log segment holds the same writes.
+The same code runs in a worker thread of the tree, or a helper process (`_worker_process`). A helper
+gets a job by value and reads its input from the files. A frozen memtable need not be sent: its log
+segment holds the same writes.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from streambus_storage._cache import BlockCache
+from streambus_storage._kept_segment import InLog, KeptSegment
 from streambus_storage._keys import END_OF_KEYS
 from streambus_storage._memtable import MemTable
 from streambus_storage._merge import Source, merge
@@ -29,7 +30,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_storage._compaction_choice import Merge
+    from streambus_storage._filesystem import FileSystem
     from streambus_storage._intervals import Range
+    from streambus_storage._kept_segment import LogPart
     from streambus_storage._key_order import Moment
     from streambus_storage._levels import TableMeta, Version
     from streambus_storage._merge import Slice
@@ -50,15 +53,17 @@ def write_memtable(
     builder: TableBuilder,
     tick: Callable[[int], None],
     deleted: tuple[Range, ...] = (),
+    part: LogPart | None = None,
 ) -> None:
     """Hand a frozen memtable to a builder: the newest version of each key, deletes included.
 
     Args:
-        memtable: Whoever reads an older moment of the tree holds it, not the tables.
-        moment: What its order returned after it was frozen.
+        memtable: The memtable to write. Readers of an older moment hold it, not the new tables.
+        moment: The key order's moment, taken after the memtable was frozen.
         builder: Gets the entries.
         tick: Called between slices.
-        deleted: What was deleted by range since, durably: it is left out.
+        deleted: The ranges that were durably deleted since; their keys are left out.
+        part: The memtable's segment, if values stay in it.
 
     Raises:
         OSError: Writing failed.
@@ -73,7 +78,26 @@ def write_memtable(
             found = [entry for entry, lives in zip(found, alive, strict=True) if lives]
             keys = [key for key, lives in zip(keys, alive, strict=True) if lives]
         if keys:
-            builder.add(keys, [entry[1] for entry in found])
+            values: list[Any] = [entry[1] for entry in found]
+            if part is not None:
+                for at, key in enumerate(keys):
+                    sequence, offset = memtable.places.get(key, (-1, 0))
+                    if sequence == found[at][0]:
+                        values[at] = InLog(values[at], offset, part)
+            builder.add(keys, values)
+
+
+def single_table(
+    file_system: FileSystem, directory: str, meta: TableMeta, cache: BlockCache, files: OpenFiles
+) -> Table:
+    """Return a table for somebody who reads it apart from its tree, and removes no file."""
+    unwanted: deque[str] = deque()
+    kept = None
+    if meta.log is not None:
+        path = segment_path(directory, meta.log.segment)
+        kept = KeptSegment(file_system, path, meta.log, unwanted, files)
+    path = table_path(directory, meta.number)
+    return Table(file_system, path, meta, cache, unwanted, files, kept)
 
 
 class Merging:
@@ -138,7 +162,7 @@ class Merging:
         return [pair[0] for pair in alive], [pair[1] for pair in alive]
 
     def _filter(self, decide: CompactionFilter, keys: list[bytes], values: list[Any]) -> list[Any]:
-        """Turn what the filter removes into deletes: no older version may come to light."""
+        """Turn filtered entries into deletes, so that no older version reappears."""
         kept: list[Any] = []
         for key, value in zip(keys, values, strict=True):
             if value is None:
@@ -165,12 +189,12 @@ class FlushJob:
     """A memtable to be written by a helper process.
 
     Attributes:
-        directory: Of the tree.
-        options: Of the tree, without what only it can use.
+        directory: The tree's directory.
+        options: The tree's options, except the process-local ones.
         segment: Number of the log segment that holds the memtable's writes.
-        length: Of the segment: what lies behind it a failed append may have left.
-        first_sequence: Of the memtable.
-        last_sequence: Of the memtable.
+        length: The segment's valid length; bytes after it may be left from a failed append.
+        first_sequence: The memtable's first sequence number.
+        last_sequence: The memtable's last sequence number.
         deleted: See `write_memtable`.
     """
 
@@ -218,10 +242,10 @@ class MergeJob:
     """Tables to be merged by a helper process.
 
     Attributes:
-        directory: Of the tree.
-        options: Of the tree, without what only it can use.
-        plan: What to merge.
-        version: What it needs of the version that the plan was made for.
+        directory: The tree's directory.
+        options: The tree's options, except the process-local ones.
+        plan: The tables to merge.
+        version: The part of the plan's version that the merge needs.
     """
 
     directory: str
@@ -235,7 +259,7 @@ class MergeJob:
         levels: list[list[TableMeta]] = [[] for _ in range(LEVELS)]
         for level, table in plan.inputs:
             levels[level].append(table)
-        if any(table.tombstones for _, table in plan.inputs):  # a delete asks what lies below it
+        if any(table.tombstones for _, table in plan.inputs):  # tombstones depend on lower levels
             for level in range(plan.level + 1, LEVELS):
                 levels[level] = version.overlapping(level, plan.lower, plan.upper)
         return cls(directory, options, plan, replace(version, levels=tuple(map(tuple, levels))))
@@ -246,8 +270,7 @@ class MergeJob:
         file_system = self.options.file_system
 
         def make(meta: TableMeta) -> Table:
-            path = table_path(self.directory, meta.number)
-            return Table(file_system, path, meta, cache, deque(), files)
+            return single_table(file_system, self.directory, meta, cache, files)
 
         Merging(self.plan, Tables(self.version, None, make), None).write(builder, tick)
 

@@ -1,10 +1,10 @@
 """The order of a memtable's keys: made late, and only where somebody reads.
 
-Theory of operation: writers append new keys to a list; every `RUN_KEYS` of them are sorted into
-a run. Readers want the order over all runs, but mostly that of a few keys. So all keys are cut
-into spans of about `SPAN_KEYS`, at bounds drawn from a sample of the runs, and a span is merged
-when it is first read, and kept. (200,000 random keys: the first reader pays a millisecond for
-the bounds, each span 0.3 ms once, and ten keys then take 3 µs.)
+Theory of operation: writers append new keys to a list; every `RUN_KEYS` of them are sorted into a
+run. Readers want the order over all runs, but mostly only for a few keys. So all keys are cut into
+spans of about `SPAN_KEYS`, at bounds drawn from a sample of the runs. A span is merged when it is
+first read, and kept. (200,000 random keys: the first reader pays a millisecond for the bounds, each
+span 0.3 ms once, and ten keys then take 3 µs.)
 
 Rules:
 
@@ -47,16 +47,8 @@ KEYS_MAX = 1024
 """Keys of a reader's later slices, which grow by fours."""
 
 
-class Moment(NamedTuple):
-    """Where the keys of one moment are.
-
-    Attributes:
-        runs: Number of runs, from the first on.
-        late: Sorted keys that are in none of them.
-    """
-
-    runs: int
-    late: list[bytes]
+Moment = tuple[int, list[bytes]]
+"""Where the keys of one moment are: the number of runs, and the sorted keys that are in no run."""
 
 
 class _Spans(NamedTuple):
@@ -74,7 +66,7 @@ class _Spans(NamedTuple):
 
 
 class KeyOrder:
-    """See the module's rules.
+    """Keeps a memtable's keys in order, merging them lazily.
 
     Attributes:
         pending: Keys that were added last, in no order.
@@ -100,6 +92,8 @@ class KeyOrder:
         ``is_last``: No more keys will be added, so that all of them may become runs.
         """
         pending, late = self.pending, self._late
+        if not pending and not (late and is_last):
+            return len(self._runs), late
         if pending:
             if len(pending) > INSERTED_MAX:
                 late = sorted(late + pending)
@@ -108,31 +102,35 @@ class KeyOrder:
                 for key in pending:
                     insort(late, key)
         runs = [late] if late and (is_last or len(late) >= LATE_KEYS_MAX) else []
-        moment = Moment(len(self._runs) + len(runs), [] if runs else late)
+        late = [] if runs else late
+        moment = len(self._runs) + len(runs), late
         self._runs += runs  # no call from here on: see the module's last rule
-        self._late, self.pending = moment.late, []
+        self._late, self.pending = late, []
         return moment
 
     def some(
         self, moment: Moment, low: bytes, high: bytes, count: int, *, reverse: bool = False
     ) -> list[bytes]:
-        """Return the first (or last) keys of [low, high), ascending: up to ``count``, 0 at the end.
+        """Return the first (or last) ``count`` keys of [low, high), ascending.
 
-        Fewer than ``count`` do not mean that there are no more.
+        Fewer mean that there are no more.
         """
-        late = moment.late
-        while low < high:
-            begin, end, keys = self._span(moment.runs, low, high, reverse=reverse)
-            keys = _cut(keys, begin, end, count, reverse=reverse)
-            if late:
-                more = _cut(late, begin, end, count, reverse=reverse)
-                if more:  # late keys may be in a run by now, and in the span
-                    keys = [*dict.fromkeys(sorted(keys + more))]
-                    keys = keys[-count:] if reverse else keys[:count]
-            if keys:
-                return keys
-            low, high = (low, begin) if reverse else (end, high)
-        return []
+        runs, late = moment
+        keys: list[bytes] = []
+        begin, end = low, high
+        while begin < end and len(keys) < count:
+            first, stop, span = self._span(runs, begin, end, reverse=reverse)
+            more = _cut(span, begin, end, count - len(keys), reverse=reverse)
+            if reverse:
+                keys, end = more + keys, first
+            else:
+                keys, begin = keys + more, stop
+        if late and len(keys) == count:  # only nearer keys matter, and there is seldom one
+            low, high = (keys[0], high) if reverse else (low, keys[-1])
+        if late and (more := _cut(late, low, high, count, reverse=reverse)):
+            keys = [*dict.fromkeys(sorted(keys + more))]  # a late key may be in a span by now
+            return keys[-count:] if reverse else keys[:count]
+        return keys
 
     def slices(
         self, moment: Moment, low: bytes, high: bytes, count: int, *, reverse: bool = False
@@ -149,7 +147,7 @@ class KeyOrder:
     def _span(
         self, runs: int, low: bytes, high: bytes, *, reverse: bool
     ) -> tuple[bytes, bytes, list[bytes]]:
-        """Return the part of [low, high) in its first (or last) span, and the span's keys."""
+        """Return bounds and keys of the first (or last) span that overlaps [low, high)."""
         while True:
             spans = self._spans
             bounds = spans.bounds
@@ -168,7 +166,7 @@ class KeyOrder:
                         keys += run[start:stop]
                     keys.sort()
                 spans.merged[at] = (keys, runs)
-            return max(low, begin), high if end is None else min(high, end), keys
+            return begin, high if end is None else end, keys
 
     def _within(
         self, first: int, last: int, low: bytes, high: bytes | None
@@ -190,10 +188,10 @@ def _cut(keys: list[bytes], low: bytes, high: bytes, count: int, *, reverse: boo
         stop = bisect_left(keys, high)
         return keys[max(bisect_left(keys, low, 0, stop), stop - count) : stop]
     start = bisect_left(keys, low)
-    found = keys[start : start + count]
-    if found and found[-1] >= high:
-        del found[bisect_left(found, high) :]
-    return found
+    stop = start + count
+    if stop > len(keys) or keys[stop - 1] >= high:
+        stop = bisect_left(keys, high, start, min(stop, len(keys)))
+    return keys[start:stop]
 
 
 def _draw(runs: list[list[bytes]]) -> _Spans:

@@ -1,4 +1,4 @@
-"""Keys: what is allowed, and the arithmetic of their order.
+"""Keys: their limits, and the arithmetic of their order.
 
 Keys are bytes, ordered as bytes. The empty key is allowed, and is the first of all.
 Ranges are half-open, ``start <= key < stop``, everywhere in this package.

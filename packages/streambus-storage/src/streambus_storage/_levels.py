@@ -7,8 +7,8 @@ Rules:
   numbered level is newer.
 - A table holds one version of a key at most. Older versions live only in memtables and tables
   that a snapshot still holds on to.
-- ``holes`` are the range deletes. One with sequence s hides everything under it in the tables
-  whose ``clean`` is less than s: those that were made before the delete.
+- ``holes`` are the range deletes. A hole with sequence s hides its range in all older tables, whose
+  ``clean`` is less than s.
 - No table lies wholly in its holes unless it is being compacted: such a table is dropped, unread.
 """
 
@@ -25,19 +25,22 @@ from streambus_storage._options import LEVELS
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from streambus_storage._kept_segment import LogPart
+
 
 @dataclass(frozen=True, slots=True)
 class TableMeta:
-    """What the manifest knows about a table.
+    """The manifest's description of a table.
 
     Attributes:
         number: Names its file; greater for younger files.
-        size: Of the file, in bytes.
+        size: The file's size, in bytes.
         entries: Number of entries, deletes included.
         tombstones: Deletes among them.
         lower: Its first key.
         upper: The end of its range, exclusive.
         clean: Range deletes up to this sequence number are already carried out in it.
+        log: Its values that stayed in the log; None: there are none.
     """
 
     number: int
@@ -47,9 +50,15 @@ class TableMeta:
     lower: bytes
     upper: bytes
     clean: int
+    log: LogPart | None = None
+
+    @property
+    def weight(self) -> int:
+        """Bytes of its file and of its values in the log: what reading and merging it takes."""
+        return self.size if self.log is None else self.size + self.log.bytes
 
     def overlaps(self, start: bytes, stop: bytes) -> bool:
-        """Tell whether the table's range shares a key with [start, stop)."""
+        """Report whether the table's range shares a key with [start, stop)."""
         return self.lower < stop and start < self.upper
 
 
@@ -76,7 +85,7 @@ class VersionError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Version:
-    """See the module's rules.
+    """The set of tables and range deletes that make up the tree at one time.
 
     Attributes:
         levels: The tables of each level, in the order that the rules give.
@@ -95,8 +104,12 @@ class Version:
                 yield level, table
 
     def level_bytes(self, level: int) -> int:
-        """Return the size of all files of a level."""
-        return sum(table.size for table in self.levels[level])
+        """Return the size of all tables of a level."""
+        return sum(table.weight for table in self.levels[level])
+
+    def kept_segments(self) -> set[int]:
+        """Return the numbers of the log segments in which tables have values."""
+        return {table.log.segment for _, table in self.tables() if table.log is not None}
 
     def overlapping(self, level: int, start: bytes, stop: bytes) -> list[TableMeta]:
         """Return the tables of a level that share a key with [start, stop), in its order."""
@@ -108,7 +121,7 @@ class Version:
         return list(tables[first:last])
 
     def is_empty_between(self, start: bytes, stop: bytes, levels: Iterable[int]) -> bool:
-        """Tell whether no table of these levels shares a key with [start, stop)."""
+        """Report whether no table of these levels shares a key with [start, stop)."""
         return not any(self.overlapping(level, start, stop) for level in levels)
 
     def holes_in(self, table: TableMeta) -> list[Range]:
@@ -135,7 +148,8 @@ class Version:
         """Return the next version.
 
         Raises:
-            VersionError: The edit removes what is not there, or adds an overlap below level 0.
+            VersionError: The edit removes a table that does not exist, or adds an overlap below
+                level 0.
         """
         levels = list(self.levels)
         gone = set(edit.removed)

@@ -1,12 +1,12 @@
-"""How trees end that nobody closes: dropped, at the end of the program, or in a forked child.
+"""Clean-up of unclosed trees: at garbage collection, at exit, and in a forked child.
 
 - A tree that is dropped is closed by a thread of its own: the garbage collector may run within any
   lock. Opening its directory again waits for that.
 - At the end of the program all trees are closed while their threads still run. A tree that is
   closed later, by a destructor or a generator's ``finally``, would wait for frozen threads.
 - A forked child must not write to its parent's files, nor end its parent's lock. Its copy of every
-  tree that is open for writing is closed, without taking a lock (another thread of the parent may
-  have held it at the moment of the fork) and without writing anything.
+  tree that is open for writing is closed. That writes nothing and takes no lock, because another
+  thread of the parent may have held the lock at the fork.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     import threading
 
 EXIT_SECONDS_MAX = 60.0
-"""At the end of the program a tree that another thread is closing is waited for so long."""
+"""How long program exit waits for a tree that another thread is closing."""
 
 logger = logging.getLogger("streambus_storage")
 
@@ -34,7 +34,7 @@ class Life(Protocol):
     """The running parts of a tree, as seen from here.
 
     Attributes:
-        directory: Of the tree.
+        directory: The tree's directory.
         has_threads: Its workers are threads; False: a simulated scheduler runs them.
         ended: Set when everything is closed, and the lock is given back.
     """
@@ -51,7 +51,7 @@ class Life(Protocol):
 
 
 _open: set[weakref.ref[Life]] = set()  # not a WeakSet: another thread may add one while it is read
-_dropped: set[Life] = set()  # those that are being closed because nobody holds them any more
+_dropped: set[Life] = set()  # unreferenced trees that are being closed
 
 
 def watch(life: Life) -> None:
@@ -75,7 +75,7 @@ def drop(life: Life) -> None:
     if life.ended.is_set():
         return
     _dropped.add(life)
-    with contextlib.suppress(RuntimeError):  # no more threads: who opens the directory closes it
+    with contextlib.suppress(RuntimeError):  # no new threads: the next open closes the tree
         _thread.start_new_thread(_close, (life,))
     warnings.warn(f"{life.directory}: a tree was dropped, not closed", ResourceWarning, 2)
 

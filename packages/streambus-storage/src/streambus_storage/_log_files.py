@@ -1,4 +1,4 @@
-"""The files of the write-ahead log, for who reads it back."""
+"""The files of the write-ahead log, opened for replay."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class LogFiles:
     def hold(self, segments: list[Segment]) -> list[int]:
         """Open segments beside a writer, so that they can be read after their names are gone.
 
-        What is appended from now on is not read.
+        Records appended from now on are not read.
 
         Returns:
             Their lengths, newest segment first. They are taken in this order: what an earlier
@@ -55,7 +55,7 @@ class LogFiles:
         return segment_path(self._directory, segment.number)
 
     def read(self, segment: Segment, offset: int, length: int | None = None) -> bytes:
-        """Return what a segment that is held has from ``offset`` on, up to ``length`` bytes.
+        """Read up to ``length`` bytes of a held segment, from ``offset`` on.
 
         Raises:
             StorageIOError: It cannot be read.

@@ -1,4 +1,4 @@
-"""What can be read of a damaged write-ahead log: all sound records, also behind a damaged place."""
+"""Salvage a damaged write-ahead log: read all intact records, also after a damaged place."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class Salvaged(NamedTuple):
-    """What a log still tells.
+    """The writes salvaged from a log.
 
     Attributes:
         memtable: Its writes.
@@ -48,9 +48,9 @@ def salvage_log(
     """Read all that is sound in the log.
 
     Args:
-        file_system: The door.
-        directory: Of the tree.
-        segments: The live ones, oldest first.
+        file_system: The file system.
+        directory: The tree's directory.
+        segments: The live segments, oldest first.
         flushed: Everything up to this sequence number is in tables.
         lose: Called for each place that cannot be read, but not for a tail that was never durable.
     """

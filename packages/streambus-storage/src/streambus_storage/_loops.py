@@ -14,25 +14,34 @@ if TYPE_CHECKING:
 
 def _trio() -> Any:
     """Return the trio module, if it runs the present task."""
-    trio = sys.modules.get("trio")  # whoever runs trio has imported it: we need not depend on it
+    trio = sys.modules.get("trio")  # a program that runs trio has imported it
     return trio if trio is not None and trio.lowlevel.in_trio_run() else None
 
 
 def _asyncio() -> Any:
     """Return the asyncio module. To import it takes as long as to import this package."""
-    return sys.modules["asyncio"]  # whoever runs it has imported it
+    return sys.modules["asyncio"]  # a program that runs it has imported it
 
 
 async def in_thread(function: Callable[[], T]) -> T:
     """Call a function in a worker thread, and wait for it.
 
-    If the wait is cancelled, the function goes on, and its result is lost.
+    If the wait is cancelled, the function continues, and its result is lost.
     """
     if trio := _trio():
         result: T = await trio.to_thread.run_sync(function, abandon_on_cancel=True)
         return result
     other: T = await _asyncio().to_thread(function)
     return other
+
+
+async def in_thread_shielded(function: Callable[[], None]) -> None:
+    """Call a function in a worker thread even if the task is cancelled: for cleaning up."""
+    if trio := _trio():
+        with trio.CancelScope(shield=True):
+            await trio.to_thread.run_sync(function)
+    else:
+        await _asyncio().shield(_asyncio().get_running_loop().run_in_executor(None, function))
 
 
 async def sleep(seconds: float) -> None:

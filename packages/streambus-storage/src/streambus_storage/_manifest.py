@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from streambus_storage._errors_io import translate
 from streambus_storage._manifest_format import (
+    MANIFEST_VERSION,
     ManifestEdit,
     ManifestState,
     apply_edits,
@@ -38,22 +39,31 @@ class Manifest:
     """A manifest that is appended to. Guarded by the tree's manifest lock.
 
     Attributes:
-        number: Of the manifest.
-        state: What its edits add up to.
+        number: The manifest's number.
+        state: The state that results from its edits.
     """
 
     def __init__(
-        self, file_system: FileSystem, directory: str, number: int, state: ManifestState
+        self,
+        file_system: FileSystem,
+        directory: str,
+        number: int,
+        state: ManifestState,
+        *,
+        values_in_log: bool = False,
     ) -> None:
         """Write a new manifest for ``state`` and make it the valid one.
 
+        ``values_in_log``: Edits may bring tables with values in the log (`MANIFEST_VERSION`).
+
         Raises:
-            OSError: That failed; what was valid before is valid still, or this one is.
+            OSError: That failed; either the previous manifest or this one is valid.
         """
         self.number = number
         self.state = state
         self._file_system = file_system
         self._directory = directory
+        self._values_in_log = values_in_log
         self._file = self._write(number)
         self._first_bytes = self._file.size
 
@@ -62,7 +72,10 @@ class Manifest:
         fs, directory = self._file_system, self._directory
         file = fs.create(manifest_path(directory, number))
         try:
-            file.append(encode_manifest_header(number) + encode_edit(self.state.whole(), number))
+            in_log = any(table.log is not None for _, table in self.state.version.tables())
+            version = MANIFEST_VERSION if self._values_in_log or in_log else 1
+            head = encode_manifest_header(number, version)
+            file.append(head + encode_edit(self.state.whole(), number))
             file.sync()
             fs.sync_directory(directory)
             temporary = os.path.join(directory, CURRENT + TEMPORARY)
@@ -104,12 +117,12 @@ class Manifest:
         """Make the appended edits durable.
 
         Raises:
-            OSError: It failed, which is final: nobody knows which state is on the disk.
+            OSError: It failed, which is final: the state on disk is unknown.
         """
         self._file.sync()
 
     def wants_roll(self) -> bool:
-        """Tell whether the manifest has grown enough to be replaced."""
+        """Report whether the manifest has grown enough to be replaced."""
         return self._file.size > max(ROLL_BYTES, 2 * self._first_bytes)
 
     def roll(self) -> int:

@@ -14,12 +14,16 @@ import msgpack
 from xxhash import xxh3_64_intdigest
 
 from streambus_storage._intervals import Intervals
+from streambus_storage._kept_segment import LogPart
 from streambus_storage._levels import TableMeta, Version, VersionEdit, VersionError
 from streambus_storage._options import LEVELS
 from streambus_storage.errors import CorruptionError, FormatVersionError
 
 MANIFEST_MAGIC = b"SBUSMAN\n"
-MANIFEST_VERSION = 1
+MANIFEST_VERSION = 2
+"""In version 1 no table has values in the log. A tree that keeps none there is written in version 1
+still: so an earlier release can open it again."""
+
 _HEADER = struct.Struct("<8sIIQ")
 _CHECKSUM = struct.Struct("<Q")
 MANIFEST_HEADER_BYTES = _HEADER.size + _CHECKSUM.size
@@ -62,7 +66,7 @@ class ManifestEdit:
 
 @dataclass(slots=True)
 class ManifestState:
-    """What the edits add up to.
+    """The state that results from the manifest's edits.
 
     Attributes:
         version: The tables.
@@ -109,9 +113,9 @@ class ManifestState:
         )
 
 
-def encode_manifest_header(number: int) -> bytes:
+def encode_manifest_header(number: int, version: int = MANIFEST_VERSION) -> bytes:
     """Return the first bytes of a manifest."""
-    head = _HEADER.pack(MANIFEST_MAGIC, MANIFEST_VERSION, 0, number)
+    head = _HEADER.pack(MANIFEST_MAGIC, version, 0, number)
     return head + _CHECKSUM.pack(xxh3_64_intdigest(head))
 
 
@@ -120,10 +124,7 @@ def encode_edit(edit: ManifestEdit, number: int) -> bytes:
     version = edit.version
     payload: bytes = msgpack.packb(
         {
-            "add": [
-                [level, t.number, t.size, t.entries, t.tombstones, t.lower, t.upper, t.clean]
-                for level, t in version.added
-            ],
+            "add": [_table_row(level, table) for level, table in version.added],
             "remove": version.removed,
             "delete": [list(row) for row in version.deleted],
             "sequence": version.sequence,
@@ -136,15 +137,29 @@ def encode_edit(edit: ManifestEdit, number: int) -> bytes:
     return _RECORD.pack(xxh3_64_intdigest(payload, number), len(payload)) + payload
 
 
+def _table_row(level: int, table: TableMeta) -> list[Any]:
+    """Return a table with its level; its part of the log stands at the end, if it has any."""
+    row = [
+        level,
+        table.number,
+        table.size,
+        table.entries,
+        table.tombstones,
+        table.lower,
+        table.upper,
+        table.clean,
+    ]
+    return row if table.log is None else [*row, list(table.log)]
+
+
 def decode_manifest(data: bytes, number: int, path: str) -> tuple[ManifestState, int]:
     """Decode a manifest; return the state and where the valid edits end.
 
-    A damaged last edit is taken for one that was being written when the power went: it is left
-    out. (Had it been acknowledged, then a segment or table that it replaced would be missing,
-    which recovery reports.)
+    A damaged last edit counts as torn by a power cut: it is left out. (Had it been acknowledged,
+    then a segment or table that it replaced would be missing, which recovery reports.)
 
     Raises:
-        CorruptionError: Header or first edit are damaged, or one that others follow.
+        CorruptionError: The header, the first edit, or an edit before the last is damaged.
         FormatVersionError: The manifest is of a later format.
     """
     if len(data) < MANIFEST_HEADER_BYTES:
@@ -199,7 +214,7 @@ def _record_at(data: bytes, offset: int, number: int) -> bytes | None:
 
 
 def _any_record_after(data: bytes, offset: int, number: int) -> bool:
-    """Tell whether an undamaged record begins anywhere from ``offset`` on."""
+    """Report whether an undamaged record begins anywhere from ``offset`` on."""
     at = data.find(b"\x88\xa3add", offset)  # how every edit's payload begins
     while at >= 0:
         begin = at - _RECORD.size
@@ -213,7 +228,7 @@ def _edit(fields: Any) -> ManifestEdit:
     """Turn decoded fields into an edit, checking what they hold."""
     added: list[tuple[int, TableMeta]] = []
     for level, *rest in fields["add"]:
-        table = TableMeta(*rest)
+        table = TableMeta(*rest[:7], *(LogPart(*_integers(part)) for part in rest[7:]))
         numbers = (table.number, table.size, table.entries, table.tombstones, table.clean, level)
         if not all(type(value) is int and value >= 0 for value in numbers) or level >= LEVELS:
             raise ValueError(f"a table with the numbers {numbers}")

@@ -1,4 +1,4 @@
-"""What can be written to as a dict can."""
+"""Dict-style writes: item assignment and ``del``."""
 
 from __future__ import annotations
 

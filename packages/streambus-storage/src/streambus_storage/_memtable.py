@@ -1,20 +1,20 @@
-"""The memtable: what was written and is not yet in a table.
+"""The memtable: the writes that are not yet in a table.
 
-Theory of operation: a dict holds the newest version of each key, so a write costs a dict store
-and a list append, whatever the order of the keys. Order is made late and in bulk, see
-`_key_order`. (Measured side by side, random keys: a SortedDict insert 3.0 µs, a dict store with
-sorting in runs 0.6 µs.)
+Theory of operation: a dict holds the newest version of each key. So a write costs a dict store and
+a list append, whatever the order of the keys. Order is made late and in bulk, see `_key_order`.
+(Measured side by side, random keys: a SortedDict insert 3.0 µs, a dict store with sorting in runs
+0.6 µs.)
 
 Rules:
 
 - A version that a live snapshot may see is kept in a chain behind the newer one; all others
   are dropped when they are overwritten. The caller says how new the newest snapshot is.
-- Range deletes are an immutable `Intervals`, replaced as a whole **after** the points of the
-  same batch are in: whoever reads the intervals first and the dict second sees each key
-  either before or after the batch.
+- Range deletes are an immutable `Intervals`, replaced as a whole **after** the points of the same
+  batch are in. A reader that takes the intervals first and the dict second sees each key either
+  before or after the batch.
 - Writing is guarded by the tree's write lock; `newest`, `at` and `slices` are not.
 - A signal's handler may raise wherever something is called, in the middle of a method, too. So
-  what belongs together is changed by operators alone, after all calls.
+  related fields are changed by operators alone, after all calls.
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ if TYPE_CHECKING:
     from streambus_storage._remains import Remains
 
 ENTRY_OVERHEAD_BYTES = 200
-"""What Python needs for an entry: two bytes headers (66), a tuple (56), dict and list slots."""
+"""Python's overhead for an entry: two bytes headers (66), a tuple (56), dict and list slots."""
 
 RANGE_OVERHEAD_BYTES = 16_384
-"""What a range delete counts: high, so that a table never waits for many thousands of them."""
+"""The size charged for a range delete: high, so that a memtable never holds many thousands."""
 
 Entry = tuple[Any, ...]
 """(sequence, value) or (sequence, value, older entry); a None value is a delete."""
 
 
 class MemTable:
-    """See the module's rules.
+    """The newest writes of a tree, in memory.
 
     Attributes:
         segment: Number of the log segment that holds the same writes.
@@ -51,6 +51,8 @@ class MemTable:
         intervals: Range deletes.
         entries: Newest version of each key.
         order: The order of the keys.
+        places: For some keys the sequence number of a version whose value may stay in the log, and
+            where it begins in the segment.
         remains: Where the entries are left at the end; None: they are freed at once.
     """
 
@@ -62,6 +64,7 @@ class MemTable:
         "intervals",
         "last_sequence",
         "order",
+        "places",
         "remains",
         "segment",
     )
@@ -75,6 +78,7 @@ class MemTable:
         self.intervals = Intervals()
         self.entries: dict[bytes, Entry] = {}
         self._range_deletes = 0
+        self.places: dict[bytes, tuple[int, int]] = {}
         self.order = KeyOrder()
 
     def __del__(self) -> None:
@@ -129,7 +133,7 @@ class MemTable:
                 sequence += 1
 
     def delete_range(self, sequence: int, start: bytes, stop: bytes) -> None:
-        """Delete what is older than ``sequence`` in [start, stop)."""
+        """Delete the writes older than ``sequence`` in [start, stop)."""
         self.intervals = self.intervals.add(start, stop, sequence)
         self.bytes += len(start) + len(stop) + RANGE_OVERHEAD_BYTES
         self._range_deletes += 1

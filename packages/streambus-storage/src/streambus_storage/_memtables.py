@@ -1,7 +1,7 @@
 """All memtables of a view as one source, where none of them has range deletes.
 
-Most of what a short scan of several memtables takes is looking up entries that lie nowhere near
-each other in memory. So the keys are merged first, and only those that are handed on are looked up.
+A short scan of several memtables spends most of its time on lookups scattered over memory. So the
+keys are merged first, and only the returned keys are looked up.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from streambus_storage._memtable import MemTable
 
 SPARE_KEYS = 2
-"""Each memtable gives a few keys more than its part of what is wanted."""
+"""Each memtable gives a few keys more than its share of the requested count."""
 
 
 class MemView(NamedTuple):

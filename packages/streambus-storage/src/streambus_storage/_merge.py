@@ -1,11 +1,11 @@
 """Merging sorted sources, a slice at a time.
 
 A slice is ``(keys, values)``: two lists, ascending, beside each other. A source yields slices in
-ascending order, or (for a reverse scan) in descending order of slices, each slice ascending
-within. Merging works on whole slices: up to the smallest of the sources' last keys everything
-is known, so those parts are joined by a dict (newest last, so it wins) and one sort that finds
-runs; where only one source has keys, its slice is handed on untouched. That is 10 to 100 ns per
-key, where a heap takes 300.
+ascending order, or (for a reverse scan) in descending order of slices, each slice ascending within.
+
+Merging works on whole slices. All keys are known up to the smallest of the sources' last keys. A
+dict joins those parts (newest last, so it wins), and one sort orders them. If only one source has
+keys, its slice passes through untouched. That is 10 to 100 ns per key, where a heap takes 300.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ Slice = tuple[list[bytes], list[Any]]
 
 
 class PlainSlice(tuple[list[bytes], list[Any]]):
-    """A slice whose values are all bytes: nobody has to look at each of them again."""
+    """A slice whose values are all bytes, so they need no further check."""
 
     __slots__ = ()
 
@@ -121,7 +121,7 @@ def _edge(heads: list[_Head], *, reverse: bool) -> bytes | None:
 
 
 def _step_forward(heads: list[_Head], edge: bytes) -> list[tuple[int, Slice]]:
-    """Take from all heads what is up to ``edge``."""
+    """Take from all heads the entries up to ``edge``."""
     parts: list[tuple[int, Slice]] = []
     for head in heads:
         cut = bisect_right(head.keys, edge, head.low, head.high)
@@ -132,7 +132,7 @@ def _step_forward(heads: list[_Head], edge: bytes) -> list[tuple[int, Slice]]:
 
 
 def _step_back(heads: list[_Head], edge: bytes) -> list[tuple[int, Slice]]:
-    """Take from all heads what is from ``edge`` on."""
+    """Take from all heads the entries from ``edge`` on."""
     parts: list[tuple[int, Slice]] = []
     for head in heads:
         cut = bisect_left(head.keys, edge, head.low, head.high)

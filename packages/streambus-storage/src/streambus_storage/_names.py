@@ -11,7 +11,7 @@ CURRENT = "CURRENT"
 TEMPORARY = ".tmp"
 RESERVE = "RESERVE"
 DAMAGED = ".damaged"
-"""What a repair adds to the names of files that it could not read whole."""
+"""The suffix that a repair adds to the names of damaged files."""
 
 _SEGMENT = re.compile(r"(\d{6,})\.wal")
 _TABLE = re.compile(r"(\d{6,})\.sst")

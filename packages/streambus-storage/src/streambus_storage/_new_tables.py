@@ -33,17 +33,17 @@ def new_tables(
     """Make tables and yield them; within the block they are installed.
 
     Args:
-        store: Of the tree.
+        store: The tree's shared state.
         operation: For an error: flush or compaction.
-        pacer: Says when the work is to end without a result, and slows it.
-        clean: Of the new tables.
+        pacer: Throttles the work, and may cancel it.
+        clean: The value of `TableMeta.clean` for the new tables.
         write: Hands the entries to a builder, here.
         helper: Is asked first, if there is a job for it.
         job: The same work for the helper; None: it is done here.
 
     Raises:
         StorageError: It failed. No table is left, unless the manifest may name them.
-        Cancelled: As the pacer said; no table is left.
+        Cancelled: The pacer cancelled the work; no table is left.
     """
     tables: list[TableMeta] = []
     try:

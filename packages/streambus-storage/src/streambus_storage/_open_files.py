@@ -1,6 +1,6 @@
-"""How many table files may be open at once: a process has a limit, and others want of it too.
+"""The limit on open table files: the process's descriptors are shared with other code.
 
-A table whose turn has come gives up its handle: who is reading from it holds it until the read is
+An evicted table gives up its handle. A thread that is reading from it holds it until the read is
 done, and the next read opens it again.
 """
 

@@ -25,7 +25,7 @@ LEVELS = 6
 
 
 class FilterVerdict(enum.Enum):
-    """What a compaction filter decides about one entry."""
+    """A compaction filter's decision about one entry."""
 
     KEEP = "keep"
     REMOVE = "remove"
@@ -68,48 +68,53 @@ class Options:
     """How a tree behaves. Immutable; any of it may differ from one opening to the next.
 
     Attributes:
-        memtable_bytes: Size at which the memtable is frozen and flushed, ≥ 1 KiB. Keys and
-            values count, plus what Python needs for each entry.
+        memtable_bytes: Size at which the memtable is frozen and flushed, ≥ 1 KiB. Keys and values
+            count, plus Python's overhead for each entry.
         memtables_max: Frozen memtables that may wait for their flush before writers stall, ≥ 1.
         block_bytes: Target size of a table's block, ≥ 64. Larger blocks scan faster and make a
             cold point read dearer.
         raw_value_bytes: Values at least this long, ≥ 64, lie raw and contiguous in the table,
             outside of blocks, so that `LSMTree.locate` can name their place.
+        raw_values_in_log: Raw values are not copied into a table. They stay in the segment of the
+            log that they were written to, if they are at least half of it. So large values are
+            written once. The price: a segment stays until its last table is gone. Compaction
+            empties segments that are less than half used. So deleting a partition that shares
+            segments frees space late, or partly. Half of `memtable_bytes` is kept back on the disk
+            for that, see `reserve_bytes`.
         table_bytes: Target size of a table file, ≥ 1 KiB.
         partition_bytes: A partition's entries get table files of their own, when a file would
             hold at least this many bytes of it, ≥ 1. Below it, neighbours share files.
         level0_trigger: Overlap depth of level 0 at which it is merged, ≥ 1. Depth, not
             number of files: disjoint files cost a reader nothing.
-        level0_slow: Overlap depth from which on writers are held to a rate: 64 MiB/s at first,
-            and less with each table more, so that compaction keeps up. See `_pressure`.
+        level0_slow: Overlap depth at which writers are throttled: 64 MiB/s at first, and less with
+            each further table, so that compaction keeps up. See `_pressure`.
         level0_stop: Overlap depth at which writes wait.
         level1_bytes: Target size of level 1; each level below holds `level_multiplier` times
             as much.
         level_multiplier: See `level1_bytes`, ≥ 2.
         holes_max: Holes that range deletes may leave in one table before it is rewritten, ≥ 1.
         filter_bits_per_key: Size of the bloom filters, 0 (none) to 32; 10 lets about 2 % through.
-        cache_bytes: Limit of the block cache, ≥ 0. Blocks count as stored, and decoded ones
-            with what Python needs for each entry.
-        open_files_max: Table files open at once, ≥ 1; one that is read again is opened again.
+        cache_bytes: Limit of the block cache, ≥ 0. Blocks count as stored, and decoded ones with
+            Python's overhead for each entry.
+        open_files_max: Table files open at once, ≥ 1; a closed file is reopened when it is read.
         compression: None, ``"lz4"`` or ``"zstd"`` for blocks (never for raw values); needs the
             extra ``streambus-storage[compression]``. Tables written otherwise stay readable.
         compaction_filter: Decides which entries compaction removes. It must be deterministic.
-            What it removes may come out of reads at any time, and only of reads of views
-            opened later.
+            Removed entries may disappear from reads at any time, but only in views that are opened
+            later.
         key_partitioner: Output files are split where its result changes; see
             `partition_bytes`.
         compaction_bytes_per_second: Limit for reads and writes of compaction; None: no limit.
         slice_seconds: Background work holds the interpreter for about this long at a time,
             before it lets other threads run.
-        reserve_bytes: Room kept back on the disk, ≥ 0, 0 for none. When the disk is full it lets
-            range deletes through, and the tables under them go; see docs/storage.md.
-        helper_processes: Large flushes and merges are done by helper processes, one for each of the
-            two, which come when they are needed and go when they are idle: the interpreter that
-            the tree lives in is then free for others. Off, or where a helper cannot work (the
-            file system or the scheduler is not the real one, the key partitioner cannot be
-            pickled, there is a compaction filter for a merge): worker threads do it all.
+        reserve_bytes: Room kept back on the disk at least, ≥ 0, 0 for none. When the disk is full
+            it lets range deletes through, and the tables under them go; see docs/storage.md.
+        helper_processes: Run large flushes and merges in two helper processes, which frees the
+            tree's interpreter. The helpers start on demand, and exit when idle. Worker threads do
+            the work if this is off, or if a helper cannot. A helper needs the real file system and
+            scheduler, a picklable key partitioner, and for merges no compaction filter.
         stall_seconds_max: A stalled write fails with `WriteStallError` after so long. 0: no write
-            ever waits; one that would have to, be it for its turn at a lower rate, is refused.
+            ever waits; a write that would have to, even for its turn at a lower rate, is refused.
         automatic_compaction: Off: only `LSMTree.compact` compacts.
         file_system: The door to the disk.
         randomness: The door to randomness: salts that keep the records of one log segment from
@@ -119,8 +124,9 @@ class Options:
 
     memtable_bytes: int = 64 * MIB
     memtables_max: int = 4
-    block_bytes: int = 16 * 1024
+    block_bytes: int = 8 * 1024
     raw_value_bytes: int = 4096
+    raw_values_in_log: bool = False
     table_bytes: int = 64 * MIB
     partition_bytes: int = 256 * 1024
     level0_trigger: int = 4
@@ -149,7 +155,8 @@ class Options:
         """Refuse values of a wrong type or out of range.
 
         Raises:
-            InvalidTypeError: A number is none, a function cannot be called.
+            InvalidTypeError: A numeric option is not a number, or a function option is not
+                callable.
             InvalidArgumentError: A value is out of the range that its description gives.
         """
         for name, least in _LEAST.items():
@@ -159,6 +166,9 @@ class Options:
                 raise InvalidTypeError(f"{name} must be a number, not {value!r}")
             if not value >= least:  # so that NaN is refused, too
                 raise InvalidArgumentError(f"{name} must be at least {least}, not {value!r}")
+        for name in ("automatic_compaction", "helper_processes", "raw_values_in_log"):
+            if not isinstance(getattr(self, name), bool):
+                raise InvalidTypeError(f"{name} must be True or False, not {getattr(self, name)!r}")
         for name in ("compaction_filter", "key_partitioner"):
             value = getattr(self, name)
             if value is not None and not callable(value):

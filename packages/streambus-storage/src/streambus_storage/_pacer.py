@@ -1,8 +1,8 @@
 """Pacing of background work: short slices, a limit on bytes per second, and a way to stop it.
 
-Python threads share one interpreter lock, and a thread that wants it waits for up to the
-switch interval (5 ms). Background work therefore gives it up by itself: after every slice it
-sleeps for a moment, long enough that a waiting thread wakes up and gets it.
+Python threads share one interpreter lock, and a thread that wants it waits for up to the switch
+interval (5 ms). Background work therefore gives it up by itself. After every slice it sleeps for a
+moment, long enough that a waiting thread wakes up and gets it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ YIELD_SECONDS = 0.000_1
 
 
 class Cancelled(Exception):  # noqa: N818 - not an error: the tree is closing
-    """Raised by `Pacer.tick` when the work is to end without a result."""
+    """Raised by `Pacer.tick` when the work is cancelled."""
 
 
 class Pacer:

@@ -1,4 +1,4 @@
-"""Keys under a prefix that nobody sees: views of a part of a tree, and named trees within one.
+"""Keys under a hidden prefix: views of a part of a tree, and named trees within one.
 
 A named tree is the keys under ``0xff``, its name as UTF-8, ``0xff``. UTF-8 has no byte ``0xff``, so
 no such prefix begins another, and a name can be read off any key.
@@ -20,7 +20,7 @@ FRAME = b"\xff"
 
 
 class Divisible(Generic[View]):
-    """What has views of its parts. Subclasses say how one is made."""
+    """A store that offers views of its parts. Subclasses say how one is made."""
 
     __slots__ = ()
 
@@ -49,7 +49,10 @@ def named_prefix(name: str) -> bytes:
         raise InvalidTypeError(f"a tree's name must be text, not {type(name).__name__}")
     if not name:
         raise InvalidArgumentError("a tree's name must not be empty")
-    return FRAME + name.encode() + FRAME
+    try:
+        return FRAME + name.encode() + FRAME
+    except UnicodeEncodeError as exc:
+        raise InvalidArgumentError(f"a tree's name must be valid UTF-8, unlike {name!r}") from exc
 
 
 def name_of(key: bytes) -> str | None:

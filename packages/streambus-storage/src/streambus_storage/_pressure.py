@@ -2,9 +2,9 @@
 
 Theory of operation. Level 0 is the buffer between writers and compaction: each flush makes it
 deeper, each merge shallower again. From `level0_slow` on writers are held to a rate, which halves
-`HALVINGS` times on the way to `level0_stop`. So a load at full speed settles at the depth at
-which it is as fast as compaction; writers become slower, not still, and none of them waits for
-long. Only what even that does not hold back waits, at `level0_stop`.
+`HALVINGS` times on the way to `level0_stop`. So a load at full speed settles at the depth at which
+it is as fast as compaction. Writers slow down but do not stop, and none waits long. If even that is
+not enough, writes stall at `level0_stop`.
 
 A write pays for the one before it: it waits until that would be through at the rate. Waits shorter
 than `LUMP_SECONDS` are put off until they have added up.
@@ -35,7 +35,7 @@ WAIT_SECONDS_MAX = 1.0
 """No write waits longer than this for its turn, however large the one before it was."""
 
 WRITE_BYTES = 64
-"""What a write costs beside its key and value: an entry in a block, an index, a filter."""
+"""A write's overhead beside its key and value: an entry in a block, an index, a filter."""
 
 
 class Pressure(IntEnum):
@@ -47,7 +47,7 @@ class Pressure(IntEnum):
 
 
 class Pace(NamedTuple):
-    """What writers have to expect.
+    """The limit that currently applies to writers.
 
     Attributes:
         pressure: Whether they are held back.
@@ -63,7 +63,7 @@ STANDING = Pace(Pressure.STOP, math.inf)
 
 
 def is_overfull(state: TreeState | None, options: Options) -> bool:
-    """Tell whether the memtable has twice its size: the next segment is not ready in time."""
+    """Report whether the memtable has twice its size: the next segment is not ready in time."""
     return state is not None and state.active.bytes >= 2 * options.memtable_bytes
 
 
@@ -71,8 +71,8 @@ def measure(state: TreeState | None, options: Options, *, prepared: bool) -> Pac
     """Compute how far the background is behind.
 
     Args:
-        state: The present one; None: the tree is closed.
-        options: Of the tree.
+        state: The tree's current state; None: the tree is closed.
+        options: The tree's options.
         prepared: The next log segment is there.
     """
     if state is None:
@@ -86,7 +86,7 @@ def measure(state: TreeState | None, options: Options, *, prepared: bool) -> Pac
         if deepest >= options.level0_stop:
             return STANDING
         if deepest >= options.level0_slow:
-            # What waits for its flush will lie on top.
+            # Each frozen memtable will add a table on top of level 0.
             above = deepest + len(state.frozen) - options.level0_slow
             share = min(1.0, above / (options.level0_stop - options.level0_slow))
             return Pace(Pressure.SLOW, BYTES_PER_SECOND_MAX / 2 ** (HALVINGS * share))
@@ -94,7 +94,7 @@ def measure(state: TreeState | None, options: Options, *, prepared: bool) -> Pac
 
 
 class Dues:
-    """What the last writes still owe. Pure; of several writers at once one may go unpaid."""
+    """The delay that recent writes still owe. Pure; of concurrent writers, one may go uncharged."""
 
     __slots__ = ("_paid",)
 
@@ -102,11 +102,11 @@ class Dues:
         self._paid = 0.0  # the time at which all of it is through
 
     def seconds(self, now: float) -> float:
-        """Return how long the next write has to wait; 0: it may go on."""
+        """Return how long the next write has to wait; 0: it may proceed."""
         left = self._paid - now
         return min(left, WAIT_SECONDS_MAX) if left >= LUMP_SECONDS else 0.0
 
     def add(self, size: int, pace: Pace, now: float) -> None:
-        """Note that a write of ``size`` bytes goes on ``now``."""
+        """Note that a write of ``size`` bytes is admitted ``now``."""
         seconds = (size + WRITE_BYTES) / pace.bytes_per_second
         self._paid = min(max(self._paid, now) + seconds, now + WAIT_SECONDS_MAX)

@@ -1,4 +1,4 @@
-"""What everything that can be read has in common: a tree, a snapshot, a transaction, their views.
+"""The read interface that trees, snapshots, transactions and their views share.
 
 The subclass says which moment is read (`Readable._capture`), and how one key is found in it
 (`Readable._find`).
@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 
 
 class Readable:
-    """See the module.
+    """The read methods of a tree, a snapshot, a transaction or a view.
 
     Attributes:
-        _prefix: All keys have it, and nobody outside sees it.
+        _prefix: The prefix of all keys, hidden from callers.
     """
 
     __slots__ = ()
@@ -38,7 +38,7 @@ class Readable:
     _prefix = b""
 
     def _capture(self, low: bytes, high: bytes) -> Capture:
-        """Return the moment that is read, for somebody who reads [low, high)."""
+        """Capture the state for a read of [low, high)."""
         raise NotImplementedError  # pragma: no cover - each subclass has its own
 
     def _find(self, key: bytes) -> Any:
@@ -57,8 +57,8 @@ class Readable:
         Raises:
             InvalidTypeError: The key is not bytes-like.
             InvalidArgumentError: It is too long.
-            ClosedError: What is read was closed.
-            CorruptionError: What holds the key is damaged.
+            ClosedError: The tree, snapshot or transaction was closed.
+            CorruptionError: The file that holds the key or its value is damaged.
             StorageIOError: It cannot be read.
         """
         value = self._find(prefixed_key(self._prefix, key))
@@ -112,8 +112,8 @@ class Readable:
             CorruptionError: While iterating: a block is damaged. It never looks like the end.
         """
         low, high = prefixed_bounds(self._prefix, start, stop, prefix)
-        shape = Shape(reverse, _as_limit(limit), True, len(self._prefix))
-        return Scan(self._capture(low, high), low, high, shape)
+        shape = Shape(reverse, as_limit(limit), True, len(self._prefix))
+        return self._scan(low, high, shape)
 
     def keys(
         self,
@@ -129,12 +129,24 @@ class Readable:
         Values of `Options.raw_value_bytes` and more are not read.
         """
         low, high = prefixed_bounds(self._prefix, start, stop, prefix)
-        shape = Shape(reverse, _as_limit(limit), False, len(self._prefix))
+        shape = Shape(reverse, as_limit(limit), False, len(self._prefix))
+        return self._scan(low, high, shape)
+
+    def _scan(self, low: bytes, high: bytes, shape: Shape) -> Scan[Any]:
+        """Return a scan of [low, high). A subclass may know a shorter way for a few entries."""
         return Scan(self._capture(low, high), low, high, shape)
 
     def __iter__(self) -> Iterator[bytes]:
         """Iterate over all keys, as a dict does."""
         return iter(self.keys())
+
+    def items(self) -> Scan[Pair]:
+        """Iterate over all entries, as a dict does; `scan` takes a range."""
+        return self.scan()
+
+    def values(self) -> Iterator[bytes]:
+        """Iterate over all values in the order of their keys; raises as `scan`."""
+        return (value for _, value in self.scan())
 
     def __reversed__(self) -> Iterator[bytes]:
         return iter(self.keys(reverse=True))
@@ -218,7 +230,7 @@ class Readable:
             return next(scan, None)
 
 
-def _as_limit(limit: object) -> int | None:
+def as_limit(limit: object) -> int | None:
     """Check the limit of a scan."""
     if limit is None:
         return None

@@ -1,4 +1,4 @@
-"""Opening a directory: from what lies there to a `Store`, or a typed error.
+"""Opening a directory: from its files to a `Store`, or a typed error.
 
 Order of an opening for writing:
 
@@ -19,7 +19,7 @@ import contextlib
 import os
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_storage._directories import make_durable_directory
+from streambus_storage._directories import make_durable_directory, sync_names_above
 from streambus_storage._errors_io import translate
 from streambus_storage._following import Follower
 from streambus_storage._locking import lock_directory
@@ -33,7 +33,7 @@ from streambus_storage._names import (
     sort_names,
     table_path,
 )
-from streambus_storage._reserve import Reserve
+from streambus_storage._reserve import Reserve, reserve_bytes_of
 from streambus_storage._store import Store
 from streambus_storage._wal_format import WAL_HEADER_BYTES, WalRecord, decode_record, wal_seed
 from streambus_storage._wal_reader import RecoveryReport, Replayed, replay
@@ -55,9 +55,9 @@ class Opened(NamedTuple):
 
     Attributes:
         store: Its state.
-        report: What recovery found.
+        report: The recovery's findings.
         lock: Held until the tree is closed; None: read-only.
-        follower: Shows what a writer writes later; None: the tree is open for writing.
+        follower: Follows another process's writes; None: the tree is open for writing.
     """
 
     store: Store
@@ -83,7 +83,8 @@ def open_store(
     if read_only:
         follower = Follower(path, options)
         return Opened(follower.store, follower.report, None, follower)
-    if not fs.exists(path):
+    is_made = not fs.exists(path)
+    if is_made:
         if not create:
             raise NotATreeError(path, "there is no such directory")
         with translate(path, "create"):
@@ -92,11 +93,14 @@ def open_store(
         listing = sort_names(fs.list_directory(path))
     if not listing.has_current:
         _check_fresh(fs, path, listing, create=create)
+        if not is_made:
+            with translate(path, "sync"):
+                sync_names_above(fs, path)
     elif error_if_exists:
         raise TreeExistsError(path)
     lock = lock_directory(fs, path)
     try:
-        reserve = Reserve(fs, path, options.reserve_bytes, held=listing.has_reserve)
+        reserve = Reserve(fs, path, reserve_bytes_of(options), held=listing.has_reserve)
         try:
             return _open_locked(path, options, lock, reserve, create=create)
         except DiskFullError:
@@ -111,7 +115,7 @@ def open_store(
 def _check_fresh(fs: FileSystem, path: str, listing: Listing, *, create: bool) -> None:
     """Decide whether a directory without CURRENT may become a tree.
 
-    What an interrupted creation leaves is fine. Tables or log records without CURRENT are a
+    Leftovers of an interrupted creation are fine. Tables or log records without CURRENT are a
     damaged tree, and other files somebody else's.
     """
     if listing.foreign:
@@ -157,6 +161,12 @@ def _open_locked(
     ]
     if missing:
         raise CorruptionError(table_path(path, missing[0]), 0, "a table is missing")
+    kept = state.version.kept_segments()
+    if not kept <= set(listing.segments):
+        lost = segment_path(path, min(kept - set(listing.segments)))
+        raise CorruptionError(
+            lost, 0, "a segment of the log that holds values of tables is missing"
+        )
     with translate(path, "recover"):
         for segment, end in replayed.ends.items():
             if state.segments[segment].sealed is None:
@@ -172,7 +182,13 @@ def _open_locked(
         state.next_segment += 1
         state.segments[active.number] = Segment(active.number)
         try:
-            manifest = Manifest(fs, path, max([number, *listing.manifests]) + 1, state)
+            manifest = Manifest(
+                fs,
+                path,
+                max([number, *listing.manifests]) + 1,
+                state,
+                values_in_log=options.raw_values_in_log,
+            )
         except BaseException:
             active.file.close()
             raise
@@ -210,11 +226,12 @@ def remove_orphans(
     manifest: int,
     report: RecoveryReport,
 ) -> None:
-    """Remove files that belong to nothing. What cannot be removed waits for the next open."""
+    """Remove unreferenced files. The next open retries any failed removal."""
     tables = {table.number for _, table in state.version.tables()}
+    segments = state.segments.keys() | state.version.kept_segments()
     orphans = [
         *(table_path(path, number) for number in listing.tables if number not in tables),
-        *(segment_path(path, n) for n in listing.segments if n not in state.segments),
+        *(segment_path(path, n) for n in listing.segments if n not in segments),
         *(manifest_path(path, n) for n in listing.manifests if n != manifest),
         *(os.path.join(path, name) for name in listing.temporary),
     ]

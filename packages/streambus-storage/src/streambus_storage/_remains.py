@@ -1,4 +1,4 @@
-"""What memtables and tables leave in memory when the last of their readers lets go.
+"""Frees the memory of released memtables and tables in slices.
 
 A dict of a hundred thousand entries, or the cached blocks of a table, are freed by one call that
 holds the interpreter for tens of milliseconds. So they are left here, and a worker takes them
@@ -36,7 +36,7 @@ class Remains:
     def clear(self, tick: Callable[[int], None]) -> None:
         """Free everything, in slices with a ``tick`` after each.
 
-        What a tick raises is passed on; the rest stays.
+        If a tick raises, the exception propagates and the rest is not freed yet.
         """
         while True:
             try:

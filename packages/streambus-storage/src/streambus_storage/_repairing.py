@@ -1,4 +1,4 @@
-"""`repair`: makes a damaged tree open again, and tells what is lost.
+"""`repair`: makes a damaged tree open again, and reports the losses.
 
 Rules:
 
@@ -12,22 +12,23 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections import deque
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_storage._cache import BlockCache
+from streambus_storage._data_block import RawValue
 from streambus_storage._directories import as_path
 from streambus_storage._errors_io import translate
 from streambus_storage._intervals import flatten
-from streambus_storage._jobs import write_memtable
+from streambus_storage._jobs import single_table, write_memtable
+from streambus_storage._kept_segment import LogPart
 from streambus_storage._keys import successor
 from streambus_storage._levels import TableMeta, Version, VersionEdit
 from streambus_storage._locking import lock_directory
 from streambus_storage._log_salvage import salvage_log
 from streambus_storage._manifest import Manifest, load
 from streambus_storage._manifest_format import ManifestState, Segment
-from streambus_storage._names import DAMAGED, Listing, sort_names, table_path
+from streambus_storage._names import DAMAGED, Listing, segment_path, sort_names, table_path
 from streambus_storage._open_files import OpenFiles
 from streambus_storage._options import Options
 from streambus_storage._recovery import remove_orphans
@@ -49,10 +50,10 @@ class Loss(NamedTuple):
     Attributes:
         path: The file.
         offset: In bytes.
-        lower: No key of what is lost is less; None: unknown.
+        lower: A lower bound of the lost keys; None if unknown.
         upper: No key of it is greater; None: unknown.
         entries: Number of lost entries, deletes included; None: unknown.
-        reason: What was found.
+        reason: A description of the damage.
     """
 
     path: str
@@ -65,18 +66,18 @@ class Loss(NamedTuple):
 
 @dataclass(slots=True)
 class RepairReport:
-    """What a repair did. Truthy if nothing is lost.
+    """The result of a repair. Truthy if nothing is lost.
 
-    Where entries are lost, older versions of the same keys may have come to light, also of keys
-    that had been deleted.
+    Where entries are lost, older versions of the same keys may have reappeared, also of keys that
+    had been deleted.
 
     Attributes:
         tables: Tables that are sound.
         rewritten: Tables of which only a part could be read.
         log_entries: Writes that were taken over from the log.
-        guessed: The manifest could not be read. The age of tables was guessed by their numbers,
-            and deletes of ranges are lost: look at what you know.
-        lost: What could not be read.
+        guessed: The manifest could not be read. The age of tables was guessed by their numbers, and
+            deletes of ranges are lost. Check the data.
+        lost: The places that could not be read.
         damaged: Names of the damaged files, which are kept for you to look at or remove.
     """
 
@@ -98,10 +99,10 @@ def repair(path: str | os.PathLike[str], options: Options | None = None) -> Repa
 
     Args:
         path: The directory.
-        options: Of the tree.
+        options: The tree's options.
 
     Raises:
-        InvalidTypeError, InvalidArgumentError: The path is no path.
+        InvalidTypeError, InvalidArgumentError: The path is not valid.
         NotATreeError: The directory has no file of a tree.
         LockedError: It is open for writing.
         FormatVersionError: A file is of a later format.
@@ -137,7 +138,7 @@ class _Repair:
         self._made: list[str] = []
 
     def run(self) -> RepairReport:
-        """Read everything, write what is missing, and switch to the new manifest."""
+        """Read everything, write the missing files, and switch to the new manifest."""
         state = self._state()
         self._next_table = max(self._next_table, state.next_table)
         try:
@@ -153,7 +154,7 @@ class _Repair:
         return self._report
 
     def _state(self) -> ManifestState:
-        """Return what the manifest says, or what the files alone tell."""
+        """Return the manifest's state, or reconstruct it from the files."""
         try:
             return load(self._fs, self._directory)[0]
         except (CorruptionError, StorageIOError):
@@ -167,7 +168,7 @@ class _Repair:
         return ManifestState(version=Version().apply(VersionEdit(added=found)))
 
     def _described(self, number: int) -> TableMeta:
-        """Return what the manifest would say of a table."""
+        """Reconstruct a table's manifest entry."""
         path = table_path(self._directory, number)
         with translate(path, "read"):
             file = self._fs.open_read(path)
@@ -184,11 +185,28 @@ class _Repair:
             lower = table.columns(0, keep=False).keys[0]
         except CorruptionError:
             lower = b""
-        return replace(meta, lower=lower, upper=upper)
+        return replace(meta, lower=lower, upper=upper, log=self._log_part(table))
+
+    def _log_part(self, table: Table) -> LogPart | None:
+        """Find a table's values in the log, from the references in its blocks."""
+        found: dict[int, int] = {}
+        for number in range(len(table.index().offsets)):
+            with contextlib.suppress(CorruptionError):  # `_salvage` will find it, too
+                for value in table.columns(number, keep=False).values:
+                    if type(value) is RawValue and value.segment:
+                        found[value.segment] = found.get(value.segment, 0) + value.length
+        if not found:
+            return None
+        segment, size = found.popitem()
+        length = 0
+        with contextlib.suppress(OSError):  # it is missing: `_salvage` will find that, too
+            file = self._fs.open_read(segment_path(self._directory, segment))
+            length = file.size()
+            file.close()
+        return LogPart(segment, length, size)
 
     def _table(self, meta: TableMeta) -> Table:
-        path = table_path(self._directory, meta.number)
-        return Table(self._fs, path, meta, BlockCache(0), deque(), OpenFiles(1))
+        return single_table(self._fs, self._directory, meta, BlockCache(0), OpenFiles(2))
 
     # -- tables ------------------------------------------------------------------------------
 
@@ -250,6 +268,7 @@ class _Repair:
                     value = Pending(table, value).read()
                 except (CorruptionError, StorageIOError) as exc:
                     self._lose(exc, key, key, 1)
+                    self._keep(exc.path)
                     continue
             keys.append(key)
             values.append(value)
@@ -279,7 +298,10 @@ class _Repair:
             self._keep(exc.path)
 
         if self._report.guessed:
-            segments = [Segment(number) for number in self._listing.segments]
+            # Flushes go in order: of the segments that tables refer to, only the newest can have an
+            # interrupted flush.
+            flushed = sorted(version.kept_segments())[:-1]
+            segments = [Segment(n) for n in self._listing.segments if n not in flushed]
         else:
             segments = [state.segments[number] for number in sorted(state.segments)]
         log = salvage_log(self._fs, self._directory, segments, version.sequence, lose)
@@ -324,4 +346,4 @@ class _Repair:
 
 
 def _no_tick(size: int) -> None:
-    """Nobody waits for the interpreter: a repair is all that is done."""
+    """Do not pause: nothing else runs during a repair."""

@@ -1,9 +1,9 @@
 """Room kept back for the day on which the disk is full.
 
-To give space back, a tree needs a little: a record in the log that says what is deleted, and an
-edit of the manifest that drops the tables. RESERVE is an empty file for which room is set aside
-on the disk. It is removed when a range delete, or an opening, finds the disk full; from then on
-puts are refused, and range deletes go through, until the room could be set aside again.
+To give space back, a tree needs a little: a log record for the delete, and an edit of the manifest
+that drops the tables. RESERVE is an empty file for which room is set aside on the disk. It is
+removed when a range delete, or an opening, finds the disk full. From then on puts are refused, and
+range deletes go through, until the room could be set aside again.
 """
 
 from __future__ import annotations
@@ -16,13 +16,24 @@ from streambus_storage._names import RESERVE
 
 if TYPE_CHECKING:
     from streambus_storage._filesystem import FileSystem
+    from streambus_storage._options import Options
+
+
+def reserve_bytes_of(options: Options) -> int:
+    """Return how much room a tree keeps back.
+
+    Where values stay in the log, half a segment may have to be copied before the other half, which
+    is deleted, gives its room back.
+    """
+    size = options.reserve_bytes
+    return max(size, options.memtable_bytes // 2) if size and options.raw_values_in_log else size
 
 
 class Reserve:
     """The reserve of a tree. Guarded by its own lock in `Housekeeper`, or by the opening.
 
     Attributes:
-        path: Of the file.
+        path: The path of the reserve file.
         bytes: How much is set aside; 0: the tree has none.
         held: It is there.
         spent: It was there, and was given up because the disk was full.
@@ -38,7 +49,7 @@ class Reserve:
     def take(self) -> bool:
         """Set the room aside, unless that was done; return whether it is.
 
-        Nothing of it is synced: what a loss of power takes is set aside again by the next open.
+        Nothing of it is synced: after a loss of power the next open reserves the space again.
         """
         if self.held or not self.bytes:
             return True

@@ -1,7 +1,7 @@
 """Scans: iterators over entries or keys that stay right whatever happens to the tree meanwhile.
 
-A scan works on a view of its own. What Python pays per entry is the step of a C iterator
-(`itertools.chain` over `zip`); our code runs once per slice.
+A scan works on a view of its own. Each entry costs one step of a C iterator (`itertools.chain` over
+`zip`); our code runs once per slice.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ FEW_ENTRIES = 16
 """Many readers want no more entries than this, and do not say so."""
 
 Entry = TypeVar("Entry")
-"""What a scan yields: pairs of key and value, or keys."""
+"""The items of a scan: pairs of key and value, or keys."""
 
 
 class Release:
-    """Calls back once: when it is told to, or when the last who holds it lets go.
+    """Calls back once: on request, or when its last reference is dropped.
 
     Thread-safe: of several that tell it to, one takes the callback out of the list.
     """
@@ -49,15 +49,27 @@ class Release:
         """Call back, unless that was done."""
         try:
             callback = self._callback.pop()
-        except IndexError:
+        except (IndexError, AttributeError):  # none yet: a signal's handler raised in `__init__`
             return
         callback()
 
     __del__ = now
 
 
+class _NothingHeld(Release):
+    """For a scan that holds nothing. It can be shared, because it is never done."""
+
+    __slots__ = ()
+
+    def now(self) -> None:
+        """Do nothing."""
+
+
+NOTHING_HELD = _NothingHeld(lambda: None)
+
+
 class Sources(Protocol):
-    """What can be scanned: a `View`, or one with changes above it."""
+    """The input of a scan: a `View`, possibly with changes above it."""
 
     def sources(self, start: bytes, stop: bytes, few: int, *, reverse: bool) -> list[Source]:
         """Return everything that may hold keys of [start, stop), newest first.
@@ -73,8 +85,8 @@ class Capture(NamedTuple):
     """One moment of a tree, for one reader.
 
     Attributes:
-        view: What is read.
-        release: Gives back what the view holds.
+        view: The view to read.
+        release: Releases the view.
         check: Raises if the tree is closed.
         note: Called with the bounds of each range as far as it was read.
     """
@@ -90,7 +102,7 @@ class Shape(NamedTuple):
 
     Attributes:
         reverse: From the greatest key to the least.
-        limit: So many at most; None: all.
+        limit: The most entries to return; None: all.
         values: With their values. Without, large values are not read.
         skip: Length of a prefix that is left out of the keys.
     """
@@ -104,10 +116,10 @@ class Shape(NamedTuple):
 class Scan(Generic[Entry]):
     """An iterator over the entries of a range; also a context manager. For one thread at a time.
 
-    A scan that is used up closes itself; closing it early gives its memory and files back at
-    once: iterating on raises `ClosedError`, a loop that runs at its next slice. So it does when the
-    tree was closed. An error ends a scan: iterating on raises it again, and never looks like the
-    end of the range.
+    An exhausted scan closes itself. Closing it early releases its memory and files at once. Further
+    iteration then raises `ClosedError`; a running loop raises it at its next slice. So it does when
+    the tree was closed. An error ends a scan: iterating on raises it again, and never looks like
+    the end of the range.
     """
 
     __slots__ = ("_iterator", "_pieces", "_release")
@@ -121,6 +133,15 @@ class Scan(Generic[Entry]):
             slices = _bounded(slices, start, stop, shape, capture.note)
         self._pieces = _Pieces(slices, capture.release, shape)
         self._iterator: Iterator[Entry] = chain.from_iterable(self._pieces)
+
+    @classmethod
+    def of_few(cls, entries: Slice, shape: Shape, check: Callable[[], None]) -> Scan[Entry]:
+        """Return a scan of entries that were read; ``check`` raises if the tree is closed."""
+        scan = cls.__new__(cls)
+        scan._release = NOTHING_HELD
+        scan._pieces = _Pieces(_checked(entries, check), NOTHING_HELD, shape)
+        scan._iterator = chain.from_iterable(scan._pieces)
+        return scan
 
     def __iter__(self) -> Iterator[Entry]:
         """Return the fast iterator underneath: a for loop then runs without our code."""
@@ -164,7 +185,7 @@ class _Pieces:
             raise self._error
 
     def end(self, error: StorageError) -> None:
-        """Raise ``error`` from now on, and let go of what was being read."""
+        """Raise ``error`` from now on, and release the scan's sources."""
         self._error = self._error or error
         self._slices = iter(())
 
@@ -175,7 +196,7 @@ class _Pieces:
         self.check()
         try:
             keys, values = next(self._slices)
-            if self._release.done:  # what was released may be overwritten: it must not be read
+            if self._release.done:  # released data may be overwritten: it must not be read
                 raise ClosedError("the scan is closed")
         except StopIteration:
             self._release.now()
@@ -194,6 +215,12 @@ class _Pieces:
         if reverse:
             return zip(reversed(keys), reversed(values), strict=True)
         return zip(keys, values, strict=True)
+
+
+def _checked(entries: Slice, check: Callable[[], None]) -> Iterator[Slice]:
+    check()
+    if entries[0]:
+        yield entries
 
 
 def _bounded(
@@ -231,7 +258,7 @@ def live(
     reverse: bool,
     values: bool = True,
 ) -> Iterator[Slice]:
-    """Yield slices of what is there: no deletes, and no pending values unless ``values`` is off."""
+    """Yield slices of live entries: no deletes, and no pending values unless ``values`` is off."""
     check = capture.check
     if start >= stop:
         return

@@ -1,4 +1,4 @@
-"""The background door: who runs sync, flush and compaction, when, and by which clock.
+"""The background door: which thread runs sync, flush and compaction, when, and by which clock.
 
 The engine hands a `Scheduler` named workers, each one function ``step() -> bool`` that does a
 piece of work and tells whether there is more. In reality each worker is a thread; a simulated
@@ -11,10 +11,10 @@ Duties on both sides:
   from within a step (of any worker) must only be remembered and be served after that step.
 - After `wake`, `step` runs at least once, and again for as long as it returns True. Two calls
   of one worker's step never overlap.
-- A condition given to `wait` is read without a lock and must have no side effect; whoever
+- A condition given to `wait` is read without a lock and must have no side effect; the thread that
   makes it true calls `notify` afterwards.
-- A step handles the errors that it knows of. One that raises all the same is logged and tried again
-  later: work that nobody does any more would stall every writer for good.
+- A step handles the errors that it knows of. A step that raises all the same is logged and tried
+  again later: work that nobody does any more would stall every writer for good.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ logger = logging.getLogger("streambus_storage")
 Step = Callable[[], bool]
 
 RETRY_SECONDS = 0.5
-"""A step that raised what nobody expected is tried again so much later."""
+"""The pause before a step is retried after an unexpected exception."""
 
 
 class Worker(Protocol):
@@ -71,7 +71,9 @@ class ThreadWorker:
 
     Where no thread can be started (the system's limit is reached, or the interpreter ends), the
     steps run in the thread that wakes it. The state is guarded by ``_lock``: a condition's own
-    ``with`` leaves it taken, if a signal's handler raises at the wrong moment.
+    ``with`` leaves it taken, if a signal's handler raises at the wrong moment. The condition wakes
+    all waiters, although only one thread waits. An interrupted `notify` leaves a stale waiter on
+    the list, which would swallow the next `notify`.
     """
 
     def __init__(self, name: str, step: Step) -> None:
@@ -90,10 +92,11 @@ class ThreadWorker:
         with self._lock:
             if self._stopped or (self._due is not None and self._due <= due):
                 return
-            self._due = due
             if self._thread is not None:
-                self._condition.notify()
-                return
+                self._condition.notify_all()
+                self._due = due  # at last: if a signal's handler raised before, who wakes it next
+                return  # would find it due, and leave it asleep for ever
+            self._due = due
             if self._inline or self._start():
                 return
             self._inline = True
@@ -129,7 +132,7 @@ class ThreadWorker:
         """See `Worker.stop`."""
         with self._lock:
             self._stopped = True
-            self._condition.notify()
+            self._condition.notify_all()
             thread = self._thread
         if thread is not None and thread is not threading.current_thread():
             thread.join()

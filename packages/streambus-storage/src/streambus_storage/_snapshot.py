@@ -53,7 +53,7 @@ class Snapshot(Readable, Divisible["Snapshot"]):
         self.close()
 
     def close(self) -> None:
-        """Give up what the snapshot holds. Scans of it go on. Closing twice does nothing."""
+        """Release the snapshot. Its open scans continue. Closing twice does nothing."""
         self._view = None
         self._release.now()
         self._store.remove_unwanted()

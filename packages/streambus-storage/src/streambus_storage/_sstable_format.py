@@ -15,7 +15,9 @@ from xxhash import xxh3_64_intdigest
 from streambus_storage.errors import CorruptionError, FormatVersionError
 
 TABLE_MAGIC = b"SBUSSST\n"
-TABLE_VERSION = 1
+TABLE_VERSION = 2
+"""Version 1 has no values in the log; a table that has none is written in version 1 still."""
+
 _FOOTER = struct.Struct("<QIQIQQI8s")
 _CHECKSUM = struct.Struct("<Q")
 FOOTER_BYTES = _FOOTER.size + _CHECKSUM.size
@@ -41,9 +43,9 @@ class Footer(NamedTuple):
     tombstones: int
 
 
-def encode_footer(footer: Footer) -> bytes:
+def encode_footer(footer: Footer, version: int = 1) -> bytes:
     """Return the last bytes of a table file."""
-    head = _FOOTER.pack(*footer, TABLE_VERSION, TABLE_MAGIC)
+    head = _FOOTER.pack(*footer, version, TABLE_MAGIC)
     return _CHECKSUM.pack(xxh3_64_intdigest(head)) + head
 
 

@@ -3,15 +3,16 @@
 Rules:
 
 - Every block that comes from the disk is checked before it is used.
-- Thread-safe: what is loaded lazily is loaded under ``_lock``, and only ever replaced whole.
-- A table lives by reference: versions, snapshots and scans hold it. When the last of them lets
-  go, its file handle is closed, and if the table was given up (`give_up`), its number is put on
-  the list of files to be removed.
+- Thread-safe: lazy state is loaded under ``_lock``, and only ever replaced whole.
+- A table lives by reference: versions, snapshots and scans hold it. When the last of them releases
+  it, its file handle is closed. If the table was given up (`give_up`), its number is put on the
+  list of files to be removed.
 """
 
 from __future__ import annotations
 
 import threading
+from array import array
 from bisect import bisect_left
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -21,6 +22,7 @@ from streambus_storage._block import opened, unpack, unseal
 from streambus_storage._bloom import Filter, from_bytes
 from streambus_storage._data_block import MISSING, Columns, Missing, Packed, RawValue, StoredValue
 from streambus_storage._errors_io import translate, translated
+from streambus_storage._keys import successor
 from streambus_storage._merge import PlainSlice, Slice
 from streambus_storage._sstable_format import FOOTER_BYTES, Footer, decode_footer
 from streambus_storage.errors import CorruptionError, StorageIOError
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
 
     from streambus_storage._cache import BlockCache
     from streambus_storage._filesystem import FileSystem, ReadFile
+    from streambus_storage._kept_segment import KeptSegment
     from streambus_storage._levels import TableMeta
     from streambus_storage._open_files import OpenFiles
 
@@ -43,11 +46,11 @@ ROWS_MAX = 1024
 
 
 class ValueLocation(NamedTuple):
-    """Where a value lies raw in a file: for sendfile, or for reading it elsewhere.
+    """The location of a raw value in a file: for sendfile, or for reading it elsewhere.
 
     Attributes:
-        path: The table's file. It stays as long as the tree, or a snapshot, has the value.
-        offset: Of the first byte.
+        path: The file. It stays as long as the tree, or a snapshot, has the value.
+        offset: The file offset of the first byte.
         length: In bytes.
     """
 
@@ -57,21 +60,22 @@ class ValueLocation(NamedTuple):
 
 
 class TableIndex(NamedTuple):
-    """The rows of the index block as columns."""
+    """The rows of the index block as columns; numbers in arrays, because it stays in memory."""
 
     last_keys: list[bytes]
-    offsets: list[int]
-    lengths: list[int]
-    counts: list[int]
+    offsets: array[int]
+    lengths: array[int]
+    counts: array[int]
 
 
 class Table:
-    """See the module's rules.
+    """A table file, opened on its first read.
 
     Attributes:
-        meta: What the manifest knows about it.
+        meta: The manifest's description of the table.
         path: Its file.
         blocks: The blocks that the cache keeps, by their number; managed by the cache.
+        kept: The segment of the log that holds its other values; None: there are none.
     """
 
     def __init__(
@@ -80,9 +84,11 @@ class Table:
         path: str,
         meta: TableMeta,
         cache: BlockCache,
-        unwanted: deque[int],
+        unwanted: deque[str],
         open_files: OpenFiles,
+        kept: KeptSegment | None = None,
     ) -> None:
+        """Describe the table; ``kept`` is the log segment with its values, if it has one."""
         self.meta = meta
         self.path = path
         self.number = meta.number
@@ -91,6 +97,7 @@ class Table:
         self.blocks: list[Packed | Columns | None] = []
         self._file_system = file_system
         self._cache = cache
+        self.kept = kept
         self._unwanted = unwanted
         self._given_up = False
         self._held = False  # True: the handle stays, the name may go
@@ -99,15 +106,17 @@ class Table:
         self._file: ReadFile | None = None
         self._footer: Footer | None = None
         self._index: TableIndex | None = None
-        self._last_keys: list[bytes] | None = None  # of the index: one step less for `get`
+        self._last_keys: list[bytes] | None = None  # from the index: one step less for `get`
         self._filter: Filter | None = None
         self._filter_known = False
 
     def renew_in_child(self, cache: BlockCache, open_files: OpenFiles) -> None:
-        """Go on in a forked child: whoever held a lock at that moment does not exist there."""
+        """Renew the locks in a forked child, where their holders do not exist."""
         self._cache, self._open_files = cache, open_files
         self._lock = threading.Lock()
         self.blocks = [None] * len(self.blocks)
+        if self.kept is not None:
+            self.kept.renew_in_child(open_files)
 
     def give_up(self) -> None:
         """Let the file be removed as soon as nobody reads the table any more."""
@@ -118,7 +127,7 @@ class Table:
         if file is not None:
             file.close()
         if getattr(self, "_given_up", False):
-            self._unwanted.append(self.number)
+            self._unwanted.append(self.path)
         blocks = getattr(self, "blocks", None)
         if blocks:
             self._cache.leave(blocks)
@@ -132,9 +141,11 @@ class Table:
         with self._lock:
             self._held = True
             self._open()
+        if self.kept is not None:
+            self.kept.hold()
 
     def let_go(self) -> None:
-        """Drop the handle, unless it is held; whoever reads from it now, ends in peace."""
+        """Drop the handle, unless it is held; reads in progress still finish."""
         if not self._held:
             self._file = None
 
@@ -175,7 +186,7 @@ class Table:
         if file is None:
             with self._lock:
                 file = self._open()
-        try:  # what `translate` does, without its two calls
+        try:  # `translate`, inlined to save two calls
             data = file.read(offset, length)
         except OSError as exc:
             raise translated(self.path, "read", exc) from exc
@@ -212,7 +223,11 @@ class Table:
             and all(type(cell) is int for column in columns[1:] for cell in column)
         ):
             raise CorruptionError(self.path, footer.index_offset, "the index has no four columns")
-        index = TableIndex(*columns)
+        try:
+            index = TableIndex(columns[0], *(array("Q", column) for column in columns[1:]))
+        except OverflowError as exc:
+            reason = "the index has numbers that are none of a file"
+            raise CorruptionError(self.path, footer.index_offset, reason) from exc
         with self._lock:
             if self._index is None:
                 self.blocks = [None] * len(index.offsets)
@@ -255,6 +270,37 @@ class Table:
             self._cache.put(self, number, block)
         return block
 
+    def check_frame(self) -> int:
+        """Read footer, index and filter from the disk once more; return their size.
+
+        Raises:
+            CorruptionError: One of them is damaged now.
+            StorageIOError: The file cannot be read.
+        """
+        with self._lock:
+            file = self._open()
+        if not self._held and not self._file_system.exists(self.path):
+            raise CorruptionError(self.path, 0, "the table is missing")
+        begin = self.meta.size - FOOTER_BYTES
+        with translate(self.path, "read"):
+            footer = decode_footer(file.read(begin, FOOTER_BYTES), self.path, begin)
+        self._payload(footer.index_offset, footer.index_length)
+        if footer.filter_length:
+            self._payload(footer.filter_offset, footer.filter_length)
+        return FOOTER_BYTES + footer.index_length + footer.filter_length
+
+    def read_block(self, number: int) -> tuple[Columns, int]:
+        """Read a block from the disk, also where the cache has it; return it and its size.
+
+        Raises as `block`.
+        """
+        index = self.index()
+        offset, length = index.offsets[number], index.lengths[number]
+        block = Packed(*opened(self._stored(offset, length), self.path, offset), self.path, offset)
+        if len(block) != index.counts[number] or not block.ends_with(index.last_keys[number]):
+            raise CorruptionError(self.path, offset, "a block is not what the index says")
+        return block.rows(0, len(block)), length
+
     def columns(self, number: int, *, keep: bool = True) -> Columns:
         """Return a block with all its entries decoded; else as `block`.
 
@@ -291,7 +337,7 @@ class Table:
         None: there is no key in it.
 
         Raises:
-            CorruptionError: What holds it is damaged.
+            CorruptionError: The block that holds the entry is damaged.
             StorageIOError: It cannot be read.
         """
         last_keys = (self._index or self.index()).last_keys
@@ -308,6 +354,39 @@ class Table:
         key, value = block.entry(at)
         return (key, value) if low <= key < high else None
 
+    def some(self, low: bytes, high: bytes, count: int, *, reverse: bool) -> Slice:
+        """Return the first (or last) ``count`` entries of [low, high), ascending; raises as `edge`.
+
+        Fewer mean that there are no more. Values are as in `get`.
+        """
+        last_keys = (self._index or self.index()).last_keys
+        keys: list[bytes] = []
+        values: list[StoredValue] = []
+        is_plain = True
+        if reverse:
+            for number in range(min(bisect_left(last_keys, high), len(last_keys) - 1), -1, -1):
+                block = self.block(number)
+                if end := len(block) if keys else block.row(high):
+                    part = block.rows(max(0, end - count + len(keys)), end)
+                    keys[:0], values[:0] = part.keys, part.values
+                    is_plain &= part.is_plain
+                    if len(keys) == count or keys[0] <= low:
+                        break
+        else:
+            for number in range(bisect_left(last_keys, low), len(last_keys)):
+                block = self.block(number)
+                begin = 0 if keys else block.row(low)
+                part = block.rows(begin, min(begin + count - len(keys), len(block)))
+                keys += part.keys
+                values += part.values
+                is_plain &= part.is_plain
+                if len(keys) == count or keys[-1] >= high:
+                    break
+        if keys and (keys[0] < low or keys[-1] >= high):
+            inside = slice(bisect_left(keys, low), bisect_left(keys, high))
+            keys, values = keys[inside], values[inside]
+        return PlainSlice((keys, values)) if is_plain else (keys, values)
+
     def read_raw(self, raw: RawValue) -> bytes:
         """Read a raw value and check it.
 
@@ -315,28 +394,52 @@ class Table:
             CorruptionError: It is damaged.
             StorageIOError: It cannot be read.
         """
-        file = self._file
+        if raw.segment:
+            file: ReadFile | None = self._segment(raw).file()
+        else:
+            file = self._file
         if file is None:
             with self._lock:
                 file = self._open()
-        with translate(self.path, "read"):
+        with translate(file.path, "read"):
             data = file.read(raw.offset, raw.length)
         if len(data) != raw.length or xxh3_64_intdigest(data) != raw.checksum:
-            raise CorruptionError(self.path, raw.offset, "a raw value is damaged")
+            raise CorruptionError(file.path, raw.offset, "a raw value is damaged")
         return data
+
+    def place(self, raw: RawValue) -> ValueLocation:
+        """Return where a raw value lies.
+
+        Raises:
+            CorruptionError: It is in a segment of the log that is not this table's.
+        """
+        path = self._segment(raw).path if raw.segment else self.path
+        return ValueLocation(path, raw.offset, raw.length)
+
+    def _segment(self, raw: RawValue) -> KeptSegment:
+        if self.kept is None or self.kept.number != raw.segment:
+            reason = f"a value is in segment {raw.segment}, of which the manifest says nothing"
+            raise CorruptionError(self.path, 0, reason)
+        return self.kept
 
     def slices(
         self, start: bytes, stop: bytes, few: int = 0, *, reverse: bool = False, keep: bool = True
     ) -> Iterator[Slice]:
         """Yield (keys, values) of [start, stop) by blocks; with ``reverse`` the last block first.
 
-        With ``few`` the first slice has so many entries at most, and the next ones grow by fours:
-        who wants no more does not wait for a whole block to be decoded. Values are as in `get`,
+        With ``few``, the first slice has at most that many entries, and each further slice is four
+        times as large. So a short scan does not decode a whole block. Values are as in `get`,
         except that raw ones come as `Pending`.
         """
         last_keys = (self._index or self.index()).last_keys
         first = number = bisect_left(last_keys, stop if reverse else start)
-        if reverse and number == len(last_keys):
+        # The block that follows may lie under a range delete because it is damaged. It is not read
+        # where the range ends with the block before it.
+        if (
+            reverse
+            and number
+            and (number == len(last_keys) or successor(last_keys[number - 1]) >= stop)
+        ):
             first = number = number - 1
         few = few or ROWS_MAX
         while 0 <= number < len(last_keys):
@@ -356,6 +459,11 @@ class Table:
                     return
                 row = begin if reverse else end
                 few = min(ROWS_MAX, few * 4)
+            if reverse:
+                if number and last_keys[number - 1] < start:
+                    return
+            elif successor(last_keys[number]) >= stop:
+                return
             number += -1 if reverse else 1
 
     def _slice(self, part: Columns) -> Slice:

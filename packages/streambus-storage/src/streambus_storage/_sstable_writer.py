@@ -1,7 +1,7 @@
 """Writes one table file from ascending slices of entries.
 
-Everything is done in bulk: a slice of keys and values becomes blocks by list slicing and one
-msgpack call per block, a list of buffers and few system calls per slice.
+Everything is done in bulk. A slice of keys and values becomes blocks by list slicing and one
+msgpack call per block. Writing a slice takes few system calls.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from xxhash import xxh3_64_intdigest
 from streambus_storage._block import CODECS, seal
 from streambus_storage._bloom import build_slices, hash_key
 from streambus_storage._data_block import SHORT_BYTES, encode_entries, marks_of, short_ends
+from streambus_storage._kept_segment import InLog
 from streambus_storage._keys import successor
 from streambus_storage._levels import TableMeta
 from streambus_storage._sstable_format import Footer, encode_footer
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_storage._filesystem import AppendFile, Buffer, FileSystem
+    from streambus_storage._kept_segment import LogPart
     from streambus_storage._options import Options
 
 RAW_BYTES_PER_BLOCK = 1 << 20
@@ -34,8 +36,8 @@ RAW_BYTES_PER_BLOCK = 1 << 20
 WRITE_BYTES = 1 << 20
 """Blocks are written when there is so much of them: a system call of some hundred microseconds.
 
-One of ten times that is not interrupted before the scheduler's next tick, 4 ms away perhaps, and
-an event loop that has to share the core waits for it.
+A write ten times as large is not interrupted before the scheduler's next tick, 4 ms away perhaps.
+An event loop that has to share the core waits for it.
 """
 
 
@@ -65,9 +67,12 @@ class TableWriter:
         self._counts: list[int] = []
         self._lower = b""
         self._left: tuple[list[bytes], list[Any]] = ([], [])  # less than a block, waiting
+        self._log: LogPart | None = None
 
-    def extend(self, keys: list[bytes], values: list[bytes | None]) -> None:
-        """Append entries, at least one, greater than all before. A None value is a delete.
+    def extend(self, keys: list[bytes], values: list[Any]) -> None:
+        """Append entries, at least one, greater than all before.
+
+        A value is bytes, None (a delete), or `InLog`: then only its place is written.
 
         Raises:
             OSError: Writing failed; call `abandon`.
@@ -143,14 +148,24 @@ class TableWriter:
             if value is None or len(value) < least:
                 placed.append(value)
                 continue
+            if type(value) is InLog:
+                placed.append(self._place_in_log(value))
+                self._tick(0)
+                continue
             placed.append((position, len(value), xxh3_64_intdigest(value)))
             parts.append(value)
             position += len(value)
             self._tick(len(value))
         return placed, position
 
+    def _place_in_log(self, value: InLog) -> tuple[int, int, int, int]:
+        """Record that a value stays in the log; return the block's reference to it."""
+        before = self._log.bytes if self._log is not None else 0
+        self._log = value.part._replace(bytes=before + len(value))
+        return value.offset, len(value), xxh3_64_intdigest(value.data), value.part.segment
+
     def finish(self, number: int, clean: int) -> TableMeta:
-        """Write what is left, filter, index and footer; sync and close the file.
+        """Write the remaining entries, filter, index and footer; sync and close the file.
 
         Raises:
             OSError: Writing or syncing failed; call `abandon`.
@@ -172,7 +187,7 @@ class TableWriter:
         footer = Footer(
             index_offset, len(stored), filter_offset, filter_length, self.entries, self._tombstones
         )
-        self._file.append(stored + encode_footer(footer))
+        self._file.append(stored + encode_footer(footer, 1 if self._log is None else 2))
         self._file.sync()
         self._file.close()
         return TableMeta(
@@ -183,6 +198,7 @@ class TableWriter:
             lower=self._lower,
             upper=successor(self._last_keys[-1]),
             clean=clean,
+            log=self._log,
         )
 
     def abandon(self) -> None:

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Counters:
-    """What a tree counts while it runs. Plain additions under the locks of those who count."""
+    """The counters of a running tree. Each counter is updated under its caller's lock."""
 
     user_bytes: int = 0
     log_bytes: int = 0
@@ -39,7 +39,7 @@ class LevelStats:
     Attributes:
         level: Its number.
         tables: Number of table files.
-        bytes: Their size.
+        bytes: Their size, values that they have in the log included.
         entries: Number of entries, deletes included.
         tombstones: Number of deletes among them.
     """
@@ -58,7 +58,7 @@ class TreeStats:
     Attributes:
         levels: Level by level, empty ones left out.
         tables: Number of table files.
-        table_bytes: Their size.
+        table_bytes: Their size, values that they have in the log included.
         memtable_bytes: Memory of the active memtable.
         frozen_memtables: Memtables that wait for their flush.
         log_segments: Live segments of the write-ahead log.
@@ -80,15 +80,16 @@ class TreeStats:
         filtered_entries: Entries that the compaction filter removed.
         syncs: Syncs of the log.
         stalls: Writes that had to wait for flush or compaction, or were refused instead.
-        stall_seconds: How long in all.
-        stall_seconds_longest: The longest of them.
+        stall_seconds: The total duration of those stalls.
+        stall_seconds_longest: The longest stall.
         slowdowns: Writes that were delayed because writers were held to a rate, or were refused
             instead (`stall_seconds_max` 0).
-        slowdown_seconds: How long in all.
+        slowdown_seconds: The total duration of those delays.
         cache_bytes: Decoded blocks in the cache.
         cache_hits: Blocks found there.
         cache_misses: Blocks read from the disk.
-        background_error: What flush or compaction failed with last; None if it went on since.
+        background_error: The last error of a flush or a compaction; None if that work has succeeded
+            since.
         failure: Why the tree refuses writes for good; None if it does not.
     """
 
@@ -140,7 +141,7 @@ def collect(store: Store) -> TreeStats:
         LevelStats(
             level,
             len(tables),
-            sum(table.size for table in tables),
+            sum(table.weight for table in tables),
             sum(table.entries for table in tables),
             sum(table.tombstones for table in tables),
         )

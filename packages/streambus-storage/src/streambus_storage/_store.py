@@ -20,11 +20,13 @@ from bisect import bisect_left, insort
 from collections import deque
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
 
 from streambus_storage._cache import BlockCache
 from streambus_storage._errors_io import translated
 from streambus_storage._group_commit import GroupCommit
 from streambus_storage._history import History
+from streambus_storage._kept_segment import KeptSegment
 from streambus_storage._manifest_format import ManifestEdit, Segment
 from streambus_storage._memtable import MemTable
 from streambus_storage._names import manifest_path, segment_path, table_path
@@ -49,6 +51,7 @@ from streambus_storage.errors import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from streambus_storage._kept_segment import LogPart
     from streambus_storage._levels import TableMeta, Version, VersionEdit
     from streambus_storage._manifest import Manifest
     from streambus_storage._manifest_format import ManifestState
@@ -81,7 +84,7 @@ class Compacting:
 
 
 class Store:
-    """See the module's rules.
+    """The shared, mutable state of an open tree.
 
     Attributes:
         target: Where a write goes, while the gate is open: the segment and the active memtable.
@@ -134,7 +137,8 @@ class Store:
         self.released: deque[int] = deque()  # snapshots let go; taken out under the write lock
         self.newest_snapshot = -1
         self.history = History()  # guarded by the write lock
-        self._unwanted: deque[int] = deque()  # tables whose files may go
+        self._unwanted: deque[str] = deque()  # files of tables, and of kept segments, that may go
+        self._kept: WeakValueDictionary[int, KeptSegment] = WeakValueDictionary()
         active = self.new_memtable(segment.number if segment else 0, replayed.last_sequence + 1)
         tables = Tables(manifest_state.version, None, self.make_table)
         frozen = tuple(reversed(replayed.memtables))
@@ -149,8 +153,20 @@ class Store:
 
     def make_table(self, meta: TableMeta) -> Table:
         """Return a table of this tree; its file is opened when it is first read."""
+        kept = self._kept_segment(meta.log) if meta.log is not None else None
         path = table_path(self.directory, meta.number)
-        return Table(self.file_system, path, meta, self.cache, self._unwanted, self.open_files)
+        return Table(
+            self.file_system, path, meta, self.cache, self._unwanted, self.open_files, kept
+        )
+
+    def _kept_segment(self, part: LogPart) -> KeptSegment:
+        """Return the segment that holds values of a table; all its tables share one."""
+        kept = self._kept.get(part.segment)
+        if kept is None:
+            path = segment_path(self.directory, part.segment)
+            kept = KeptSegment(self.file_system, path, part, self._unwanted, self.open_files)
+            self._kept[part.segment] = kept
+        return kept
 
     def new_memtable(self, segment: int, first_sequence: int) -> MemTable:
         """Return an empty memtable whose entries will be freed in slices."""
@@ -159,7 +175,7 @@ class Store:
         return memtable
 
     def abandon_in_child(self) -> None:  # pragma: no cover - in a forked child: not measured
-        """Replace the locks in a forked child: who held them does not exist there.
+        """Replace the locks in a forked child: the threads that held them do not exist there.
 
         And remove nothing any more: the files are the parent's.
         """
@@ -167,7 +183,7 @@ class Store:
         self._renew_locks()
 
     def renew_in_child(self) -> None:  # pragma: no cover - in a forked child: not measured
-        """Let a tree that is open read-only go on in a forked child."""
+        """Let a tree that is open read-only continue in a forked child."""
         self._renew_locks()
         self.commit.renew_lock()
         self.cache = BlockCache(self.options.cache_bytes, self.remains)
@@ -211,7 +227,7 @@ class Store:
             raise TreeFailedError(self.failure) from self.failure
 
     def view(self) -> tuple[View, Release]:
-        """Return a view of this moment, and what gives it back.
+        """Return a view of this moment, and the function that releases it.
 
         Raises:
             ClosedError: The tree is closed.
@@ -238,7 +254,7 @@ class Store:
         return Release(lambda: released.append(sequence))
 
     def forget_released(self) -> None:
-        """Take the snapshots that were let go out of the books. Under the write lock."""
+        """Remove the released snapshots from the list. Under the write lock."""
         snapshots = self.snapshots
         while self.released:
             del snapshots[bisect_left(snapshots, self.released.popleft())]
@@ -251,10 +267,10 @@ class Store:
             return self.last_sequence, writers
 
     def _mark(self, durable: int) -> None:
-        """Note in the log what is durable, if no later write does it. Under the sync lock."""
+        """Append a durability mark to the log, unless a later write does. Under the sync lock."""
         with self.write_lock:
-            # Whoever writes next carries the mark for free; without it, damage to the last
-            # record could not be told from a torn tail.
+            # The next write carries the mark for free; without it, damage to the last record could
+            # not be told from a torn tail.
             if self.segment is not None and self.last_sequence == durable:
                 record = encode_mark(self.segment.seed, durable + 1, durable)
                 with contextlib.suppress(OSError):  # only the mark is lost, no data
@@ -263,7 +279,7 @@ class Store:
 
     @contextlib.contextmanager
     def hold_writers(self) -> Iterator[None]:
-        """Let no write begin within the block; the flush goes on. One holder at a time.
+        """Let no write begin within the block; the flush continues. One holder at a time.
 
         Raises:
             ClosedError, TreeFailedError: No write is possible.
@@ -273,7 +289,7 @@ class Store:
             self.held = True
             self.gate = True
             try:
-                with self.write_lock:  # whoever is writing now, ends
+                with self.write_lock:  # wait for the current writer
                     pass
                 yield
             finally:
@@ -300,7 +316,7 @@ class Store:
         return self.pace.pressure
 
     def is_urgent(self) -> bool:
-        """Tell whether writers wait for flush or compaction."""
+        """Report whether writers wait for flush or compaction."""
         return self.pace.pressure is Pressure.STOP
 
     def is_overfull(self) -> bool:
@@ -308,7 +324,7 @@ class Store:
         return is_overfull(self.state, self.options)
 
     def log_is_long(self) -> bool:
-        """Tell whether the next open would take long to read the log back."""
+        """Report whether the next open would take long to read the log back."""
         state = self.state
         if state is None or self.closing or self.failure is not None:
             return False
@@ -344,7 +360,7 @@ class Store:
         """Give the reserve up, because the disk is full; return whether there was one."""
         with self._reserve_lock:
             spent = self.reserve.spend()
-        self.gate = True  # for puts: what is free now is for those who give space back
+        self.gate = True  # refuse puts: the freed space is for writes that free more
         return spent
 
     # -- the log ---------------------------------------------------------------------------
@@ -352,8 +368,9 @@ class Store:
     def create_segment(self) -> SegmentWriter:
         """Create the next log segment, durable and known to the manifest.
 
-        In a tree that was busy since it was opened, room is set aside for all that it will hold:
-        an append that makes a file longer waits for the file system's journal now and then.
+        A tree that has been busy since it was opened preallocates the whole segment. An append that
+        extends a file sometimes waits for the file system's journal. A tree that keeps values in
+        the log does not preallocate, because that slows each sync (187 MB/s without, 160 with).
 
         Raises:
             DiskFullError: There is no room.
@@ -365,7 +382,8 @@ class Store:
             assert manifest is not None
             number = manifest.state.next_segment
             manifest.state.next_segment += 1  # never reuse a number, even of a failed attempt
-            room = self.options.memtable_bytes if self.rotations else 0
+            wants_room = self.rotations and not self.options.raw_values_in_log
+            room = self.options.memtable_bytes if wants_room else 0
             try:
                 writer = SegmentWriter.create(self.options, self.directory, number, room)
             except OSError as exc:
@@ -405,7 +423,7 @@ class Store:
 
         Raises:
             DiskFullError: There is no room; nothing has changed.
-            TreeFailedError: Nobody knows whether it is on the disk: the tree has failed.
+            TreeFailedError: The edit may or may not be on disk: the tree has failed.
         """
         manifest = self.manifest
         assert manifest is not None
@@ -473,14 +491,19 @@ class Store:
                     for writer in self.unsynced
                     if flushed is not None and writer.number == flushed.segment
                 ]
+            kept = version.kept_segments()
             moved = {meta.number for _, meta in edit.added}
             for number in edit.removed:
                 if number not in moved:
-                    before.by_number[number].give_up()
+                    table = before.by_number[number]
+                    table.give_up()
+                    if table.kept is not None and table.kept.number not in kept:
+                        table.kept.give_up()
         if flushed is not None:
             self.commit.advance(flushed.last_sequence, lambda: self._retire(retired))
-            with contextlib.suppress(OSError):  # the next open removes it
-                self.file_system.unlink(segment_path(self.directory, flushed.segment))
+            if flushed.segment not in kept:
+                with contextlib.suppress(OSError):  # the next open removes it
+                    self.file_system.unlink(segment_path(self.directory, flushed.segment))
         self.refresh_gate()
 
     def _retire(self, writers: list[SegmentWriter]) -> None:
@@ -491,11 +514,11 @@ class Store:
             writer.file.close()
 
     def remove_unwanted(self) -> None:
-        """Remove the files of tables that were given up and that nobody reads any more."""
+        """Remove the files that were given up and that nobody reads any more."""
         while not self.is_child:  # pragma: no branch - true only in a forked child: not measured
             try:
-                number = self._unwanted.popleft()
+                path = self._unwanted.popleft()
             except IndexError:
                 return
             with contextlib.suppress(OSError):  # the next open removes it
-                self.file_system.unlink(table_path(self.directory, number))
+                self.file_system.unlink(path)

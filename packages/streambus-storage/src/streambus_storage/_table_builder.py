@@ -1,14 +1,14 @@
 """Turns one ascending stream of slices into table files, split where they should be.
 
-A file ends when it has reached `table_bytes`, or where the partition changes, if the partition
-that ends, or the one that begins, is worth a file of its own (`partition_bytes`). Splits fall
-between two keys, and a key has one version only: no key is ever in two files.
+A file ends when it has reached `table_bytes`. It also ends between two partitions, if either is
+large enough for its own file (`partition_bytes`). Splits fall between two keys, and a key has one
+version only: no key is ever in two files.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from streambus_storage._sstable_writer import TableWriter
 
@@ -39,10 +39,10 @@ def partitions(keys: list[bytes], partitioner: KeyPartitioner) -> Iterator[tuple
         begin = end
 
 
-def bytes_of(keys: list[bytes], values: list[bytes | None]) -> int:
+def bytes_of(keys: list[bytes], values: list[Any]) -> int:
     """Return the size of keys and values."""
     present = values if None not in values else [value for value in values if value is not None]
-    return sum(map(len, keys)) + sum(map(len, present))  # type: ignore[arg-type]  # no None left
+    return sum(map(len, keys)) + sum(map(len, present))
 
 
 class TableBuilder:
@@ -63,10 +63,10 @@ class TableBuilder:
         """Begin without a file.
 
         Args:
-            file_system: The door.
+            file_system: The file system.
             options: Sizes and partitioner.
             new_path: Returns number and path for the next table.
-            clean: Of the new tables.
+            clean: The value of `TableMeta.clean` for the new tables.
             tick: Called after each little piece of work with the bytes written.
         """
         self.tables: list[TableMeta] = []
@@ -82,8 +82,8 @@ class TableBuilder:
         self._file_bytes = 0
         self._done: list[str] = []
 
-    def add(self, keys: list[bytes], values: list[bytes | None]) -> None:
-        """Append a slice of at least one key, greater than all before.
+    def add(self, keys: list[bytes], values: list[Any]) -> None:
+        """Append a slice of at least one key, greater than all before; see `TableWriter.extend`.
 
         Raises:
             OSError: Writing failed; call `abandon`.
@@ -103,7 +103,7 @@ class TableBuilder:
                 self._partition_bytes = 0
             self._add_pieces(run_keys, run_values)
 
-    def _add_pieces(self, keys: list[bytes], values: list[bytes | None]) -> None:
+    def _add_pieces(self, keys: list[bytes], values: list[Any]) -> None:
         for begin in range(0, len(keys), PIECE_KEYS):
             piece_keys, piece_values = (
                 keys[begin : begin + PIECE_KEYS],
@@ -142,7 +142,7 @@ class TableBuilder:
         return self.tables
 
     def abandon(self) -> None:
-        """Remove everything that was built. What cannot be removed the next open removes."""
+        """Remove all files built so far. The next open removes any that remain."""
         if self._writer is not None:
             self._writer.abandon()
             self._writer = None

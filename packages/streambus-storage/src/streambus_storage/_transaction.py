@@ -27,12 +27,12 @@ if TYPE_CHECKING:
 
 
 class Work:
-    """What a transaction and the views of its parts share.
+    """The state that a transaction and the views of its parts share.
 
     Attributes:
         changes: Not written yet.
-        keys: What was read, or looked for in vain, one by one.
-        ranges: What was scanned, as far as it was.
+        keys: The keys of point reads, including missing keys.
+        ranges: The ranges that were scanned, as far as each scan got.
         ended: Committed or aborted.
     """
 
@@ -48,7 +48,7 @@ class Work:
         self.ended = False
 
     def note(self, low: bytes, high: bytes) -> None:
-        """Remember that [low, high) was read. A scan that goes on tells more and more of it."""
+        """Remember that [low, high) was read. A running scan reports a growing range."""
         if self.ranges:
             before = self.ranges[-1]
             if low <= before[0] and before[1] <= high:
@@ -56,7 +56,7 @@ class Work:
         self.ranges.append((low, high))
 
     def end(self) -> None:
-        """Give everything back."""
+        """Release the transaction's resources."""
         self.ended = True
         self.watch.now()
         self.release.now()
@@ -65,9 +65,9 @@ class Work:
 class Transaction(Mapping, Divisible["Transaction"]):
     """Begin one with `LSMTree.transaction`. For one thread at a time.
 
-    As a context manager it commits at the end of the block, and aborts if the block raises.
-    Keys that are only written conflict with nobody. A scan counts as having read what it went over:
-    give it a ``limit``. Long transactions keep memory, and meet more conflicts.
+    As a context manager it commits at the end of the block, and aborts if the block raises. Keys
+    that are only written never conflict. A scan counts as having read what it went over: give it a
+    ``limit``. Long transactions keep memory, and meet more conflicts.
     """
 
     __slots__ = ("_prefix", "_sync", "_work", "_writer")
@@ -128,7 +128,7 @@ class Transaction(Mapping, Divisible["Transaction"]):
 
         Raises:
             InvalidTypeError: Key or value are not bytes-like.
-            InvalidArgumentError: One of them is too long.
+            InvalidArgumentError: The key or the value is too long.
             ClosedError: The transaction has ended.
         """
         self._open_work().changes.put(prefixed_key(self._prefix, key), as_value(value))

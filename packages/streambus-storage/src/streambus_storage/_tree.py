@@ -1,12 +1,12 @@
 """`LSMTree`, the class around which this package revolves.
 
-Theory of operation: a write goes to the log (`_wal_writer`), then to the memtable
-(`_memtable`), and is visible (`_writing`). A full memtable is frozen and flushed to table files
-(`_flush`, `_table_builder`, `_sstable_writer`); compaction (`_compaction_choice`,
-`_compaction_worker`) keeps them in shape. The manifest (`_manifest`) says which files make up
-the tree; `_store` holds what all of these share. A read takes the present `TreeState`
-(`_view`) and asks memtables, then tables, newest first. `_engine` has the parts that run; opening
-is `_recovery`, or `_following` for a reader beside a writer.
+Theory of operation: a write goes to the log (`_wal_writer`), then to the memtable (`_memtable`),
+and is visible (`_writing`). A full memtable is frozen and flushed to table files (`_flush`,
+`_table_builder`, `_sstable_writer`); compaction (`_compaction_choice`, `_compaction_worker`) keeps
+them in shape. The manifest (`_manifest`) says which files make up the tree; `_store` holds the
+shared state. A read takes the present `TreeState` (`_view`) and asks memtables, then tables, newest
+first. `_engine` has the parts that run; opening is `_recovery`, or `_following` for a reader beside
+a writer.
 """
 
 from __future__ import annotations
@@ -23,13 +23,15 @@ from streambus_storage._directories import as_path
 from streambus_storage._durable import Durable
 from streambus_storage._edge import Undecided, edges_of_memtables, edges_of_tables, nearest
 from streambus_storage._engine import Engine
+from streambus_storage._few import FEW_ENTRIES_MAX, few_entries
 from streambus_storage._ingest import ingest
 from streambus_storage._keys import as_key, as_range, as_value
 from streambus_storage._mapping import Mapping
 from streambus_storage._options import KEY_BYTES_MAX, VALUE_BYTES_MAX, Options
 from streambus_storage._prefixes import Divisible
 from streambus_storage._recovery import open_store
-from streambus_storage._scan import Capture
+from streambus_storage._scan import Capture, Scan
+from streambus_storage._scrubbing import Damage, Scrubbed, locate_damage, scrub_store
 from streambus_storage._snapshot import Snapshot
 from streambus_storage._sstable_reader import Pending, ValueLocation
 from streambus_storage._stats import TreeStats, collect
@@ -51,9 +53,10 @@ if TYPE_CHECKING:
     from streambus_storage._data_block import RawValue
     from streambus_storage._filesystem import Buffer
     from streambus_storage._pressure import Pressure
-    from streambus_storage._scan import Pair
+    from streambus_storage._scan import Pair, Shape
     from streambus_storage._sstable_reader import Table
     from streambus_storage._wal_reader import RecoveryReport
+    from streambus_storage.errors import CorruptionError
 
     T = TypeVar("T")
 
@@ -62,13 +65,13 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
     """An ordered map from bytes to bytes on disk. Open it with `LSMTree.open`.
 
     Thread-safe: all methods may be called from any thread. After a fork, the child's copy is
-    closed; the parent's goes on. Durability: a write has reached the operating system when it
-    returns, so the death of the process loses nothing; only with ``sync=True``, or after
+    closed; the parent's stays open. Durability: a write has reached the operating system when it
+    returns, so the death of the process loses nothing. Only with ``sync=True``, or after
     `wait_durable`, does it also survive the loss of power.
 
     Attributes:
         path: The directory.
-        recovery: What the opening found in the write-ahead log.
+        recovery: The report of the write-ahead log's recovery.
     """
 
     def __init__(self, path: str, recovery: RecoveryReport, engine: Engine) -> None:
@@ -82,7 +85,7 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
         self._compactor = engine.compactor
         if engine.has_threads:
             self._end = weakref.finalize(self, _lives.drop, engine)
-            self._end.atexit = False  # `_lives` closes what is open then
+            self._end.atexit = False  # `_lives` closes open trees at exit
 
     @classmethod
     def open(
@@ -100,9 +103,9 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
             path: The directory.
             options: How it behaves; all defaults if None.
             create: Create directory and tree if there is none.
-            error_if_exists: Create it, and refuse one that is there.
-            read_only: Take no lock and change nothing: any number of readers beside a writer.
-                What they see is the moment of their opening, until they `catch_up`.
+            error_if_exists: Create the tree, and fail if it exists.
+            read_only: Take no lock and change nothing: any number of readers beside a writer. A
+                reader sees the state at its opening, until it calls `catch_up`.
 
         Raises:
             InvalidTypeError: The path is no path, or the options are no `Options`.
@@ -166,12 +169,12 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
 
         Raises:
             InvalidTypeError: Key or value are not bytes-like.
-            InvalidArgumentError: One of them is too long.
+            InvalidArgumentError: The key or the value is too long.
             ClosedError, ReadOnlyError: The tree is not open for writing; nothing was written.
             DiskFullError: There is no room; nothing was written.
             WriteStallError: Flush and compaction are too far behind; nothing was written.
-            TreeFailedError: Nothing was written; or, with sync, the write is in the log, but
-                nobody knows whether it will survive.
+            TreeFailedError: Nothing was written; or, with sync, the write is in the log, but may
+                not survive.
 
         After a failure of another kind than these (a KeyboardInterrupt, say) the write may have
         been done or not.
@@ -251,7 +254,7 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
         """Call ``work`` with a transaction and commit it; after a conflict, do it all again.
 
         Returns:
-            What ``work`` returned the last time.
+            The result of the last call of ``work``.
 
         Raises:
             ConflictError: There was one in each of ``attempts_max`` attempts.
@@ -295,10 +298,10 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
 
     @property
     def background_error(self) -> StorageError | None:
-        """What flush or compaction failed with last; None if it went on since.
+        """The latest error of a flush or compaction; None if that work has succeeded since.
 
-        Whatever it was is tried again. Damage does not heal by that: what the damaged table holds
-        cannot be read, and nothing is merged that overlaps it.
+        The failed work is retried. A retry does not heal damage. The damaged table stays
+        unreadable, and blocks merges that overlap it.
         """
         return self._store.background_error
 
@@ -315,7 +318,7 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
             InvalidTypeError: The key is not bytes-like.
             InvalidArgumentError: It is too long.
             ClosedError: The tree is closed.
-            CorruptionError: What holds the key is damaged.
+            CorruptionError: The file that holds the key or its value is damaged.
             StorageIOError: It cannot be read.
         """
         if type(key) is not bytes or len(key) > KEY_BYTES_MAX:
@@ -375,7 +378,7 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
         table, found = self._locate(as_key(key))
         if table is None or found is None or type(found) is bytes:
             return None
-        return ValueLocation(table.path, found.offset, found.length)  # type: ignore[union-attr]  # no bytes: a table has it
+        return table.place(found)  # type: ignore[arg-type]  # no bytes: a table has it
 
     def multi_get(self, keys: Iterable[Buffer]) -> list[bytes | None]:
         """Return the values of many keys at one moment, None where there is none."""
@@ -401,8 +404,19 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
         view, release = self._store.view()
         return Capture(view, release, self._check_open)
 
+    def _scan(self, low: bytes, high: bytes, shape: Shape) -> Scan[Any]:
+        reverse, limit, values, _ = shape
+        if limit is not None and 0 < limit <= FEW_ENTRIES_MAX and low < high:
+            try:
+                found = few_entries(self._store, low, high, limit, reverse=reverse, values=values)
+            except (Undecided, StorageError):  # the scan raises it where it comes to it
+                pass
+            else:
+                return Scan.of_few(found, shape, self._check_open)
+        return super()._scan(low, high, shape)
+
     def _check_open(self) -> None:
-        """Raise `ClosedError` if the tree is closed; who holds this method holds the tree."""
+        """Raise `ClosedError` if the tree is closed. The bound method keeps the tree alive."""
         self._store.check_open()
 
     def _edge(self, low: bytes, high: bytes, *, last: bool) -> Pair | None:
@@ -417,14 +431,15 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
             return super()._edge(low, high, last=last)
 
     def catch_up(self) -> int:
-        """Show what another process has written since; return the last write's sequence number.
+        """Load another process's newer writes; return the last write's sequence number.
 
-        For a tree that is open with ``read_only=True`` beside its living writer. Scans and
-        snapshots that exist keep their moment. Cost: what was written, and a look at the manifest.
+        Use it on a tree that is open with ``read_only=True`` beside its running writer. Scans and
+        snapshots that exist keep their moment. Cost: reading the new writes, and a look at the
+        manifest.
 
         Raises:
             ClosedError: The tree is closed, or another tree has taken its place.
-            StorageError: As for `open`; what was shown before is shown still.
+            StorageError: As for `open`; readers still see the previous state.
         """
         self._check_open()
         if self._engine.follower is not None:
@@ -473,13 +488,32 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
         Raises:
             InvalidTypeError: It is no path.
             InvalidArgumentError: The directory exists, or no directory can have this name.
-            StorageError: It failed; what was begun is removed.
+            StorageError: It failed; the partial checkpoint is removed.
         """
         write_checkpoint(self, self._store, as_path(directory))
 
     def verify(self) -> VerifyReport:
         """Read and check every block of every table; damage is reported, not raised."""
         return verify_store(self._store)
+
+    def scrub(self) -> Iterator[Scrubbed]:
+        """Read all tables from the disk, a block with each step, as slowly as the caller steps.
+
+        Data under range deletes is skipped. Writes that were not flushed yet are in no table:
+        `flush` before. See `Damage` for how to repair damage.
+
+        Raises:
+            ClosedError: The tree was closed meanwhile.
+            StorageIOError: A file cannot be read.
+        """
+        return scrub_store(self._store)
+
+    def locate_damage(self, error: CorruptionError) -> Damage | None:
+        """Find which keys are unreadable after an error; None where that is none of a table's.
+
+        Cost: reads the table up to the damage.
+        """
+        return locate_damage(self._store, error)
 
     def stats(self) -> TreeStats:
         """Return counters and sizes of this moment."""
@@ -488,7 +522,7 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
     def close(self) -> None:
         """Make everything durable, stop the background, and give lock and files back.
 
-        What would take long to read back from the log is flushed first. Closing twice does
+        The memtables are flushed first if replaying their log would take long. Closing twice does
         nothing.
 
         Raises:

@@ -10,13 +10,16 @@ from streambus_storage._mapping import Mapping
 from streambus_storage._prefixes import Divisible, prefixed_key
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
+    from typing import TypeVar
 
     from streambus_storage._filesystem import Buffer
-    from streambus_storage._scan import Capture
+    from streambus_storage._scan import Capture, Scan, Shape
     from streambus_storage._snapshot import Snapshot
     from streambus_storage._transaction import Transaction
     from streambus_storage._tree import LSMTree
+
+    T = TypeVar("T")
 
 
 class TreeView(Mapping, Divisible["TreeView"]):
@@ -72,6 +75,14 @@ class TreeView(Mapping, Divisible["TreeView"]):
         """Begin a transaction on this part; see `LSMTree.transaction`."""
         return self.tree.transaction(sync=sync).prefixed(self._prefix)
 
+    def transact(
+        self, work: Callable[[Transaction], T], *, sync: bool = False, attempts_max: int = 100
+    ) -> T:
+        """Call ``work`` with a transaction on this part, and commit; see `LSMTree.transact`."""
+        return self.tree.transact(
+            lambda whole: work(whole.prefixed(self._prefix)), sync=sync, attempts_max=attempts_max
+        )
+
     def _set(self, key: Buffer, value: Buffer | None) -> None:
         if value is None:
             self.delete(key)
@@ -80,6 +91,9 @@ class TreeView(Mapping, Divisible["TreeView"]):
 
     def _find(self, key: bytes) -> Any:
         return self.tree._find(key)
+
+    def _scan(self, low: bytes, high: bytes, shape: Shape) -> Scan[Any]:
+        return self.tree._scan(low, high, shape)
 
     def _capture(self, low: bytes, high: bytes) -> Capture:
         return self.tree._capture(low, high)

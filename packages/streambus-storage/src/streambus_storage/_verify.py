@@ -19,7 +19,7 @@ class Problem(NamedTuple):
     Attributes:
         path: The file.
         offset: In bytes.
-        reason: What was found.
+        reason: A description of the damage.
     """
 
     path: str
@@ -29,7 +29,7 @@ class Problem(NamedTuple):
 
 @dataclass(slots=True)
 class VerifyReport:
-    """What a verification saw. Truthy when nothing is wrong.
+    """The result of a verification. Truthy when nothing is wrong.
 
     Attributes:
         tables: Tables read.
@@ -55,7 +55,7 @@ def verify_store(store: Store) -> VerifyReport:
     for table in store.present().tables.by_number.values():
         store.check_open()
         report.tables += 1
-        report.bytes += table.meta.size
+        report.bytes += table.meta.weight
         try:
             verify_table(table, report)
         except (CorruptionError, FormatVersionError, StorageIOError) as exc:
@@ -69,7 +69,8 @@ def verify_table(table: Table, report: VerifyReport) -> None:
     """Read one table.
 
     Raises:
-        CorruptionError: A block is damaged, out of order, or not what index or manifest say.
+        CorruptionError: A block is damaged, out of order, or inconsistent with the index or the
+            manifest.
         StorageIOError: It cannot be read.
     """
     index = table.index()

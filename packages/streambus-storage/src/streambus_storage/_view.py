@@ -1,8 +1,8 @@
-"""What a reader sees: memtables and tables at one moment.
+"""A reader's view: memtables and tables at one moment.
 
 `TreeState` is the present: one immutable object, replaced whole under the tree's write lock, so
-that a reader takes it by one attribute load. `View` is one moment: the state, the sequence
-number, and the range deletes of then. Whoever holds either keeps its tables' files alive.
+that a reader takes it by one attribute load. `View` is one moment: the state, the sequence number,
+and the range deletes of then. A reference to either keeps its tables' files alive.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from streambus_storage._options import LEVELS
 from streambus_storage._sstable_reader import Pending, Table
 
 SPARE_ENTRIES = 2
-"""Where several sources share what a reader wants, each gives a few more than its part."""
+"""Where several sources share a read, each returns this many entries beyond its share."""
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class Reading(NamedTuple):
-    """How sources are to be read.
+    """The options for reading sources.
 
     Attributes:
         few: Entries of each source's first slice; 0: as many as are at hand.
@@ -54,7 +54,7 @@ class Tables:
     """A version with its open tables. Immutable.
 
     Attributes:
-        version: What it shows.
+        version: The version whose tables are read.
         level0: Tables of level 0, newest first.
         levels: The non-empty levels below it, newest first.
         holes: For each table number that has any: its ranges under range deletes.
@@ -182,7 +182,7 @@ class View:
     """One moment of a tree; see the module. Reading it needs no lock.
 
     Attributes:
-        sequence: What was written later is not seen.
+        sequence: The last visible sequence number; later writes are not seen.
     """
 
     __slots__ = ("memtables", "sequence", "tables")

@@ -3,8 +3,8 @@
 Rules:
 
 - A record's checksum is seeded with the checksum of its segment's header, which holds a random
-  salt: a record is valid in its own file only. Recovery looks for records in what a loss of power
-  left; without the salt a value that holds a copy of another log would be taken for evidence.
+  salt. So a record is valid in its own file only. Recovery searches the remains of a power cut for
+  records. Without the salt, a value that holds a copy of another log could pass as a record.
 - Every record carries the sequence number up to which the log was known to be durable when it
   was written. That is how recovery tells a torn tail from damage: see `_wal_reader`.
 - Sequence numbers are consecutive over all records of all segments.
@@ -15,12 +15,17 @@ All integers are little-endian.
 from __future__ import annotations
 
 import struct
-from typing import NamedTuple
+from itertools import accumulate, islice
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgpack
 from xxhash import xxh3_64, xxh3_64_intdigest
 
+from streambus_storage._options import VALUE_BYTES_MAX
 from streambus_storage.errors import CorruptionError, FormatVersionError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 WAL_MAGIC = b"SBUSWAL\n"
 WAL_VERSION = 1
@@ -35,7 +40,7 @@ _KINDS = {tag: kind for kind, tag in _TAGS.items()}
 _PUT_TAG, _DELETE_TAG, _BATCH_TAG, _MARK_TAG = (_TAGS[k] for k in (PUT, DELETE, BATCH, MARK))
 
 _HEAD = struct.Struct("<IIQQ")  # tag, payload length, first sequence, durable sequence
-_KEYED_HEAD = struct.Struct("<IIQQH")  # the same, and the key's length: the payload's beginning
+_KEYED_HEAD = struct.Struct("<IIQQH")  # `_HEAD` and the key's length, which starts the payload
 RECORD_HEADER_BYTES = _CHECKSUM.size + _HEAD.size
 _KEY_LENGTH = struct.Struct("<H")
 _WHOLE_PUT = struct.Struct("<QIIQQH")  # checksum, head and key length of a put
@@ -72,7 +77,7 @@ class WalRecord(NamedTuple):
 
     @property
     def is_mark(self) -> bool:
-        """Whether it has no operations, and only says what is durable."""
+        """Whether it has no operations, and only records the durable sequence number."""
         return not (self.keys or self.ranges)
 
     @property
@@ -138,7 +143,7 @@ def encode_delete(seed: int, sequence: int, durable: int, key: bytes) -> bytes:
 
 
 def encode_mark(seed: int, sequence: int, durable: int) -> bytes:
-    """Return a record that only says what is durable; ``sequence`` is the next one to come."""
+    """Encode a mark of the durable sequence number; ``sequence`` is the next one to come."""
     body = _HEAD.pack(_MARK_TAG, 0, sequence, durable)
     return _CHECKSUM.pack(xxh3_64_intdigest(body, seed)) + body
 
@@ -151,6 +156,37 @@ def encode_batch_payload(
     return packed
 
 
+def places_in_batch(
+    keys: list[bytes], values: list[bytes | None], least: int
+) -> list[tuple[int, int]]:
+    """Return for each value of ``least`` bytes or more its position, and its offset in the payload.
+
+    The payload comes from `encode_batch_payload`. Cost: one look at all lengths, if there is none.
+    """
+    if least > VALUE_BYTES_MAX or max(_lengths(values), default=0) < least:
+        return []
+    column = 1 if len(keys) < 16 else 3 if len(keys) < 1 << 16 else 5  # an array's head
+    ends = accumulate(map(_packed_length, values), initial=1 + 2 * column)
+    before = sum(map(_packed_length, keys))
+    return [
+        (at, before + end - len(value))
+        for at, (value, end) in enumerate(zip(values, islice(ends, 1, None), strict=True))
+        if value is not None and len(value) >= least
+    ]
+
+
+def _lengths(values: list[bytes | None]) -> Iterator[int]:
+    return (len(value) for value in values if value is not None)
+
+
+def _packed_length(item: bytes | None) -> int:
+    """Return the size of a key or a value in msgpack."""
+    if item is None:
+        return 1
+    size = len(item)
+    return size + (2 if size < 1 << 8 else 3 if size < 1 << 16 else 5)
+
+
 def encode_batch(seed: int, sequence: int, durable: int, payload: bytes) -> bytes:
     """Return the record of a batch whose payload was encoded before."""
     body = _HEAD.pack(_BATCH_TAG, len(payload), sequence, durable) + payload
@@ -158,7 +194,7 @@ def encode_batch(seed: int, sequence: int, durable: int, payload: bytes) -> byte
 
 
 def decode_record(data: bytes, offset: int, seed: int) -> WalRecord | str:
-    """Decode the record at ``offset``, or say what is wrong with the bytes there."""
+    """Decode the record at ``offset``, or describe why the bytes there are invalid."""
     if offset + RECORD_HEADER_BYTES > len(data):
         return "a record's header is cut short"
     tag, length, sequence, durable = _HEAD.unpack_from(data, offset + 8)

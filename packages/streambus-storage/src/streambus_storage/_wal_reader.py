@@ -1,13 +1,13 @@
 """Reading the write-ahead log back, and telling a torn tail from damage.
 
-What can be wrong with a log, and what it means:
+The possible faults of a log, and their meaning:
 
 - Bytes that are no valid record, and nothing says that they were ever durable: a write that
   the loss of power interrupted. It is dropped and reported, and with it everything after it
   (later segments too: replaying them would leave a hole).
-- The same, but the manifest sealed the segment beyond that place, or a later valid record
-  (of this segment or another) carries a durable mark beyond the last good sequence number:
-  those bytes had been made durable. That is damage: `CorruptionError`.
+- Invalid bytes at a place that had been made durable. Either the manifest sealed the segment beyond
+  that place, or a later valid record in any segment marks it as durable. That is damage:
+  `CorruptionError`.
 - A live segment is missing: damage. Segments are made durable before they are used.
 
 The pure part is `scan_segment` and `judge`; `replay` only reads the files.
@@ -43,7 +43,7 @@ class TornTail(NamedTuple):
         path: The segment.
         offset: Where the last whole record ends.
         dropped_bytes: How much lay behind it.
-        reason: What was found there.
+        reason: Why the bytes there are invalid.
     """
 
     path: str
@@ -54,7 +54,7 @@ class TornTail(NamedTuple):
 
 @dataclass(slots=True)
 class RecoveryReport:
-    """What an opening found in the write-ahead log.
+    """The findings of the write-ahead log's recovery.
 
     Attributes:
         segments: Segments replayed.
@@ -79,7 +79,7 @@ class Replayed(NamedTuple):
         memtables: One for each segment that holds writes, oldest first.
         ends: Length of the valid part of each live segment that is kept.
         discarded: Live segments that are dropped, because one before them is torn.
-        last_sequence: Of the last record.
+        last_sequence: The sequence number of the last record.
     """
 
     memtables: list[MemTable]
@@ -95,7 +95,7 @@ def scan_segment(
 
     Args:
         data: The file's content, or its sealed part.
-        seed: What its header gives.
+        seed: The checksum seed from the segment's header.
         next_sequence: The first record must have this sequence number.
     """
     offset = WAL_HEADER_BYTES
@@ -105,7 +105,7 @@ def scan_segment(
         if isinstance(record, str):
             yield offset, record
             return
-        # A mark repeats what was known when it was written; an ingest may have come after that.
+        # A mark repeats the sequence number of its time; an ingest may have come after that.
         if record.sequence != next_sequence and not (
             record.is_mark and record.sequence < next_sequence
         ):
@@ -155,7 +155,7 @@ def judge(
     Args:
         path: The segment's file.
         offset: Where the last good record ends.
-        reason: What is wrong there.
+        reason: Why the bytes there are invalid.
         last: Sequence number of the last good record.
         durable: Newest durable mark in any valid record.
         sealed: Length that the manifest gives the segment, if it does.
@@ -222,7 +222,7 @@ def replay(
         behind = segments[position + 1 :]
         follows = _first_sequence(files, behind)
         if follows == last + 1 and (segment.sealed is None or end >= segment.sealed):
-            # Nothing is missing: what lies behind the last record is a failed append's garbage.
+            # Nothing is missing: the bytes after the last record are a failed append's garbage.
             if reason:
                 report.torn.append(TornTail(path, end, file_bytes - end, reason))
             continue
@@ -247,8 +247,8 @@ def replay(
 def _first_sequence(files: LogFiles, segments: list[Segment]) -> int | None:
     """Return the sequence number of the first operation in ``segments``; None: there is none.
 
-    If it does not follow the last one before them, then the end of the log before them is
-    missing, even where it was cut at the border of a record.
+    If it does not follow the previous sequence number, the end of the earlier log is missing. This
+    also detects a cut at a record boundary.
     """
     for segment in segments:
         path, data = files.path(segment), files.get(segment)

@@ -17,9 +17,9 @@ class SegmentWriter:
     """A segment that is appended to. Appending is guarded by the tree's write lock.
 
     Attributes:
-        number: Of the segment.
-        seed: Of its records' checksums.
-        file: What the records are appended to.
+        number: The segment's number.
+        seed: The seed of its records' checksums.
+        file: The segment's file.
         synced_size: How much of it is durable; guarded by the group commit's sync lock.
     """
 
@@ -38,9 +38,9 @@ class SegmentWriter:
         """Create a segment whose name and header are durable.
 
         Args:
-            options: Of the tree.
-            directory: Of the tree.
-            number: Of the segment.
+            options: The tree's options.
+            directory: The tree's directory.
+            number: The segment's number.
             room_bytes: How much to set aside for it, if there is so much.
 
         Raises:

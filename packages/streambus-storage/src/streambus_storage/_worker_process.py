@@ -1,14 +1,14 @@
 """A helper process: flush and compaction in an interpreter of their own.
 
 Threads share one interpreter lock: while a flush sorts and encodes, an event loop in the same
-process waits for its turns. So large jobs go to a second process, which reads the frozen log
-segment, or the inputs of a merge, writes the tables and answers with what the manifest needs to
-know. The tree alone changes the manifest, gives out the numbers of tables, and removes files.
+process waits for its turns. So large jobs go to a second process. It reads the frozen log segment,
+or the inputs of a merge, writes the tables and returns their descriptions. The tree alone changes
+the manifest, gives out the numbers of tables, and removes files.
 
 Rules:
 
-- The helper only helps. Whatever it cannot do (it does not start, dies, cannot import the key
-  partitioner, finds damage) is done in the worker's thread, which raises what there is to raise.
+- The helper only helps. The helper may fail to start, die, find damage, or be unable to import the
+  key partitioner. The worker's thread then does the job, and raises any error.
 - It is started by the first large job, and ended when it has been idle for a while.
 - It ends with its tree, however that ends: its input ends then.
 - One job at a time, and only from one worker.
@@ -104,19 +104,18 @@ class Helper:
         self._import_path = _absolute(sys.path)  # the program may change its directory
 
     def takes(self, entries: int) -> bool:
-        """Tell whether a job of so many entries should be given to `run`."""
+        """Report whether a job of so many entries should be given to `run`."""
         return not self._unable and entries >= LEAST_ENTRIES
 
     def run(self, job: Job, cancelled: Callable[[], bool]) -> list[TableMeta] | None:
-        """Have a job done.
+        """Run a job in the helper process.
 
         Returns:
             The tables, as `TableBuilder.finish` does; None: the helper could not do it.
 
         Raises:
             OSError: The system refused, for instance because the disk is full.
-            Cancelled: As ``cancelled`` said.
-            After a failure no file of the job is left.
+            Cancelled: ``cancelled`` returned True. After a failure no file of the job is left.
         """
         paths: list[str] = []
         try:
@@ -174,7 +173,7 @@ class Helper:
         return None
 
     def _give_up(self, reason: str) -> None:
-        """Ask it no more: what failed now would fail each time."""
+        """Stop using the helper: this failure would repeat."""
         self._unable = True
         self.stop()
         logger.info("no helper process, %s", reason)
@@ -247,7 +246,7 @@ class Helper:
             process.returncode = 0
 
     def _remove(self, paths: list[str]) -> None:
-        """Remove what was begun; what cannot be removed the next open removes."""
+        """Remove partial files; the next open removes any that remain."""
         for path in paths:
             with contextlib.suppress(OSError):
                 os.unlink(path)

@@ -1,8 +1,8 @@
 """The helper process: carries out jobs of a tree in another interpreter; see `_worker_process`.
 
-It is started with the two ends of a conversation as standard input and output, and ends when
-the input does: with its tree, or when that is killed. It asks for the number of each new table,
-so that nothing but the tree gives out names.
+The helper talks to its tree over standard input and output. It exits when the input ends, because
+the tree was closed or killed. It asks for the number of each new table, so that nothing but the
+tree gives out names.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ NICENESS = 5
 """Where the cores do not suffice for both, the tree's own process comes first: a third for us."""
 
 SLICE_SECONDS = 0.000_5
-"""Who waits for the core that we have gets it so much later, give or take a system call.
+"""A process that waits for this core gets it after this time, give or take a system call.
 
 The scheduler takes a core away at its tick only: every 4 ms where there are 250 of them a second.
 So long did an event loop wait for the core on which a helper was at work.
@@ -41,7 +41,7 @@ So long did an event loop wait for the core on which a helper was at work.
 class GivesWay(ThreadScheduler):
     """Pauses for the sake of others end at once if nobody waits for the core.
 
-    Its time is the processor's: who was kept from working has nothing to give up.
+    Its clock is processor time: a helper that was kept from running has nothing to yield.
     """
 
     def now(self) -> float:
@@ -71,7 +71,7 @@ def receive(fd: int) -> bytes:
     """Read one message, and leave it pickled.
 
     Raises:
-        EOFError: The other side has gone, or what comes is no message: somebody printed, say.
+        EOFError: The other side has gone, or the bytes are not a message: a stray print, say.
     """
     magic, length = _HEAD.unpack(_exactly(fd, _HEAD.size))
     if magic != _MAGIC:
@@ -94,7 +94,7 @@ def carry_out(job: Job, requests: int, answers: int) -> list[TableMeta]:
 
     Raises:
         EOFError: The tree has gone.
-        OSError, StorageError: It failed; the tree removes what was begun.
+        OSError, StorageError: It failed; the tree removes the partial files.
     """
     rate = job.options.compaction_bytes_per_second if hasattr(job, "plan") else None
     pacer = Pacer(GivesWay(), SLICE_SECONDS, rate, lambda: False, lambda: False)
@@ -127,7 +127,7 @@ def main(requests: int, answers: int) -> None:
     """Carry out one job after the other, until there are no more requests."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     os.nice(NICENESS)
-    gc.disable()  # what a job makes refers to nothing that refers back
+    gc.disable()  # a job creates no reference cycles
     while True:
         try:
             request = receive(requests)

@@ -17,10 +17,12 @@ from streambus_storage._pressure import Pressure
 from streambus_storage._store import UNFINISHED
 from streambus_storage._view import TreeState
 from streambus_storage._wal_format import (
+    RECORD_HEADER_BYTES,
     encode_batch,
     encode_batch_payload,
     encode_delete,
     encode_put,
+    places_in_batch,
     put_parts,
 )
 from streambus_storage._wal_reader import apply_batch
@@ -58,7 +60,7 @@ FINISH_ATTEMPTS = 3
 """An interrupted write is finished after so many more interruptions at most."""
 
 FREEING_FACTOR = 8
-"""On a full disk range deletes go on until the memtable has so many times its size."""
+"""On a full disk range deletes continue until the memtable has so many times its size."""
 
 
 class Writer:
@@ -71,7 +73,13 @@ class Writer:
         self._flusher = flusher
         self._housekeeper = housekeeper
         self._compactor = compactor
-        self._memtable_bytes = store.options.memtable_bytes
+        options = store.options
+        self._memtable_bytes = options.memtable_bytes
+        # The places of values are noted from this length on: the flush may leave them there.
+        self._placed_bytes = VALUE_BYTES_MAX + 1
+        if options.raw_values_in_log:
+            self._placed_bytes = options.raw_value_bytes
+        self._parts_bytes = min(PARTS_BYTES, self._placed_bytes)
 
     def _admit(self) -> None:
         """Look closer, the gate having closed since it was passed. Under the write lock.
@@ -105,10 +113,12 @@ class Writer:
             try:
                 if value is None:
                     file.append(encode_delete(seed, sequence, durable, key))
-                elif len(value) < PARTS_BYTES:
+                elif len(value) < self._parts_bytes:
                     file.append(encode_put(seed, sequence, durable, key, value))
                 else:
                     file.append_parts(put_parts(seed, sequence, durable, key, value))
+                    if len(value) >= self._placed_bytes:
+                        active.places[key] = sequence, file.size - len(value)
                 active.put(sequence, key, value, store.newest_snapshot)
             except OSError as exc:
                 raise self._append_failed(exc) from exc
@@ -136,6 +146,7 @@ class Writer:
             return store.last_sequence
         payload = encode_batch_payload(keys, values, ranges)
         size = len(payload)
+        placed = places_in_batch(keys, values, self._placed_bytes) if not ranges else []
         bounds = sum(len(start) + len(stop) for _, start, stop in ranges)
         frees = bool(ranges) and size - bounds <= FREEING_BYTES_MAX
         if store.gate:
@@ -160,6 +171,11 @@ class Writer:
                     apply_batch(active, sequence, keys, values, ranges, snapshot)
                 else:
                     active.put_columns(sequence, keys, values, size, snapshot)
+                    if placed:
+                        begin += RECORD_HEADER_BYTES
+                        active.places |= {
+                            keys[at]: (sequence + at, begin + offset) for at, offset in placed
+                        }
             except BaseException:
                 if segment.file.size != begin:
                     store.failure, store.gate = store.failure or UNFINISHED, True
@@ -181,8 +197,8 @@ class Writer:
     ) -> None:
         """Finish a write that was interrupted, by a signal's handler that raised, say.
 
-        Its record is in the log: the next one must not have the same sequence number. What was
-        done of it is done again, which changes nothing. Until that has succeeded, the tree counts
+        Its record is in the log: the next one must not have the same sequence number. The steps
+        already done are repeated, which changes nothing. Until that has succeeded, the tree counts
         as failed: one more signal may come at any place. Under the write lock.
         """
         store = self._store
@@ -197,7 +213,7 @@ class Writer:
             return
 
     def _append(self, segment: SegmentWriter, record: bytes, *, frees: bool) -> None:
-        """Append a batch; one that ``frees`` space may use the reserve. Under the write lock.
+        """Append a batch; if it ``frees`` space, it may use the reserve. Under the write lock.
 
         Raises:
             DiskFullError, TreeFailedError: Nothing was written.
@@ -214,10 +230,10 @@ class Writer:
             raise self._append_failed(exc) from exc
 
     def _append_failed(self, exc: OSError) -> StorageError:
-        """Say what a failed append means. Under the write lock; nothing was written.
+        """Classify a failed append. Under the write lock; nothing was written.
 
         A full disk is survivable: the garbage behind the log's end is overwritten by the next
-        record. After any other error nobody knows what the file's end looks like.
+        record. After any other error, the state of the file's end is unknown.
         """
         store = self._store
         segment = store.segment
@@ -245,7 +261,7 @@ class Writer:
             self.rotate(force=False, create=False)
 
     def rotate(self, *, force: bool, create: bool = True) -> MemTable | None:
-        """Freeze the memtable and go on in a new log segment.
+        """Freeze the memtable and continue in a new log segment.
 
         Args:
             force: Even if it is not full (but not if it is empty).
@@ -299,10 +315,10 @@ class Writer:
     # -- the gate --------------------------------------------------------------------------
 
     def _pass_gate(self, size: int, *, frees: bool = False) -> None:
-        """Look closer: closed, failed, full, or behind? Return when a write may go on.
+        """Look closer: closed, failed, full, or behind? Return when a write may continue.
 
         Args:
-            size: Of the write, in bytes.
+            size: The size of the write, in bytes.
             frees: The write gives space back: it need not wait for flushes that need some.
 
         Raises:
@@ -322,7 +338,8 @@ class Writer:
             path = store.reserve.path
             raise DiskFullError(path, "append", OSError(errno.ENOSPC, "the reserve is spent"))
         if store.pressure is Pressure.SLOW and not store.dues.seconds(store.scheduler.now()):
-            store.dues.add(size, store.pace, store.scheduler.now())  # its turn: nothing to look at
+            # This write's turn: no further check.
+            store.dues.add(size, store.pace, store.scheduler.now())
             return
         if store.is_overfull() and (store.prepared is not None or self._lacks_room()):
             self.rotate(force=False, create=not frees)
@@ -344,11 +361,11 @@ class Writer:
             raise WriteStallError(0.0, "a bulk load is being put into its place")
 
     def _lacks_room(self) -> bool:
-        """Tell whether the background has met a full disk, and has not gone on since."""
+        """Report whether the background has met a full disk, and has not gone on since."""
         return isinstance(self._store.background_error, DiskFullError)
 
     def _may_grow(self, frees: bool) -> bool:
-        """Tell whether a write goes on though the disk is full: it ``frees``, and is in bounds."""
+        """Whether a write may proceed on a full disk: it ``frees`` space, and is small enough."""
         return frees and self._store.present().active.bytes < FREEING_FACTOR * self._memtable_bytes
 
     def _check_room(self, frees: bool) -> None:
@@ -385,8 +402,8 @@ class Writer:
         timeout = store.options.stall_seconds_max
         passed = store.scheduler.wait(
             lambda: (
-                # Measured, not remembered: of two threads that refresh it the slower one may
-                # have written down what was true before the other's work was done.
+                # Measure again: when two threads refresh the pressure, the slower one may store a
+                # stale value.
                 store.measure_pace().pressure is not Pressure.STOP
                 or store.closing
                 or store.failure is not None

@@ -86,13 +86,14 @@ class ClosedError(StorageError):
 
 
 class ConflictError(StorageError):
-    """A transaction has read what was written since it began; nothing of it was written.
+    """A key that the transaction read was written since it began; it has written nothing.
 
-    Do all of it again: `LSMTree.transact` does.
+    Retry the whole transaction, as `LSMTree.transact` does.
 
     Attributes:
-        key: A key that was written meanwhile, or the first of a range that was deleted; None: the
-            transaction lasted so long, or beside a bulk load, that nobody knows.
+        key: A key that was written meanwhile, or the first of a range that was deleted. None if the
+            conflict cannot be checked, because the transaction lasted too long or overlapped a bulk
+            load.
     """
 
     def __init__(self, key: bytes | None) -> None:
@@ -104,7 +105,7 @@ class ConflictError(StorageError):
 class BackgroundError(StorageError):
     """Flush or compaction met an error that is none of storage's: a key partitioner raised, say.
 
-    Nothing is lost, and the work is tried again; ``__cause__`` is what was raised.
+    Nothing is lost, and the work is tried again; ``__cause__`` is the original error.
     """
 
 
@@ -116,8 +117,8 @@ class LockedError(StorageError):
     """Another process, or this one, has the tree open for writing.
 
     Attributes:
-        path: The lock file. The lock is of the kernel's kind and goes with its process: a file
-            that merely lies there does not lock anything, and need not be removed.
+        path: The lock file. The kernel holds the lock, and releases it when the process ends. A
+            leftover file locks nothing, and need not be removed.
     """
 
     def __init__(self, path: str) -> None:
@@ -139,7 +140,7 @@ class NotATreeError(StorageError):
 
 
 class CorruptionError(StorageError):
-    """Stored bytes are not what was written, at a place that had been made durable.
+    """Stored bytes differ from the written bytes, at a place that had been made durable.
 
     The engine never skips such bytes. Restore the file from a checkpoint, or salvage what
     ``python -m streambus_storage dump`` can still read.
@@ -147,7 +148,7 @@ class CorruptionError(StorageError):
     Attributes:
         path: The damaged file.
         offset: Where in it, in bytes; 0 where the file as a whole is wrong or missing.
-        reason: What was found.
+        reason: A description of the damage.
     """
 
     def __init__(self, path: str, offset: int, reason: str) -> None:
@@ -178,7 +179,7 @@ class StorageIOError(StorageError):
 
     Attributes:
         path: The file or directory.
-        operation: What was tried, such as ``"read"``.
+        operation: The operation that failed, such as ``"read"``.
         errno: The number of the system's error, or None.
     """
 
@@ -190,7 +191,7 @@ class StorageIOError(StorageError):
 
 
 class DiskFullError(StorageIOError):
-    """There is no room (or no quota) left. The write did not happen, reads go on.
+    """There is no room (or no quota) left. The write did not happen, reads continue.
 
     Writes succeed again as soon as there is room; nothing needs to be reopened.
     """
@@ -199,9 +200,9 @@ class DiskFullError(StorageIOError):
 class TreeFailedError(StorageError):
     """The tree refuses writes for good, because it can no longer promise durability.
 
-    Raised after a failed sync of the write-ahead log or of the manifest. A failed sync is
-    final: the system may have dropped the unwritten pages, so a second attempt that succeeds
-    proves nothing. Reads go on. Close and reopen: recovery tells what survived.
+    Raised after a failed sync of the write-ahead log or of the manifest. A failed sync is final:
+    the system may have dropped the unwritten pages, so a second attempt that succeeds proves
+    nothing. Reads continue. Close and reopen: recovery finds the surviving writes.
 
     Attributes:
         cause: The error that ended it.
@@ -217,7 +218,7 @@ class WriteStallError(StorageError):
 
     Attributes:
         waited_seconds: How long it waited.
-        reason: What it waited for.
+        reason: Why the write had to wait.
     """
 
     def __init__(self, waited_seconds: float, reason: str) -> None:

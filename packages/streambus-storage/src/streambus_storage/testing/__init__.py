@@ -12,10 +12,10 @@ Start here: `SimulatedWorld` puts the four doors together from one seed.
     after = world.power_cut("drop")          # another world: the disk as it is after the cut
     assert dict(LSMTree.open("/db", after.options()).scan()) == {b"safe": b"1"}
 
-The doors one by one: `SimulatedFileSystem` loses, reorders and tears what was not synced, fills
-up, fails any call on request and damages bytes; `SimulatedScheduler` runs background work inline
-and in a chosen order; `SimulatedClock` moves only when told; `random_source` derives independent
-random streams from one seed. The same seed gives the same trace, always.
+The doors one by one: `SimulatedFileSystem` loses, reorders and tears unsynced data, fills up, fails
+any call on request and damages bytes. `SimulatedScheduler` runs background work inline and in a
+chosen order. `SimulatedClock` moves only when told. `random_source` derives independent random
+streams from one seed. The same seed gives the same trace, always.
 """
 
 from streambus_storage.testing._clock import SimulatedClock

@@ -12,9 +12,9 @@ class SimulatedClock:
     """Monotonic virtual time in seconds.
 
     Args:
-        read: where the time comes from, if somebody else owns it (a simulated event loop's
-            ``time``). Such a clock cannot be advanced from here: `advance` and `advance_to`
-            leave it alone, and say so by returning False.
+        read: an external source of time, such as a simulated event loop's ``time``. Such a clock
+            cannot be advanced from here: `advance` and `advance_to` leave it alone, and say so by
+            returning False.
     """
 
     __slots__ = ("_now", "_read")

@@ -1,12 +1,12 @@
 """A disk in memory that behaves as badly as the contract of the file-system door allows.
 
 Theory of operation. Files know which of their bytes are durable (`_inode`). Names are changed at
-once for the process, and entered into a journal; `sync_directory` moves a directory's entries
-from the journal into the durable names. `power_cut` builds another disk from the durable state
-and a random part of the rest, and leaves this one alone, so a single run of a program can be cut
-at every one of its calls: that is what `on_call` is for.
+once for the process, and entered into a journal; `sync_directory` moves a directory's entries from
+the journal into the durable names. `power_cut` builds another disk from the durable state and a
+random part of the rest, and leaves this one alone. So ``on_call`` can cut a single run of a program
+at each of its calls.
 
-Harsher than any one real file system: a sync of a file does not make its name durable, and
+The disk is harsher than any real file system. A sync of a file does not make its name durable, and
 unsynced names are lost independently of each other (mode ``"random"``).
 
 Not thread-safe; it belongs to one thread, as `SimulatedScheduler` does.
@@ -55,8 +55,8 @@ class SimulatedFileSystem:
     Attributes:
         calls: how many calls of each kind were made.
         call_count: how many in all; the number of the last `Call`.
-        on_call: is told every call before it takes effect, and may raise, look around and make
-            a `power_cut`.
+        on_call: is called with every call before it takes effect, and may raise, inspect the disk
+            and make a `power_cut`.
         trace: every call in order, if set to a list.
         used_bytes: content of all files that have a name, and the room set aside for them.
     """
@@ -93,7 +93,10 @@ class SimulatedFileSystem:
         path: str = "",
         effect: Effect = "none",
     ) -> Fault:
-        """Make calls fail from now on; see `Fault`. The answer counts what it saw and struck."""
+        """Make calls fail from now on; see `Fault`.
+
+        The returned fault counts the calls that it saw and failed.
+        """
         fault = Fault(kind, nth, times, error, path, effect)
         self._faults.append(fault)
         return fault
@@ -111,7 +114,7 @@ class SimulatedFileSystem:
         """The disk as it is found when the power has gone now and come back.
 
         Args:
-            source: draws what is lost.
+            source: the random source that decides which data is lost.
             mode: the fate of unsynced bytes and names. ``"drop"``: all lost. ``"keep"``: all
                 kept, as if only the process had died. ``"torn"``: each file is cut at a random
                 byte after its durable part. ``"blocks"``: each sector of 512 bytes is kept or
@@ -149,8 +152,8 @@ class SimulatedFileSystem:
     def process_kill(self) -> SimulatedFileSystem:
         """The disk as the next process finds it when only this one has died.
 
-        Everything written is there, and what was not synced is still not: a `power_cut` of the
-        answer may lose it. That is how a recovery is tested that serves what it has not synced.
+        Everything written is there, and unsynced data is still unsynced: a `power_cut` of the
+        answer may lose it. Use this to test that a recovery does not serve unsynced data.
 
         Returns:
             Another disk: no lock, no fault, no open file; the same limit.
@@ -209,7 +212,7 @@ class SimulatedFileSystem:
         return dict(sorted(found.items()))
 
     def content(self, path: str) -> bytes:
-        """What is in a file now."""
+        """The current content of a file."""
         return bytes(self._file(path).data)
 
     def damage(self, path: str, offset: int, data: bytes) -> None:
@@ -382,7 +385,7 @@ class SimulatedFileSystem:
     # For its files, and inside.
 
     def enter(self, kind: str, path: str) -> Fault | None:
-        """Count a call, show it to whoever looks on, and return the fault that strikes it."""
+        """Count a call, show it to any observer, and return the fault that strikes it."""
         self.calls[kind] += 1
         self.call_count += 1
         if self._cut_at is not None and self.call_count >= self._cut_at:

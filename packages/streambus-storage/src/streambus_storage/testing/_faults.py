@@ -55,10 +55,10 @@ class Fault:
         times: how many matching calls fail from there on; None means all of them.
         errno: the error number of the `OSError`.
         path: only paths that contain this.
-        effect: what happens although the call fails. ``"none"``: nothing. ``"partial"``: a part
-            of an append is in the file. ``"done"``: the call took full effect, and only its
-            answer was lost. ``"lost"``: a failing sync drops the unsynced bytes for good while
-            they stay readable, and the next sync "succeeds" (ext4, XFS and btrfs do this).
+        effect: the effect that the call has despite failing. ``"none"``: nothing. ``"partial"``: a
+            part of an append is in the file. ``"done"``: the call took full effect, and only its
+            answer was lost. ``"lost"``: a failing sync drops the unsynced bytes for good while they
+            stay readable, and the next sync "succeeds" (ext4, XFS and btrfs do this).
     """
 
     kind: str

@@ -1,12 +1,12 @@
-"""What a simulated disk is made of: files that know what of them is durable, and directories.
+"""The parts of a simulated disk: directories, and files that track their durable bytes.
 
 Invariants of a `File`:
 
 - ``data[:synced]`` is on the platter, except for the ``lost`` ranges in it, which a failed sync
-  dropped: they can still be read, and are gone after a power cut.
+  dropped. They can still be read, and are gone after a power cut.
 - ``data[synced:]`` is in the page cache alone.
-- A file that nobody writes to may share its ``data`` with clones of it; whoever opens it for
-  writing takes a private copy first.
+- A file without a writer may share its ``data`` with its clones. Opening it for writing makes a
+  private copy first.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 SECTOR_BYTES = 512
-"""What a disk writes as a unit; unsynced bytes are kept or lost in such blocks."""
+"""A disk's unit of writing; unsynced bytes are kept or lost in such blocks."""
 
 
 class File:
@@ -37,7 +37,7 @@ class File:
 
     @property
     def room_bytes(self) -> int:
-        """What the file takes of the disk: its length, or what was set aside for it."""
+        """The file's disk usage: its length, or its reserved space if that is more."""
         return max(len(self.data), self.reserved)
 
     def reserve(self, length: int) -> int:
@@ -68,7 +68,7 @@ class File:
         return after - before
 
     def sync(self) -> None:
-        """Everything is on the platter, except for what was lost before."""
+        """Make all bytes durable, except the ranges lost earlier."""
         self.synced = len(self.data)
 
     def lose(self) -> None:
@@ -86,7 +86,7 @@ class File:
         return self.data
 
     def clone(self) -> File:
-        """The same file on another disk: nobody writes to it, nobody has it locked."""
+        """Copy the file for another disk, without writers and locks."""
         made = File(self.share(), self.synced)
         made.lost = list(self.lost)
         made.links = self.links
@@ -167,7 +167,7 @@ class NameChange:
         self.node = node
 
     def concerns(self, directory: Directory) -> bool:
-        """Tell whether a sync of this directory makes the change durable."""
+        """Report whether a sync of this directory makes the change durable."""
         return (self.gone is not None and self.gone[0] is directory) or (
             self.made is not None and self.made[0] is directory
         )

@@ -13,7 +13,7 @@ def random_source(seed: int, name: str = "") -> random.Random:
 
     Args:
         seed: the seed of the whole run, any integer.
-        name: who draws from the stream, such as ``"disk"``.
+        name: the name of the stream's user, such as ``"disk"``.
     """
     # A str seed is hashed with SHA-512 by Random itself, the same on every machine and version.
     return random.Random(f"{seed}/{name}")  # noqa: S311 - reproducible on purpose, nothing secret

@@ -1,10 +1,10 @@
 """A deterministic scheduler: background work runs inline, in an order drawn from a seed.
 
-Theory of operation. A worker is *pending* from its wake until a step returns False. Nothing runs
-by itself; pending steps run at four places: inside `wake` (with the probability ``eagerness``,
-until nothing is pending), inside `wait` (until the condition holds), where a host asked for it
-by ``defer``, and in `run_one` / `run_until_idle`, which are for tests. Among several pending
-workers the next one is drawn from the random source.
+Theory of operation. A worker is *pending* from its wake until a step returns False. Nothing runs by
+itself. Pending steps run in four places. `wake` runs them all, with the probability ``eagerness``.
+`wait` runs them until its condition holds. A host runs them through ``defer``, and tests call
+`run_one` or `run_until_idle`. Among several pending workers the next one is drawn from the random
+source.
 
 A wake inside a step is only remembered: the loop that runs the step serves it afterwards.
 """
@@ -67,12 +67,12 @@ class SimulatedScheduler:
     Args:
         seed: draws the order among pending workers, and whether a wake runs them.
         clock: the time; by default its own, starting at 0.
-        eagerness: probability, 0 to 1, that a wake runs everything pending at once. 1 is a
-            machine on which background work is instant, 0 one on which it happens only when
-            somebody waits for it (or the test runs it by hand).
-        defer: where a host runs pending work itself, for example
-            ``lambda run: loop.call_soon(run)``: a wake then never runs a step, and hands
-            `run_until_idle` over instead, once until that call was made.
+        eagerness: probability, 0 to 1, that a wake runs everything pending at once. At 1,
+            background work is instant. At 0, it runs only when a caller waits for it or the test
+            runs it by hand.
+        defer: lets a host run pending work itself, for example ``lambda run: loop.call_soon(run)``.
+            A wake then never runs a step, and hands `run_until_idle` over instead, once until that
+            call was made.
     """
 
     def __init__(
@@ -134,7 +134,7 @@ class SimulatedScheduler:
         raise DeadlockError(f"{STEPS_MAX} steps, and the condition still does not hold")
 
     def notify(self) -> None:
-        """Nothing sleeps here, so nobody needs to be told."""
+        """Do nothing: no thread sleeps here."""
 
     # For tests and hosts.
 
@@ -206,7 +206,7 @@ class SimulatedScheduler:
         )
 
     def _make_due(self, moment: float) -> None:
-        """Treat a delay as over, because the clock belongs to somebody else who is not running."""
+        """Treat a delay as over, because the clock has an external owner that is not running."""
         for worker in self._workers:
             if worker.due is not None and worker.due <= moment:
                 worker.due = self.clock.now()

@@ -1,4 +1,4 @@
-"""The four doors from one seed, and what is left of them after a power cut."""
+"""The four doors from one seed, and their state after a power cut."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class SimulatedWorld:
         This world is not changed, so one run can be cut at every call.
 
         Args:
-            mode: what happens to what was not synced; see `SimulatedFileSystem.power_cut`.
+            mode: the fate of unsynced data; see `SimulatedFileSystem.power_cut`.
             seed: draws the fate of each block and name; by default from this world's source.
         """
         seed = self.random.getrandbits(32) if seed is None else seed

@@ -1,0 +1,78 @@
+"""Short scans take a shorter way: they must show what any scan shows."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_storage import ClosedError, LSMTree, Options
+from streambus_storage.testing import random_source
+from tests.storage.model import (
+    Delete,
+    Model,
+    Put,
+    Shape,
+    apply_to_tree,
+    random_key,
+    random_operation,
+)
+from tests.storage.option_sets import random_options
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+SHAPE = Shape(keys=150, value_bytes_max=200)
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_limited_scans_equal_the_beginning_of_whole_ones(tmp_path: Path, seed: int) -> None:
+    draw = random_source(seed, "few")
+    options = Options(**{**random_options(draw), "helper_processes": False, "reserve_bytes": 0})
+    model = Model()
+    with LSMTree.open(tmp_path / "tree", options) as tree:
+        for serial in range(700):
+            operation = random_operation(draw, SHAPE, serial)
+            if seed % 2 and not isinstance(operation, Put | Delete):
+                continue  # a range delete leaves most scans to the general way
+            model.apply(operation)
+            apply_to_tree(tree, operation)
+            if draw.random() < 0.02:
+                tree.flush()
+            if draw.random() < 0.5:
+                continue
+            start, limit, reverse = (
+                random_key(draw, SHAPE),
+                draw.randint(0, 30),
+                draw.random() < 0.5,
+            )
+            stop = draw.choice((None, start + b"\xff", b"c/3"))
+            if stop is not None and stop < start:
+                continue
+            found = list(tree.scan(start, stop, limit=limit, reverse=reverse))
+            expected = list(islice(model.scan(start, stop, reverse=reverse), limit))
+            assert found == expected, (seed, serial, start, stop, limit, reverse)
+            keys = list(tree.keys(start, stop, limit=limit, reverse=reverse))
+            assert keys == [key for key, _ in expected]
+            inside = tree.prefixed(b"b").scan(limit=limit, reverse=reverse)
+            wanted = islice(model.scan(prefix=b"b", reverse=reverse), limit)
+            assert list(inside) == [(key[1:], value) for key, value in wanted]
+
+
+def test_a_short_scan_keeps_its_moment_and_its_tree(tmp_path: Path) -> None:
+    tree = LSMTree.open(tmp_path / "tree")
+    for number in range(10):
+        tree.put(b"%d" % number, b"old")
+    scan = tree.scan(limit=3)
+    tree.put(b"0", b"new")
+    tree.delete(b"1")
+    assert list(scan) == [(b"0", b"old"), (b"1", b"old"), (b"2", b"old")]
+    assert list(scan) == []
+    closed, left = tree.scan(limit=3), tree.scan(limit=3)
+    closed.close()
+    with pytest.raises(ClosedError, match="scan is closed"):
+        next(closed)
+    tree.close()
+    with pytest.raises(ClosedError, match="tree is closed"):
+        next(left)
