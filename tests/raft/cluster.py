@@ -48,7 +48,7 @@ class Box:
         self.start()
 
     def start(self, applied: int | None = None) -> None:
-        """Begin (again) from what is on the disk."""
+        """Start or restart from the disk's contents."""
         self.lives += 1
         self.writes = []
         config = Config(node_id=self.id, **self.settings)
@@ -61,7 +61,7 @@ class Box:
         self.start()
 
     def live_through(self, terms: Sequence[int], hard_term: int) -> None:
-        """Begin anew with a log of these terms, as if the node had taken part until then."""
+        """Restart with a log of these terms, as if the node had taken part until then."""
         entries = [Entry(at, Term(term), EntryKind.NOOP, b"") for at, term in enumerate(terms, 1)]
         state = HardState(Term(hard_term), NodeId(0), 0)
         self.disk.write(Write(1, state, (), None, entries, must_sync=True))

@@ -1,9 +1,8 @@
 """``hatch run fuzz raft [frames|messages|forwards|segment|records|meta] [--seconds N]``.
 
-Coverage-guided: each target feeds a reader whatever the fuzzer finds; anything but the package's
-own typed errors, more than a second or one allocation above 64 MiB for one input is a finding. The
-fuzzer stops at the first one and writes the input to a file that it names; keep it as a test in
-tests/regressions.
+Coverage-guided: each target feeds a reader the fuzzer's input. A finding is any error but the
+package's own, a run above one second, or an allocation above 64 MiB. The fuzzer stops at the first
+one and writes the input to a file that it names; keep it as a test in tests/regressions.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ _CODEC = Codec("kv", 1 << 20)
 
 
 def fuzz_frames(data: bytes) -> None:
-    """A stream in two pieces, raw, and what is behind a right checksum."""
+    """A stream in two pieces, raw, and a payload with a valid checksum."""
     reader = FrameReader(4096)
     with contextlib.suppress(RaftError):
         reader.feed(data[: len(data) // 2])

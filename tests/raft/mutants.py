@@ -62,7 +62,7 @@ class _PatchingFinder(importlib.abc.MetaPathFinder):
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What became of a mutant."""
+    """The result of hunting one mutant."""
 
     mutant: Mutant
     found: bool

@@ -1,4 +1,4 @@
-"""Whole servers on disks that lose power at any call: what was acknowledged is there, once.
+"""Whole servers on disks that lose power at any call: acknowledged commands survive, once.
 
 Everything but the disks is the real thing: server, session, forwarding, file storage, snapshots.
 ``hatch run simulate raft --servers`` plays it under virtual time, seed after seed; there a sync
@@ -177,7 +177,7 @@ class Trial:
         await self.cluster.start(node)
 
     async def run(self, seconds: float) -> None:
-        """Work under power cuts for a while, then without, and then see what is there.
+        """Work under power cuts for a while, then without, and then check the state.
 
         Raises:
             AssertionError: something acknowledged is gone, or something was applied twice.

@@ -142,7 +142,7 @@ class Cluster:
             await anyio.sleep(TICK_SECONDS)
 
     async def by_leader(self, act: Callable[[RaftServer], Awaitable[T]]) -> T:
-        """Have whoever leads do something; where it loses its office meanwhile, the next one.
+        """Run an action on the leader; if it is deposed meanwhile, retry on the next leader.
 
         With real disks and a busy machine that may happen at any time. It may be done twice.
         """

@@ -140,5 +140,5 @@ def run_servers(seeds: Sequence[int], minutes: float | None) -> int:
 
 
 def first_line(failure: AssertionError) -> str:
-    """What failed; the facts follow when the seed is run alone."""
+    """The failure's summary; the facts follow when the seed is run alone."""
     return str(failure).partition("\n")[0]

@@ -60,6 +60,8 @@ WRONG_CALLS: list[tuple[Call, type[Exception]]] = [
     (lambda server: server.change_membership([(9, 4)]), MembershipError),
     (lambda server: server.add_learner("4"), InvalidTypeError),
     (lambda server: server.promote(0), MembershipError),
+    (lambda server: server.promote("2"), InvalidTypeError),
+    (lambda server: server.promote(9), MembershipError),  # it would be a voter that never answers
     (lambda server: server.remove(True), InvalidTypeError),
     (lambda server: server.transfer_leadership("2"), InvalidTypeError),
 ]

@@ -1,4 +1,4 @@
-"""The file log loses power at every single call to the disk, and keeps what was promised."""
+"""The file log loses power at every single call to the disk, and keeps all synced data."""
 
 from __future__ import annotations
 
@@ -166,7 +166,7 @@ class Workload:
         self.write(storage, HardState(term, NodeId(0), 0), meta, data, [])
 
     def check(self) -> None:
-        """Reopen after a crash: the storage holds what was promised, and nothing that never was."""
+        """Reopen after a crash: the storage holds all synced data, and nothing unwritten."""
         storage = self.open()
         snapshot = storage.snapshot()
         found = read_log(storage)

@@ -95,7 +95,7 @@ def test_a_follower_without_room_catches_up_later() -> None:
             with pytest.raises(StorageFullError):
                 await follower.propose(put("a", 0))
             assert follower.leadership.leader is None
-            await leader.take_snapshot()  # what it lacks is in no log any more
+            await leader.take_snapshot()  # no log holds the missing entries any more
             disks[follower.node_id].full = False
             machine = cluster.machines[follower.node_id]
             await until(lambda: machine.values.get("a") == 19)

@@ -1,4 +1,4 @@
-"""Importing the library costs what is used of it, and no more."""
+"""Importing the library loads only the parts that are used."""
 
 from __future__ import annotations
 

@@ -47,7 +47,7 @@ class Caller:
 
 
 class Follower:
-    """Node 1 follows node 2; what it sends stays here."""
+    """Node 1 follows node 2; its messages are collected here."""
 
     def __init__(self) -> None:
         cluster = Cluster()

@@ -1,4 +1,4 @@
-"""Scenarios 2, 4, 5, 6, 24: what is appended, acknowledged and committed."""
+"""Scenarios 2, 4, 5, 6, 24: appending, acknowledging and committing."""
 
 from __future__ import annotations
 

@@ -100,7 +100,7 @@ def test_18_power_cut_between_the_last_piece_and_the_installation() -> None:
         data = leader.disk.read_snapshot(meta, offset, 16)
         box.step(SnapshotChunk(NodeId(1), NodeId(3), Term(1), 1, meta, offset, data))
         box.work(durable=meta.size_bytes - offset > 16)
-    box.crash(parts=2)  # of the last write the piece is on the disk, the installation is not
+    box.crash(parts=2)  # the last piece is on disk, but its installation is not
     assert box.disk.state().partial_bytes == meta.size_bytes
     cluster.heal()
     cluster.tick(20)

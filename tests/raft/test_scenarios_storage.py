@@ -146,7 +146,7 @@ def test_20_disk_that_is_gone_is_not_written_down_again() -> None:
     cluster.isolate(3)
     replace_disk(cluster, 3)
     leader.core.propose_membership([Change(ChangeKind.LEARNER, NodeId(3))])
-    cluster.tick(30)  # time enough to register whoever is known
+    cluster.tick(30)  # time enough to register all known nodes
     cluster.heal()
     cluster.tick(30)
     assert leader.core.status().membership.storage_of(NodeId(3)) == 900

@@ -1,4 +1,4 @@
-"""Servers on disks that lose power at any call: what was acknowledged is there, exactly once."""
+"""Servers on disks that lose power at any call: acknowledged commands apply exactly once."""
 
 from __future__ import annotations
 

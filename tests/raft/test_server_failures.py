@@ -1,4 +1,4 @@
-"""What a server does when its parts fail: it takes no part any more, says why, and others go on."""
+"""A server whose parts fail stops participating and reports why; the other servers continue."""
 
 from __future__ import annotations
 
@@ -224,7 +224,7 @@ def test_everything_is_there_after_a_restart_of_all(tmp_path: Path) -> None:
                 for node in (1, 2, 3):
                     await cluster.start(node)
                 await cluster.leader()
-                session = await cluster.servers[1].open_session()  # whoever leads meanwhile
+                session = await cluster.servers[1].open_session()  # works under any leader
                 for number in range(50):
                     answer = await session.propose(put(f"k{number}", life))
                     assert answer == [life * 50 + number, life - 1 if life else None]

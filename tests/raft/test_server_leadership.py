@@ -1,4 +1,4 @@
-"""Who leads: watched, handed over, redirected, and what goes on meanwhile."""
+"""Leadership: watching, transferring and redirecting, and requests during a change."""
 
 from __future__ import annotations
 

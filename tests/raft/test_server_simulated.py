@@ -13,7 +13,7 @@ from tests.raft.servers import Register, put
 
 
 def play(seed: int) -> tuple[list[tuple[float, int, int]], list[list[int]], float]:
-    """Two virtual minutes with a cut every fifteen seconds: who led when, and what was applied."""
+    """Two virtual minutes with a cut every fifteen seconds: return leaders and applied commands."""
     simulation = Simulation(seed)
     leaders: list[tuple[float, int, int]] = []
     machines = {node: Register() for node in (1, 2, 3)}

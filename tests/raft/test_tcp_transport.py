@@ -1,4 +1,4 @@
-"""The TCP transport with real sockets: what is refused, what is garbage, TLS, and coming back."""
+"""The TCP transport with real sockets: refusals, garbage, TLS and reconnection."""
 
 from __future__ import annotations
 
@@ -67,9 +67,8 @@ def heartbeat(sender: int, to: int, number: int = 1) -> Heartbeat:
 async def listening(**options: Any) -> AsyncIterator[tuple[TcpTransport, Inbox]]:
     """Node 1, with nobody to dial."""
     inbox = Inbox()
-    transport = TcpTransport(
-        1, cluster="kv", listen=("127.0.0.1", 0), random=Random(1), **{"options": OPTIONS} | options
-    )
+    options.setdefault("options", OPTIONS)
+    transport = TcpTransport(1, cluster="kv", listen=("127.0.0.1", 0), random=Random(1), **options)
     async with transport.running(inbox):
         yield transport, inbox
 

@@ -1,4 +1,4 @@
-"""A tiny language for conversations between nodes: commands in, what was said and done out.
+"""A tiny language for conversations between nodes: commands in, messages and actions out.
 
 A file holds blocks, separated by empty lines: one or more commands, a line ``----``, the output.
 Commands (N, M are nodes):
@@ -10,7 +10,7 @@ Commands (N, M are nodes):
     cut N ... | heal | crash N | snapshot N | join N
     status                     one line for each node
 
-``RAFT_TRANSCRIPTS=write`` in the environment writes the outputs anew; read the difference then.
+``RAFT_TRANSCRIPTS=write`` in the environment regenerates the outputs; read the difference then.
 """
 
 from __future__ import annotations

@@ -89,7 +89,7 @@ class LocksAndValues:
         return self.values.get(key)
 
     def snapshot(self) -> Iterable[bytes]:
-        """Encode the whole state, now: commands go on while the bytes are written."""
+        """Encode the whole state, now: commands continue while the bytes are written."""
         return [json.dumps([self.values, self.locks, self.token, self.now]).encode()]
 
     def restore(self, chunks: Iterable[bytes]) -> None:
@@ -126,7 +126,7 @@ async def serve(
             client_ssl=tls_context(directory, ssl.PROTOCOL_TLS_CLIENT),
         ),
         config=Config(node_id=NodeId(node), tick_seconds=0.05),
-        forward=True,  # a node that does not lead sends proposals on to the one that does
+        forward=True,  # a follower forwards proposals to the leader
         bootstrap=first,
     )
 
@@ -197,7 +197,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def demonstrate() -> None:
-    """Start three processes, take a lock, kill the leader, go on under the lock."""
+    """Start three processes, take a lock, kill the leader, continue under the lock."""
     ports = free_ports(6)
     raft_ports, client_ports = ports[:3], ports[3:]
 

@@ -1,8 +1,8 @@
 """Raft consensus for any Python program that has a state machine to replicate.
 
 Start here: a program uses ``RaftServer``, and brings a ``StateMachine``. The algorithm is
-``RaftCore``, without clock, network, disk or random numbers of its own; ``_ready`` says what the
-core's owner does for it.
+``RaftCore``, without clock, network, disk or random numbers of its own. ``_ready`` describes the
+duties of the core's owner.
 """
 
 from importlib import import_module

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 def is_pending(node: Node) -> bool:
-    """Whether a change is under way."""
+    """Whether a change is in progress."""
     return node.track.index > node.commit or node.track.current.is_joint
 
 
@@ -38,7 +38,7 @@ def propose_changes(node: Node, changes: Iterable[Change]) -> Index:
     """Append the next configuration and return its index.
 
     Raises:
-        MembershipPendingError: a change is under way, or nothing of this term is committed yet.
+        MembershipPendingError: a change is in progress, or nothing of this term is committed yet.
         MembershipError, InvalidTypeError: the changes make no sense.
     """
     if not node.committed_in_term():

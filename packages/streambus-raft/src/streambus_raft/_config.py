@@ -36,8 +36,12 @@ class Config:
     """Ask the voters before a campaign whether it could win. So a node that was cut off does not
     depose the leader when it returns (thesis, section 9.6)."""
     check_quorum: bool = True
-    """A leader that hears no quorum for ``election_ticks`` steps down, and followers of a living
+    """A leader steps down after ``election_ticks`` without contact to a quorum. Followers of a live
     leader ignore candidates (thesis, sections 4.2.3 and 6.2). Lease reads need it."""
+    quorum_ticks: int = 1
+    """With ``check_quorum``: how long a leader waits for its quorum, where that is longer than
+    ``election_ticks``. On busy machines followers answer late, and electing the same leader again
+    helps nobody. A leader that is cut off notices it later; its followers elect as soon as ever."""
     storage_stall_ticks: int = 20
     """A leader steps down if its own write takes longer than this, and another voter has made
     the same entries durable. 1 or more."""
@@ -51,9 +55,9 @@ class Config:
     append_bytes_max: int = 1 << 20
     """Bytes of entries in one append message. A single larger entry travels alone."""
     inflight_appends_max: int = 64
-    """Append messages under way to one follower."""
+    """Append messages in flight to one follower."""
     inflight_bytes_max: int = 16 << 20
-    """Bytes of entries under way to one follower."""
+    """Bytes of entries in flight to one follower."""
     command_bytes_max: int = 16 << 20
     """Bytes of one proposed command."""
     uncommitted_bytes_max: int = 64 << 20
@@ -72,6 +76,7 @@ class Config:
             ("heartbeat_ticks", 1, 1 << 30),
             ("election_ticks", 3, 1 << 30),
             ("priority", 0, PRIORITY_MAX),
+            ("quorum_ticks", 1, 1 << 30),
             ("storage_stall_ticks", 1, 1 << 30),
             ("append_bytes_max", 1, 1 << 30),
             ("inflight_appends_max", 1, 1 << 20),

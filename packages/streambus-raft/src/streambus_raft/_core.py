@@ -1,8 +1,8 @@
-"""The algorithm's interface: what its owner calls, and what the owner has to do in return.
+"""The algorithm's interface: the owner's calls, and the owner's duties.
 
-This package revolves around ``RaftCore``. It has no clock, socket, thread, file, log or dice.
-Time comes in as ticks, and randomness is injected. What the owner has to do is in a ``Ready``;
-``_ready`` describes the order. The theory of operation is in ``docs/raft.md``.
+This package revolves around ``RaftCore``. It has no clock, socket, thread, file, log or randomness.
+Time comes in as ticks, and randomness is injected. A ``Ready`` lists the owner's duties; ``_ready``
+describes their order. The theory of operation is in ``docs/raft.md``.
 
 Call it from one thread at a time. No method waits for anything.
 """
@@ -26,6 +26,7 @@ from streambus_raft._entry import ENTRY_OVERHEAD_BYTES, EntryKind, entries_bytes
 from streambus_raft._hard_state import HardState
 from streambus_raft._opening import open_node
 from streambus_raft._progress import ProgressState
+from streambus_raft._quiet import quiet_ticks
 from streambus_raft._quorum import has_quorum
 from streambus_raft._ready import Ready, Standing
 from streambus_raft._roles import become_follower
@@ -56,12 +57,12 @@ if TYPE_CHECKING:
 class Proposal(NamedTuple):
     """Where a proposal stands in the log.
 
-    When an entry with another term is applied at ``index``, the proposal is certainly lost.
-    Until an entry is applied there, nobody knows.
+    When an entry with another term is applied at ``index``, the proposal is certainly lost. Until
+    an entry is applied there, the outcome is unknown.
     """
 
     index: Index  # type: ignore[assignment]  # hides tuple.index on purpose
-    """Of several commands: the first one's index."""
+    """For several commands, the first command's index."""
     term: Term
 
 
@@ -112,6 +113,15 @@ class RaftCore:
                 _election.time_out(node)
         self._settle()
 
+    def quiet_ticks(self) -> int:
+        """Return how many of the next ticks certainly do nothing but count."""
+        return quiet_ticks(self._node)
+
+    @property
+    def leads(self) -> bool:
+        """Whether this node is the leader of its term."""
+        return self._node.role == Role.LEADER
+
     def _tick_leader(self) -> None:
         node, config = self._node, self._node.config
         if _handover.should_abdicate(node):
@@ -121,7 +131,7 @@ class RaftCore:
             _snapshots.count_idle_tick(progress)
         if node.elapsed_ticks >= config.election_ticks:
             node.elapsed_ticks = 0
-            if config.check_quorum and not self._hears_quorum():
+            if config.check_quorum and self._has_lost_quorum():
                 become_follower(node, node.term, NO_NODE)
                 return
             _changes.register_storages(node)
@@ -131,18 +141,20 @@ class RaftCore:
             node.heartbeat_elapsed_ticks = 0
             _replication.send_heartbeats(node, _reads.begin_round(node))
 
-    def _hears_quorum(self) -> bool:
+    def _has_lost_quorum(self) -> bool:
         node = self._node
         alive = {member: each.active for member, each in node.progress.items()}
         alive[node.id] = True
         for progress in node.progress.values():
             progress.active = False
-        return has_quorum(node.track.current, alive)
+        heard = has_quorum(node.track.current, alive)
+        node.unheard_ticks = 0 if heard else node.unheard_ticks + node.config.election_ticks
+        return not heard and node.unheard_ticks >= node.config.quorum_ticks
 
-    # What comes from outside
+    # Inputs
 
     def step(self, message: Message) -> None:
-        """Take in a message; an outdated one, or one from a stranger, has no effect.
+        """Process a message; an outdated message, or one from an unknown node, has no effect.
 
         Raises:
             MessageMisdirectedError: it is for another node, or claims to come from this one.
@@ -208,7 +220,7 @@ class RaftCore:
 
         Raises:
             NotLeaderError, QuarantinedError: as for ``propose_many``.
-            MembershipPendingError: a change is under way, or the leader is too new.
+            MembershipPendingError: a change is in progress, or the leader is too new.
             TransferPendingError: leadership is being handed over.
             MembershipError, InvalidTypeError: the changes make no sense.
         """
@@ -292,7 +304,7 @@ class RaftCore:
 
         Raises:
             NotLeaderError, QuarantinedError: as for ``propose_many``.
-            TransferError: it is no voter, or takes no part; an earlier transfer goes on.
+            TransferError: it is no voter, or takes no part; an earlier transfer continues.
             InvalidTypeError, InvalidArgumentError: it is no node id.
         """
         node, target = self._node, take_node(target)
@@ -308,7 +320,7 @@ class RaftCore:
             self._settle()
 
     def leader_gone(self, leader: NodeId) -> None:
-        """Tell that a leader's process has ended: elect another one without a timeout.
+        """Report that a leader's process has ended: elect another one without a timeout.
 
         Without effect if this node does not follow ``leader``. A wrong call harms lease reads
         alone: a leader that still lives may go on to answer them after its successor was
@@ -324,10 +336,10 @@ class RaftCore:
         if progress is not None and progress.state == ProgressState.REPLICATE:
             progress.become_probe()
 
-    # What the owner has done
+    # The owner's completed work
 
     def persisted(self, sequence: int) -> None:
-        """Tell that every write up to ``sequence`` is durable."""
+        """Report that every write up to ``sequence`` is durable."""
         node = self._node
         while node.writes.under_way and node.writes.under_way[0][0] <= sequence:
             done = node.writes.under_way.popleft()[0]
@@ -346,7 +358,7 @@ class RaftCore:
         self._settle()
 
     def applied(self, index: Index) -> None:
-        """Tell that the state machine holds the effects of all entries up to ``index``.
+        """Report that the state machine holds the effects of all entries up to ``index``.
 
         Raises:
             InvalidArgumentError: no ready has handed out that entry.
@@ -358,7 +370,7 @@ class RaftCore:
         node.applying.release(index)
 
     def storage_failed(self, reason: str) -> None:
-        """Tell that the storage failed: take no part any more, and tell peers the reason."""
+        """Report a storage failure: the node stops participating, and tells its peers why."""
         _identity.enter_quarantine(self._node, reason)
 
     def resign(self) -> None:
@@ -368,11 +380,11 @@ class RaftCore:
             become_follower(node, node.term, NO_NODE)
 
     def compacted(self) -> None:
-        """Tell that the storage dropped entries, and drop the configurations before them."""
+        """Report that the storage dropped entries, and drop the configurations before them."""
         self._node.track.compact(self._node.storage.first_index() - 1)
 
     def _settle(self) -> None:
-        """Do what a new commit or an answered round makes possible."""
+        """Act on a new commit index or a confirmed heartbeat round."""
         node = self._node
         while node.commit_moved:
             node.commit_moved = False
@@ -383,10 +395,10 @@ class RaftCore:
             _handover.finish_if_caught_up(node)
             _reads.release_reads(node)
 
-    # What the owner has to do
+    # The owner's pending work
 
     def has_ready(self) -> bool:
-        """Whether ``ready`` has anything to say."""
+        """Whether ``ready`` has work for the owner."""
         node = self._node
         # The likely and cheap questions come first, because owners ask after every event.
         if node.messages or node.reads.answered or node.reads.failed or node.reads.round_wanted:
@@ -430,7 +442,7 @@ class RaftCore:
         return False
 
     def ready(self) -> Ready:
-        """Return what the owner has to do now."""
+        """Return the owner's next duties."""
         node = self._node
         if node.role == Role.LEADER:
             _replication.broadcast_appends(node)
@@ -515,7 +527,7 @@ class RaftCore:
         node.applying.add(node.handed_out, size)
         return entries
 
-    # What can be asked
+    # Queries
 
     def membership_at(self, index: Index) -> Membership:
         """Return the configuration in force at ``index``; a snapshot there has to hold it.

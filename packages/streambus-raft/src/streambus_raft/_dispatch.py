@@ -83,7 +83,7 @@ def _enter_higher_term(node: Node, message: Message) -> bool:
 def _answer_lower_term(node: Node, message: Message) -> None:
     """Tell a leader or candidate of an earlier term the present one; ignore other messages.
 
-    Without an answer a leader could go on for ever beside a node of a later term. Because of
+    Without an answer a leader could continue for ever beside a node of a later term. Because of
     pre-vote and the protection of the leader, that node could never win (etcd issue 5468).
     """
     if isinstance(message, _FROM_LEADER):

@@ -1,8 +1,8 @@
 """Carries out a core's readies, one turn of the event loop at a time, without waiting.
 
-:meth:`Driver.turn` does all of it. It takes in new messages, proposes, asks for reads, and does
-what each ready says, in the order of its duties. Whatever blocks (a sync, writing or restoring a
-snapshot) begins here, and a later turn takes its end.
+:meth:`Driver.turn` does all of it. It takes in new messages, proposes, asks for reads, and carries
+out each ready, in the order of its duties. Blocking work (a sync, writing or restoring a snapshot)
+begins here, and a later turn handles its completion.
 
 After a failure of the storage or the state machine the node takes no part any more. The core
 goes into quarantine, and peers and callers get the reason.
@@ -122,6 +122,8 @@ class Driver:
             patience_ticks=patience_ticks,
             bytes_max=sent_on_bytes_max,
         )
+        self.catch_up: Callable[[], object] = lambda: None
+        """Lets ticks pass that have ended; called before anything else happens."""
         self._on_standing = on_standing
         self._on_restore = on_restore
         self._node_id = NodeId(core.status().node_id)
@@ -146,6 +148,7 @@ class Driver:
         Most answers to heartbeats cause no work. Such an answer is taken in here, without a
         turn.
         """
+        self.catch_up()
         if len(messages) == 1 and type(messages[0]) is HeartbeatReply and self._is_idle():
             try:
                 self._take_in(messages[0])
@@ -158,16 +161,16 @@ class Driver:
             self._inbox += messages
         self._signal.set()
 
-    def tick(self, now_seconds: float, count: int) -> None:
-        """Let ``count`` ticks pass.
+    def tick(self, now_seconds: float) -> None:
+        """Let a tick pass.
 
-        Most ticks cause no work, above all at a follower. Such a tick passes here, without a
+        Many ticks cause no work. Such a tick passes here, without a
         turn. If the loop is late or a message waits, the next turn handles the tick after the
         messages.
         """
         self._now_seconds = now_seconds
-        self._ticks_due += count
-        if count == 1 and self._is_idle():
+        self._ticks_due += 1
+        if self._is_idle():
             try:
                 self._pass_time()
             except Exception as exc:  # noqa: BLE001 - as in `turn`
@@ -177,8 +180,29 @@ class Driver:
                 return
         self._signal.set()
 
+    def quiet_ticks(self) -> int:
+        """Return how many of the next ticks certainly do nothing but count."""
+        if self._ticks_due or self._halted or self._relay.is_holding or self.proposals.forwarded:
+            return 0
+        return 0 if self.reading.pending_count else self.core.quiet_ticks()
+
+    def pass_quietly(self, now_seconds: float, count: int) -> None:
+        """Let ticks pass that do nothing but count; at most `quiet_ticks`."""
+        self._now_seconds = now_seconds
+        for _ in range(count):
+            self.ticks += 1
+            self.core.tick(now_seconds)
+        self._relay.pass_time(self.ticks)
+
+    def leader_gone(self, leader: NodeId) -> None:
+        """Elect another leader soon: see ``RaftServer.leader_gone``."""
+        if self.full is None:
+            self.catch_up()
+            self.core.leader_gone(leader)
+            self._signal.set()
+
     def _is_idle(self) -> bool:
-        """Whether no turn is due or under way."""
+        """Whether no turn is due or in progress."""
         return not (self._signal.is_set or self._turning or self._halted)
 
     def persisted(self, sequence: int, failure: StorageError | None) -> None:
@@ -257,6 +281,7 @@ class Driver:
 
     def _turn(self) -> None:
         core = self.core
+        self.catch_up()
         if self._halted is not None and not self._go_on(self._halted):
             return
         inbox, self._inbox = self._inbox, []
@@ -474,7 +499,7 @@ class Driver:
             fail(group.waiters, twins(problem))
 
     def _look_for_changes(self, index: int, term: int, membership: Membership | None) -> None:
-        """Tell the callers that wait for a membership change what became of it.
+        """Report the outcome of a membership change to the callers that wait for it.
 
         Args:
             index: The applied entry's.

@@ -6,8 +6,8 @@ Rules:
   (paper, figure 2).
 - A pre-vote changes nothing at the voter. It only decides whether the asking node campaigns
   (thesis, section 9.6).
-- A node that has heard from a leader within ``election_ticks`` ignores candidates and their
-  terms, unless the leader itself has told a candidate to campaign (thesis, section 4.2.3).
+- A node that has heard from a leader within ``election_ticks`` ignores candidates and their terms.
+  The exception is a leadership transfer (thesis, section 4.2.3).
 - A node votes by its log and its earlier vote alone. It ignores its own configuration, which may
   be older than the candidate's. The candidate counts only the voters and storages that its own
   log names.
@@ -56,8 +56,8 @@ def is_time_out(node: Node) -> bool:
 def time_out(node: Node) -> None:
     """Campaign after a timeout, or stop following the silent leader.
 
-    A node that may not campaign stops following, too. Otherwise it would go on refusing votes to a
-    successor, to protect a leader that is gone.
+    A node that may not campaign stops following, too. Otherwise it would continue refusing votes to
+    a successor, to protect a leader that is gone.
     """
     if node.config.priority and may_campaign(node):
         campaign(node)
@@ -167,7 +167,7 @@ def _become_leader(node: Node) -> None:
     node.role = Role.LEADER
     node.leader = node.id
     node.votes = {}
-    node.elapsed_ticks = 0
+    node.elapsed_ticks = node.unheard_ticks = 0
     node.heartbeat_elapsed_ticks = 0
     node.lease_forfeited = False
     node.reads.round = 0

@@ -22,6 +22,7 @@ from streambus_raft._persister import Persister
 from streambus_raft._proposals import Proposals
 from streambus_raft._replica import Replica
 from streambus_raft._snapshotting import Snapshotting
+from streambus_raft._ticking import Ticker
 from streambus_raft._types import NUMBER_MAX, NodeId, Role
 from streambus_raft.errors import StoppedError, TransferError
 
@@ -29,17 +30,12 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
     from random import Random
 
-    from anyio.abc import TaskGroup
-
     from streambus_raft._config import Config
+    from streambus_raft._event_loop import Tasks
     from streambus_raft._state_machine import StateMachine
     from streambus_raft._storage import LogStorage, SnapshotMeta
     from streambus_raft._transport import Transport
     from streambus_raft._watch import Watch
-
-TICKS_AT_ONCE_MAX = 2
-"""Most ticks that follow at once after a pause of the process. A node must read the messages
-that arrived meanwhile before it campaigns or steps down."""
 
 
 class Engine:
@@ -86,9 +82,9 @@ class Engine:
     ) -> None:
         # Two runs of a node must not draw equal numbers, even from one seed. Otherwise an entry or
         # an answer for the earlier run could find a caller of this one.
-        life = f"{random.getrandbits(64)} {anyio.current_time()}"
-        chance = random_module.Random(life)  # noqa: S311 - election timeouts and tickets, no secret
         self.loop = running_event_loop()
+        life = f"{random.getrandbits(64)} {self.loop.time()}"
+        chance = random_module.Random(life)  # noqa: S311 - election timeouts and tickets, no secret
         self.clock = clock or self.loop.time
         self.signal = Signal(self.loop)
         self.replica = Replica(state_machine)
@@ -106,6 +102,8 @@ class Engine:
             on_standing=watch.note,
             on_restore=self._begin_restore,
         )
+        self._ticker = Ticker(self.driver, self.loop, self.clock, config.tick_seconds)
+        self.driver.catch_up = self._ticker.catch_up
         self.snapshotting = Snapshotting(self.driver, self.replica, storage, keep_entries)
         self._storage = storage
         self._transport = transport
@@ -113,7 +111,7 @@ class Engine:
         self._tick_seconds = config.tick_seconds
         self._election_ticks = config.election_ticks
         self._snapshot_log_bytes = snapshot_log_bytes
-        self._group: TaskGroup
+        self._tasks: Tasks
         self._is_running = False
 
     @asynccontextmanager
@@ -123,27 +121,28 @@ class Engine:
         self.driver.persister = persister
         try:
             carrying = self._transport.running(self.driver)
-            async with carrying, anyio.create_task_group() as group:
-                self._group = group
+            async with carrying, self.loop.tasks() as tasks:
+                self._tasks = tasks
                 self._is_running = True
-                group.start_soon(self._drive)
-                group.start_soon(self._tick)
+                tasks.start_soon(self._drive)
+                tasks.start_soon(self._ticker.run)
                 try:
                     yield
                 finally:
                     self._is_running = False
                     self.driver.release_all("it was stopped")
                     self._watch.wake()
-                    group.cancel_scope.cancel()
+                    tasks.cancel()
         finally:
             await run_blocking(persister.stop)
 
     async def transfer_leadership(self, target: NodeId) -> None:
         """See ``RaftServer.transfer_leadership``."""
         driver, core = self.driver, self.driver.core
+        driver.catch_up()
         core.transfer_leadership(target)
         self.signal.set()
-        deadline = driver.ticks + 2 * self._election_ticks
+        deadline = self.loop.time() + 2 * self._election_ticks * self._tick_seconds
         with self._watch.watcher(self.loop) as watcher:
             while (leader := self._watch.leadership.leader) != target:
                 status = core.status()
@@ -155,7 +154,7 @@ class Engine:
                     raise TransferError(f"the transfer to node {target} was redirected or ended")
                 if leader not in (None, status.node_id):
                     raise TransferError(f"node {leader} took over, not node {target}")
-                if driver.ticks >= deadline:
+                if self.loop.time() >= deadline:
                     raise TransferError(f"node {target} did not take over in time")
                 with anyio.move_on_after(self._tick_seconds):
                     await watcher.wait()
@@ -166,21 +165,12 @@ class Engine:
         limit = self._snapshot_log_bytes
         while True:
             driver.turn()
+            self._ticker.look()
             if driver.failure is not None:  # even if this node's standing is as before
                 self._watch.wake()
             if limit and driver.applied_bytes >= limit and not snapshotting.is_busy:
-                self._group.start_soon(snapshotting.save_quietly)
+                self._tasks.start_soon(snapshotting.save_quietly)
             await signal.wait()
 
-    async def _tick(self) -> None:
-        length, time, sleep = self._tick_seconds, self.loop.time, self.loop.sleep
-        due = time() + length
-        while True:
-            await sleep(max(0.0, due - time()))
-            now = time()
-            missed = max(0, int((now - due) / length))
-            self.driver.tick(self.clock(), min(1 + missed, TICKS_AT_ONCE_MAX))
-            due += (1 + missed) * length
-
     def _begin_restore(self, meta: SnapshotMeta) -> None:
-        self._group.start_soon(self.snapshotting.restore, meta)
+        self._tasks.start_soon(self.snapshotting.restore, meta)

@@ -14,11 +14,11 @@ if TYPE_CHECKING:
     from streambus_raft._types import Index, Term
 
 ENTRY_OVERHEAD_BYTES = 16
-"""What an entry counts beside its data, so that empty entries count, too."""
+"""The size charged to an entry beside its data, so that empty entries count, too."""
 
 
 class EntryKind(IntEnum):
-    """What an entry contains."""
+    """The kind of an entry's content."""
 
     COMMAND = 0
     """Commands for the state machine."""

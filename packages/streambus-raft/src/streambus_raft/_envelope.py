@@ -88,8 +88,8 @@ def encode_envelope(envelope: Envelope) -> bytes:
 def decode_envelope(data: bytes) -> Envelope:
     """Decode an entry's content.
 
-    Every node, of every later version too, must come to the same verdict about the same bytes:
-    otherwise one node would apply what another passes over.
+    Every node, of every later version too, must come to the same verdict about the same bytes.
+    Otherwise one node would apply an entry that another skips.
 
     Raises:
         EnvelopeVersionError: a newer version of this library wrote it.

@@ -1,7 +1,8 @@
-"""What differs between event loops: waiters, and wake-ups from threads.
+"""Adapters for each event loop: waiters, timers, background tasks, wake-ups from threads.
 
 An anyio event is too slow for each proposal: it takes two objects and three checkpoints. asyncio
-has futures, and this module gives trio the like. All other modules use anyio.
+has futures, and this module gives trio an equivalent. Nor does a node on asyncio need anyio to run:
+loading that would take a third of a broker's start. Other modules use it on rare paths.
 """
 
 from __future__ import annotations
@@ -12,14 +13,16 @@ import sys
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 import anyio
-import anyio.to_thread
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Generator
+    from collections.abc import AsyncIterator, Callable, Coroutine, Generator
+    from contextlib import AbstractAsyncContextManager
 
     import trio
+    from anyio.abc import TaskGroup
 
 T = TypeVar("T")
+_ANYIO_ON_ASYNCIO = "anyio._backends._asyncio"
 
 
 class Waiter(Protocol[T]):
@@ -37,8 +40,21 @@ class Waiter(Protocol[T]):
     def __await__(self) -> Generator[Any, Any, T]: ...
 
 
+class Tasks(Protocol):
+    """The background tasks of a node. If one fails, the others are cancelled, and so is the owner.
+
+    They live in a context; see :meth:`EventLoop.tasks`.
+    """
+
+    def start_soon(self, work: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> None:
+        """Begin a task."""
+
+    def cancel(self) -> None:
+        """Cancel all tasks, now and from now on."""
+
+
 class EventLoop(Protocol):
-    """What the server needs of the running event loop."""
+    """The server's interface to the running event loop."""
 
     def create_waiter(self) -> Waiter[Any]:
         """Make an unanswered waiter."""
@@ -46,8 +62,11 @@ class EventLoop(Protocol):
     def time(self) -> float:
         """Return the loop's time in seconds, as ``anyio.current_time`` does."""
 
-    async def sleep(self, seconds: float) -> None:
-        """Sleep, as ``anyio.sleep`` does."""
+    async def wait(self, signal: Signal, seconds: float) -> None:
+        """Wait for a signal, but not for longer than this."""
+
+    def tasks(self) -> AbstractAsyncContextManager[Tasks]:
+        """Return a context that ends once its tasks have ended."""
 
     def call_soon_threadsafe(self, callback: Callable[..., object], *args: object) -> None:
         """Run ``callback`` on the loop's thread soon; do nothing if the loop has ended."""
@@ -67,14 +86,69 @@ async def run_blocking(call: Callable[..., T], *args: Any) -> T:
     On asyncio this uses the loop's own executor instead of anyio's threads. A simulated loop
     runs its executor inline, and so stays deterministic.
     """
-    with anyio.CancelScope(shield=True):
-        try:
-            loop = asyncio.get_running_loop()
-        except RuntimeError:
+    loop = _asyncio_loop()
+    if loop is not None and _ANYIO_ON_ASYNCIO not in sys.modules:
+        return await _to_its_end(loop.run_in_executor(None, call, *args))
+    with anyio.CancelScope(shield=True):  # against a scope of anyio's
+        if loop is None:
             result = await anyio.to_thread.run_sync(call, *args)
         else:
             result = await loop.run_in_executor(None, call, *args)
     return result
+
+
+def _asyncio_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+async def _to_its_end(future: asyncio.Future[T]) -> T:
+    """Await a future to its end; pass on a cancellation only then."""
+    cancelled: asyncio.CancelledError | None = None
+    while not future.done():
+        try:
+            await asyncio.wait((future,))
+        except asyncio.CancelledError as exc:
+            cancelled = exc
+    if cancelled is not None:
+        raise cancelled
+    return future.result()
+
+
+class _AsyncioTasks(asyncio.TaskGroup):
+    def __init__(self) -> None:
+        super().__init__()
+        self._begun: set[asyncio.Task[None]] = set()
+        self._is_cancelled = False
+
+    async def __aexit__(self, kind: Any, error: Any, trace: Any) -> None:
+        if kind is not GeneratorExit:  # else the event loop has ended
+            await super().__aexit__(kind, error, trace)
+
+    def start_soon(self, work: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> None:
+        task = self.create_task(work(*args))
+        self._begun.add(task)
+        task.add_done_callback(self._begun.discard)
+        if self._is_cancelled:
+            task.cancel()
+
+    def cancel(self) -> None:
+        self._is_cancelled = True
+        for task in self._begun:
+            task.cancel()
+
+
+class _TrioTasks:
+    def __init__(self, group: TaskGroup) -> None:
+        self._group = group
+
+    def start_soon(self, work: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> None:
+        self._group.start_soon(work, *args)
+
+    def cancel(self) -> None:
+        self._group.cancel_scope.cancel()
 
 
 class _AsyncioLoop:
@@ -82,7 +156,14 @@ class _AsyncioLoop:
         self._loop = loop
         self.create_waiter: Callable[[], Waiter[Any]] = loop.create_future
         self.time: Callable[[], float] = loop.time
-        self.sleep: Callable[[float], Coroutine[Any, Any, None]] = asyncio.sleep
+        self.tasks = _AsyncioTasks
+
+    async def wait(self, signal: Signal, seconds: float) -> None:
+        timer = self._loop.call_later(max(0.0, seconds), signal.set)
+        try:
+            await signal.wait()
+        finally:
+            timer.cancel()
 
     def call_soon_threadsafe(self, callback: Callable[..., object], *args: object) -> None:
         try:
@@ -103,8 +184,14 @@ class _TrioLoop:
     def time(self) -> float:
         return float(self._trio.current_time())
 
-    async def sleep(self, seconds: float) -> None:
-        await self._trio.sleep(seconds)
+    async def wait(self, signal: Signal, seconds: float) -> None:
+        with anyio.move_on_after(seconds):
+            await signal.wait()
+
+    @contextlib.asynccontextmanager
+    async def tasks(self) -> AsyncIterator[Tasks]:
+        async with anyio.create_task_group() as group:
+            yield _TrioTasks(group)
 
     def call_soon_threadsafe(self, callback: Callable[..., object], *args: object) -> None:
         with contextlib.suppress(self._trio.RunFinishedError):

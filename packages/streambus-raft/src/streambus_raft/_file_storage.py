@@ -5,8 +5,8 @@ loop. :meth:`FileLogStorage.sync` does the queued work with one ``fdatasync`` (g
 may run in another thread. Writes can be read at once. ``docs/formats/raft-log.md`` has the
 format.
 
-A failed write or sync is final. The kernel may have dropped what it could not write, so nobody
-knows which bytes exist since the last good sync. Later writes are refused.
+A failed write or sync is final. The kernel may have dropped the unwritten pages, so all bytes since
+the last good sync are uncertain. Later writes are refused.
 """
 
 from __future__ import annotations
@@ -331,7 +331,7 @@ class FileLogStorage:
     ) -> SnapshotMeta:
         """See ``LogStorage``. Blocks for the disk; call it in another thread.
 
-        After failure: the log goes on without the snapshot.
+        After failure: the log continues without the snapshot.
         """
         self._usable()
         with self._index_lock:

@@ -4,8 +4,8 @@ Rules:
 
 - Nothing is durable until it was synced: a file's bytes by :meth:`AppendFile.sync`, a name (a file
   created, renamed or removed) by :meth:`FileSystem.sync_directory` of its directory.
-- Every failure is an :class:`OSError`. The caller must treat a failed sync as final: the kernel
-  may have dropped the dirty pages, and a second sync that succeeds says nothing about them.
+- Every failure is an :class:`OSError`. The caller must treat a failed sync as final. The kernel may
+  have dropped the dirty pages, and a second sync that succeeds says nothing about them.
 - Paths are ``str``, as :mod:`os` speaks them.
 
 :class:`RealFileSystem` is the operating system's. ``streambus_raft.testing.SimulatedFileSystem``
@@ -47,7 +47,7 @@ class DirectoryLock(Protocol):
 
 @runtime_checkable
 class FileSystem(Protocol):
-    """What the file storage needs of a file system. Several threads may use different files."""
+    """The file operations that the file storage needs. Several threads may use different files."""
 
     def make_directory(self, path: str) -> None:
         """Create the directory and its parents, if they do not exist."""

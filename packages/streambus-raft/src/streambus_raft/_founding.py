@@ -1,8 +1,8 @@
 """How a node's log begins: the node founds a cluster, waits to join one, or does not start.
 
-An empty storage belongs to a new node, or to a member that lost its disk. The node cannot tell.
-If every founder with an empty storage founded its cluster again, a lost disk could make a second
-cluster; a single founder would always do so. So the caller has to order it.
+An empty storage belongs to a new node, or to a member that lost its disk. The node cannot tell. If
+every founder with an empty storage founded its cluster again, a lost disk could make a second
+cluster. A single founder would always do so. So the caller has to order it.
 """
 
 from __future__ import annotations

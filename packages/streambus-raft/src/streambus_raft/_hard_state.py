@@ -1,4 +1,4 @@
-"""What a node remembers of elections and commits across a restart."""
+"""The election and commit state that survives a restart."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from streambus_raft._types import NO_NODE, Index, NodeId, Term
 class HardState(NamedTuple):
     """Term, vote and commit. Term and vote must be durable before another node hears of them.
 
-    ``commit`` may be older than the true one. It never exceeds what was durable when it was
-    written. So a log that ends before it has lost acknowledged entries, and the core goes into
+    ``commit`` may be older than the true one. It never exceeds the index that was durable when it
+    was written. So a log that ends before it has lost acknowledged entries, and the core goes into
     quarantine.
     """
 

@@ -34,7 +34,7 @@ REASON_CHARACTERS_MAX = 1000
 
 
 def judge_storages(node: Node) -> None:
-    """After a change of the configuration, judge anew which members have a known storage."""
+    """After a change of the configuration, recheck which members have a known storage."""
     current = node.track.current
     for member, progress in node.progress.items():
         known = current.storage_of(member)

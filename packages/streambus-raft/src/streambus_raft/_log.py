@@ -1,4 +1,4 @@
-"""The log as the core sees it: the storage's entries, then those that are not yet durable.
+"""The log as the core sees it: the storage's entries, then the entries not yet durable.
 
 Invariants::
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class Log:
-    """Reads entries from a storage, and keeps those that the storage does not have yet."""
+    """Reads entries from a storage, and keeps the entries that the storage does not have yet."""
 
     def __init__(self, storage: LogReader) -> None:
         self.storage = storage
@@ -38,7 +38,7 @@ class Log:
         self.stable: Index = self.last
         self.handed: Index = self.last
         self.base: SnapshotMeta | None = None
-        # Writes under way, oldest first: [sequence, last index that is durable after it].
+        # Writes in progress, oldest first: [sequence, last index that is durable after it].
         self._writes: deque[list[int]] = deque()
 
     def first(self) -> Index:

@@ -1,4 +1,4 @@
-"""Reading a log's segments after any kind of stop, and judging what is wrong in them.
+"""Reading a log's segments after any kind of stop, and classifying their faults.
 
 The verdicts, worst first:
 

@@ -91,7 +91,7 @@ class LogWriter:
         self._position = 0
         """The position of the next record in segment ``number``."""
         self._queue: deque[bytes | SnapshotPiece | _Rotate | InstallStep | DropStep] = deque()
-        # What the files have already, as far as :meth:`flush` has come:
+        # The state of the files after the latest :meth:`flush`:
         self._file: AppendFile | None = None
         self._file_number = 0
         self._file_position = 0
@@ -150,7 +150,7 @@ class LogWriter:
         """Do all queued work, with one sync for consecutive records.
 
         Raises:
-            OSError: the disk failed. Nobody knows which queued records are lost.
+            OSError: the disk failed. Any of the queued records may be lost.
             StorageError: a snapshot from a leader is incomplete or damaged.
         """
         queue, parts = self._queue, []

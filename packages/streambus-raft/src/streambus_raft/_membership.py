@@ -31,14 +31,14 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
 UNPACK_ERRORS = (ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException)
-"""What msgpack raises for bytes that are no value."""
+"""The errors that msgpack raises for invalid bytes."""
 
 MEMBERS_MAX = 1000
 """Most members of a configuration. It bounds the memory that a bad message takes."""
 
 
 class ChangeKind(IntEnum):
-    """What a change does to a member."""
+    """The kind of change to a member."""
 
     VOTER = 0
     """Add a voter, or promote a learner."""

@@ -81,8 +81,8 @@ class AppendReply(NamedTuple):
 class Heartbeat(NamedTuple):
     """The leader's regular sign of life.
 
-    ``commit`` never exceeds what the storage ``storage_id`` has acknowledged in this session. So
-    a follower with that storage and a shorter log has lost entries.
+    ``commit`` never exceeds the index that the storage ``storage_id`` has acknowledged in this
+    session. So a follower with that storage and a shorter log has lost entries.
     """
 
     sender: NodeId
@@ -109,7 +109,7 @@ class HeartbeatReply(NamedTuple):
 
 
 class SnapshotChunk(NamedTuple):
-    """A piece of a snapshot; only one is under way at a time."""
+    """A piece of a snapshot; only one is in flight at a time."""
 
     sender: NodeId
     to: NodeId

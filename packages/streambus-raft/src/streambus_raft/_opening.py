@@ -29,7 +29,7 @@ def open_node(config: Config, storage: LogReader, random: Dice, applied: Index |
 
 
 def _find_loss(node: Node, applied: Index | None) -> str | None:
-    """What this storage has lost of the entries and votes that it held; None for nothing."""
+    """Describe the entries or votes that this storage has lost; None if it lost nothing."""
     state = node.storage.state()
     log = node.log
     if state.loss is not None:
@@ -59,7 +59,7 @@ def _scan_memberships(node: Node) -> None:
 
 
 def _take_up_position(node: Node, applied: Index | None) -> None:
-    """Go on applying after ``applied``, or begin with the snapshot."""
+    """Continue applying after ``applied``, or begin with the snapshot."""
     snapshot = node.storage.state().snapshot
     node.commit = max(snapshot.index, node.writes.hard_state.commit, applied or 0)
     if applied is not None and applied >= snapshot.index:

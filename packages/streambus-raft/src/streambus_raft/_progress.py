@@ -1,4 +1,4 @@
-"""What a leader knows of one member, and how much it may send to this member.
+"""A leader's view of one member's progress, and flow control towards that member.
 
 ::
 
@@ -50,7 +50,7 @@ class Window:
         self.appends_max = appends_max
         self.bytes_max = bytes_max
         self.limit = appends_max
-        """Appends that may be under way at present; 1 to ``appends_max``."""
+        """Appends that may be in flight at present; 1 to ``appends_max``."""
         self.sent = Backlog()
 
     @property
@@ -96,7 +96,7 @@ class Progress:
         self.session = session
         self.window = window
         self.probe_sent = False
-        """In PROBE: an append is under way. Its answer, or a heartbeat's, allows the next one."""
+        """In PROBE: an append is in flight. Its answer, or a heartbeat's, allows the next one."""
         self.active = False
         """The leader has heard from this member since its last check for a quorum."""
         self.commit_sent: Index = 0
@@ -110,7 +110,7 @@ class Progress:
         """The member's own reason for taking no part; None while it takes part."""
         self.snapshot: SnapshotMeta | None = None
         self.snapshot_offset = 0
-        """Where the piece under way begins, in bytes."""
+        """The byte offset of the snapshot piece in flight."""
         self.snapshot_idle_ticks = 0
         """Ticks since that piece was sent."""
 

@@ -7,7 +7,7 @@ finds the group again.
 How a group ends:
 
 - Its own entry is applied. Each waiter gets its answer.
-- An entry of a later term is applied first. The group is certainly *dropped*: the leader of that
+- An entry of a later term is applied first. The group is certainly *dropped*. The leader of that
   term had another log there, and no later leader can commit an older term's entry after it.
 - A leader refuses a forwarded group. This node sends it again, there or to another leader.
 - None of that happens in time, or a snapshot replaces its place in the log. Its end is

@@ -84,7 +84,7 @@ class Reading:
         return due
 
     def tick(self, tick: int) -> list[PendingRead]:
-        """Ask again about failed reads; take those that have waited for too long."""
+        """Retry failed reads, and take out the reads that have timed out."""
         if not self._retry:
             return []
         retry, self._retry = self._retry, []

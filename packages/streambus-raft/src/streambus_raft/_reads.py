@@ -78,7 +78,7 @@ def _enqueue(node: Node, origin: NodeId, ticket: int) -> None:
 
 
 def enqueue_deferred(node: Node) -> None:
-    """Let the reads go on that waited for the first commit of this term."""
+    """Let the reads continue that waited for the first commit of this term."""
     deferred, node.reads.deferred = node.reads.deferred, []
     for origin, ticket in deferred:
         _enqueue(node, origin, ticket)

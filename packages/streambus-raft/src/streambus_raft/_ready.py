@@ -1,4 +1,4 @@
-"""What the core's owner has to do, and in which order.
+"""The duties of the core's owner, and their order.
 
     ready = core.ready()
     1. hand ``ready.write`` to the storage    (then, once durable: ``core.persisted(sequence)``)
@@ -30,7 +30,7 @@ class ReadState(NamedTuple):
     """A read that this node's state machine may answer once it has applied ``index``."""
 
     ticket: int
-    """What ``read_index`` returned."""
+    """The ticket that ``read_index`` returned."""
     index: Index  # type: ignore[assignment]  # hides tuple.index on purpose
 
 
@@ -44,7 +44,7 @@ class Standing(NamedTuple):
 
 
 class Ready(NamedTuple):
-    """What to do next; the module has the order."""
+    """The owner's next duties; the module's docstring gives their order."""
 
     write: Write | None
     """Write it to the storage, in the order of ``sequence``. Duty: call ``persisted`` when it is

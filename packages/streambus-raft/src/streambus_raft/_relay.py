@@ -1,4 +1,4 @@
-"""Proposals on their way to the leader: this node, or another one that gets them forwarded.
+"""Proposals on their way to the leader: proposed on this node, or forwarded to another.
 
 A forwarded group either is applied, or the leader refuses it; there is no other answer. If the
 leader changes meanwhile, this node also sends groups of session requests to the new leader:
@@ -80,7 +80,7 @@ class Relay:
     # --- this node's own ---
 
     def propose(self) -> None:
-        """Propose new groups, and those whose pause is over."""
+        """Propose new groups, and groups whose pause is over."""
         groups = self._proposals.take_groups()
         if self._held:
             held, self._held = self._held, []

@@ -122,7 +122,7 @@ def _send_append(node: Node, member: NodeId, progress: Progress) -> bool:
 
 
 def advance_commit(node: Node) -> None:
-    """Commit what a quorum holds, once that includes an entry of this term.
+    """Commit the entries that a quorum holds, once they include an entry of this term.
 
     An entry of an earlier term may still be overwritten, even on a majority (paper, figure 8).
     """
@@ -169,7 +169,7 @@ def _probe_if_needed(node: Node, member: NodeId, progress: Progress) -> None:
 
 
 def handle_heartbeat_reply(node: Node, message: HeartbeatReply, progress: Progress) -> None:
-    """Take in a sign of life: send again what the member lacks, because it may have been lost."""
+    """Handle a heartbeat reply: resend the member's missing entries, which may have been lost."""
     if progress.state == ProgressState.SNAPSHOT:
         _snapshots.resend_if_idle(node, message.sender, progress)
         return

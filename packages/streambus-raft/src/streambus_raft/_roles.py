@@ -1,4 +1,4 @@
-"""What a change of role resets."""
+"""The state that a change of role resets."""
 
 from __future__ import annotations
 

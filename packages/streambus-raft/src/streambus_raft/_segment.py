@@ -51,7 +51,7 @@ class SegmentScan(NamedTuple):
         records: The valid records before the first bad one.
         end: The position after the last valid record; 0 if even the header is bad.
         size: Length of the scanned bytes. If ``end < size``, a record is bad.
-        problem: What is wrong at ``end``; empty if nothing is.
+        problem: The fault at ``end``; empty if there is none.
         damaged: Whether synced bytes are bad; otherwise a bad record is a torn tail.
         version: The format version, or 0 if the header is bad.
     """

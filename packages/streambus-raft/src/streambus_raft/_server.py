@@ -45,8 +45,8 @@ from streambus_raft._reading import PendingRead
 from streambus_raft._sessions import EXPIRE_AFTER_ENTRIES_DEFAULT
 from streambus_raft._state_machine import StateMachine
 from streambus_raft._storage import LogStorage
-from streambus_raft._transport import MeasuredTransport, Transport
-from streambus_raft._types import NodeId
+from streambus_raft._transport import Transport
+from streambus_raft._types import NodeId, Role
 from streambus_raft._watch import Watch
 from streambus_raft.errors import (
     ConfigError,
@@ -89,15 +89,15 @@ class RaftServer:
         bootstrap: Found a cluster of ``peers`` if the storage is empty. Pass True at the first
             start alone. Otherwise a node that has lost its disk may found a second cluster; a
             single founder certainly will.
-        join: If the storage is empty, wait until a leader adds this node. For a new node, and
-            for one that has lost its disk.
+        join: If the storage is empty, wait until a leader adds this node. Use it for a new node, or
+            for a node that has lost its disk.
         forward: Whether this node forwards proposals to the leader while it is none itself.
         snapshot_log_bytes: Bytes of applied entries after which the server takes a snapshot; 0
             for never.
         keep_entries: Entries before a snapshot that stay in the log, for slow followers.
         patience_ticks: How long a forwarded proposal may wait, and a read without a leader. Four
             times ``config.election_ticks`` by default.
-        clock: The clock of leases, in seconds. It must never go back, and should go on while the
+        clock: The clock of leases, in seconds. It must never go back, and should continue while the
             machine sleeps. The event loop's by default.
         random: Chooses election timeouts. Seed it to repeat a run under virtual time.
 
@@ -234,7 +234,7 @@ class RaftServer:
             BusyError: too many proposed bytes wait already. Not proposed.
             ProposalTooLargeError: the command exceeds the limit. Not proposed.
             ProposalDroppedError: the leader changed. Certainly not applied.
-            ProposalUnknownError: nobody knows whether it was or will be applied.
+            ProposalUnknownError: the command may or may not be applied.
             SessionError: the session has expired, or has forgotten the request.
             StoppedError: the server does not run, or takes no part any more. Not proposed.
         """
@@ -318,7 +318,7 @@ class RaftServer:
         of a turn of the event loop. A follower first asks the leader.
 
         Args:
-            query: What ``StateMachine.query`` gets.
+            query: The argument for ``StateMachine.query``.
             lease: Save the question to the majority while the leader's lease lasts. This relies
                 on clocks that run at about the same speed (``config.clock_drift_max``).
 
@@ -335,6 +335,7 @@ class RaftServer:
             if index is not None and index <= driver.applied_index and not driver.is_restoring:
                 return self._engine.replica.query(query)
         waiter = self._engine.loop.create_waiter()
+        driver.catch_up()
         driver.reading.add(PendingRead(query, waiter, driver.ticks + self._patience_ticks))
         self._engine.signal.set()
         return await waiter
@@ -375,7 +376,7 @@ class RaftServer:
         """Add, promote, demote or remove members, and return the new configuration.
 
         It returns once the new configuration is committed. Several changes take effect together.
-        While another change or a transfer is under way, or the leader is new, this waits for its
+        While another change or a transfer is in progress, or the leader is new, this waits for its
         turn. Call it at the leader.
 
         Raises:
@@ -383,10 +384,12 @@ class RaftServer:
             MembershipPendingError: its turn did not come within ``patience_ticks``.
             MembershipError, InvalidTypeError: the changes make no sense.
             ProposalDroppedError: the leader changed. The change was certainly not made.
-            ProposalUnknownError: the server stopped. Nobody knows whether the change was made.
+            ProposalUnknownError: the server stopped. The change may or may not have been made.
             StoppedError: the server does not run, or takes no part any more.
         """
         changes = take_changes(changes)
+        self._check_running()
+        self._engine.driver.catch_up()
         deadline = self._engine.driver.ticks + self._patience_ticks
         while True:
             self._check_running()
@@ -406,8 +409,17 @@ class RaftServer:
         return await self.change_membership([Change(ChangeKind.LEARNER, NodeId(node))])
 
     async def promote(self, node: int) -> Membership:
-        """Give a learner or a new node a vote. Raises as :meth:`change_membership`."""
-        return await self.change_membership([Change(ChangeKind.VOTER, NodeId(node))])
+        """Give a learner a vote; raises as :meth:`change_membership`.
+
+        A node that is no member is refused: a voter that does not exist, because of a mistyped
+        number, would stop a small cluster.
+        """
+        changes = take_changes([Change(ChangeKind.VOTER, NodeId(node))])
+        self._check_running()
+        status = self._engine.driver.core.status()
+        if status.role == Role.LEADER and node not in status.membership.members():
+            raise MembershipError(f"node {node} is no member: add it with add_learner() first")
+        return await self.change_membership(changes)
 
     async def remove(self, node: int) -> Membership:
         """Remove a node. Raises as :meth:`change_membership`."""
@@ -416,7 +428,7 @@ class RaftServer:
     async def transfer_leadership(self, target: int) -> None:
         """Hand leadership over to another voter, and wait until it has it.
 
-        Proposals and membership changes are refused meanwhile; reads go on. Given up after
+        Proposals and membership changes are refused meanwhile; reads continue. Given up after
         ``config.election_ticks``. A call with another target redirects the transfer. A call with
         this node's own id takes it back. The earlier caller gets ``TransferError`` then.
 
@@ -430,7 +442,7 @@ class RaftServer:
         await self._engine.transfer_leadership(take_node(target))
 
     def leader_gone(self, leader: int) -> None:
-        """Tell that a node's process has ended: if it led, the other nodes elect at once.
+        """Report that a node's process has ended: if it led, the other nodes elect at once.
 
         Call it at every node whose operating system reports the end, for example by a refused
         connection. Without effect if that node is not the leader, or this server does not run. A
@@ -438,9 +450,8 @@ class RaftServer:
         while.
         """
         leader = take_node(leader)
-        if self._stopped is None and self._engine.driver.full is None:
-            self._engine.driver.core.leader_gone(leader)
-            self._engine.signal.set()
+        if self._stopped is None:
+            self._engine.driver.leader_gone(leader)
 
     @property
     def leadership(self) -> Leadership:
@@ -484,7 +495,7 @@ class RaftServer:
         """Write a snapshot of the present state, and drop the log that it replaces.
 
         Raises:
-            StorageError: the disk failed. The node goes on without the snapshot.
+            StorageError: the disk failed. The node continues without the snapshot.
             RestoringError: the state machine is restoring a leader's snapshot.
             StateMachineError: the state machine raised. The node takes no part any more.
             StoppedError: the server does not run, or takes no part any more.
@@ -514,7 +525,7 @@ class RaftServer:
         """
         if not self._made:
             raise StoppedError(self._stopped or "it was not started")
-        driver, transport = self._engine.driver, self._transport
+        driver = self._engine.driver
         return ServerMetrics(
             status=driver.core.status(),
             applied_index=driver.applied_index,
@@ -529,5 +540,5 @@ class RaftServer:
             entries_unreadable=driver.unreadable_entries,
             failure=str(driver.failure) if driver.failure else None,
             full=str(driver.full) if driver.full else None,
-            transport=transport.metrics if isinstance(transport, MeasuredTransport) else None,
+            transport=getattr(self._transport, "metrics", None),
         )

@@ -5,7 +5,7 @@ they are durable; without it there is no snapshot. It has the facts, and a check
 block of ``BLOCK_BYTES``. So each part can be checked alone when it is read.
 
 ``incoming.data`` collects the pieces from a leader, and ``incoming.pieces`` has their checksums.
-After a crash a transfer goes on after the last durable, valid piece.
+After a crash a transfer continues after the last durable, valid piece.
 
 The owner holds a lock for writing. Reading needs none.
 """
@@ -44,7 +44,7 @@ BLOCK_BYTES: Final = 64 * 1024
 MAGIC: Final = b"SBRAFTSN"
 VERSION: Final = 1
 KEEP: Final = 2
-"""How many snapshots stay: the newest, and one that a follower may be receiving."""
+"""How many snapshots stay: the newest, and an older snapshot that a follower may be receiving."""
 CHECKSUM_MASK: Final = NUMBER_MAX
 _META_NAME: Final = re.compile(r"snapshot-(\d{20})-(\d{20})\.meta")
 _DATA_NAME: Final = re.compile(r"snapshot-(\d{20})-(\d{20})\.data")

@@ -1,6 +1,6 @@
 """Sending a snapshot piece by piece, and receiving it.
 
-After each piece the receiver tells how much is durable, and the sender goes on from there. So a
+After each piece the receiver reports how much is durable, and the sender continues from there. So a
 broken transfer continues where it stopped. The first piece also asks what an earlier attempt has
 left, of this leader or another one: snapshots with equal facts have equal bytes.
 """
@@ -54,7 +54,7 @@ def resend_if_idle(node: Node, member: NodeId, progress: Progress) -> None:
 
 
 def count_idle_tick(progress: Progress) -> None:
-    """Count a tick for a piece that is under way."""
+    """Count a tick for a piece that is in flight."""
     if progress.state == ProgressState.SNAPSHOT:
         progress.snapshot_idle_ticks += 1
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
 import anyio
@@ -46,17 +47,20 @@ class Snapshotting:
         self._replica = replica
         self._storage = storage
         self._keep_entries = keep_entries
-        self._lock = anyio.Lock()
         self.is_busy = False
         self.saved_count = 0
         self.failed_count = 0
         self.restored_count = 0
 
+    @cached_property
+    def _lock(self) -> anyio.Lock:
+        return anyio.Lock()  # not at the start: it loads the rest of anyio
+
     async def save(self) -> SnapshotMeta:
         """Write a snapshot of the present state, and drop the log that it replaces.
 
         Raises:
-            StorageError, MembershipError: no snapshot was written. The node goes on.
+            StorageError, MembershipError: no snapshot was written. The node continues.
             StateMachineError: the state machine raised. The node takes no part any more.
         """
         async with self._lock:
@@ -105,7 +109,7 @@ class Snapshotting:
             self._driver.fail(StorageError(f"writing a snapshot failed: {exc!r}"))
 
     async def restore(self, meta: SnapshotMeta) -> None:
-        """Have the state machine restore a snapshot, in a thread, and tell the driver."""
+        """Restore a snapshot into the state machine, in a thread, and notify the driver."""
         failure: RaftError | None = None
         try:
             if meta.index:

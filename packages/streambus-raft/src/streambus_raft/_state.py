@@ -50,19 +50,19 @@ class Reads:
         self.next_ticket = random.randrange(1, NUMBER_MAX // 2)
         """Starts at random, so that an answer to an earlier life of this node matches no ticket."""
         self.answered: list[ReadState] = []
-        """For the next ready."""
+        """Confirmed reads, for the next ready."""
         self.failed: list[int] = []
-        """For the next ready."""
+        """Failed reads, for the next ready."""
 
 
 class Writes:
-    """What the storage is to write, and the messages that wait until it is durable."""
+    """Pending storage writes, and the messages that wait until they are durable."""
 
     def __init__(self, hard_state: HardState) -> None:
         self.sequence = 0
-        """Of the latest write."""
+        """The sequence number of the latest write."""
         self.hard_state = hard_state
-        """As the latest write has it."""
+        """The hard state of the latest write."""
         self.hint_wanted = False
         """The next ready shall write the commit down, even if it writes nothing else."""
         self.pieces: list[SnapshotPiece] = []
@@ -82,7 +82,7 @@ class Transfer:
 
     def __init__(self) -> None:
         self.target: NodeId = NO_NODE
-        """``NO_NODE`` while no transfer is under way."""
+        """``NO_NODE`` while no transfer is in progress."""
         self.ticks = 0
         """Since the transfer began."""
         self.told = False
@@ -112,7 +112,7 @@ class Node:
         """Why this node takes no part. Final."""
         self.quarantine_told = False
         self.standing = Standing(self.role, self.term, self.leader)
-        """As the latest ready had it."""
+        """The standing that the latest ready reported."""
 
         # Commit and application: applied <= handed_out <= commit, and handed_out <= log.stable.
         self.commit: Index = state.snapshot.index
@@ -130,6 +130,8 @@ class Node:
         """The clock at the last tick; for leases alone."""
         self.elapsed_ticks = 0
         """Follower: since it heard the leader, or gave a vote. Leader: since the last check."""
+        self.unheard_ticks = 0
+        """Leader: for how long it has heard no quorum, in whole election timeouts."""
         self.timeout_ticks = 0
         self.heartbeat_elapsed_ticks = 0
         self.grace = state.hard_state.term > 0
@@ -152,7 +154,7 @@ class Node:
         self.reads = Reads(random)
         self.writes = Writes(HardState(self.term, self.vote, state.hard_state.commit))
         self.messages: list[Message] = []
-        """For the next ready."""
+        """Outgoing messages, for the next ready."""
         self.partial: SnapshotMeta | None = state.partial
         """The snapshot that is being received."""
         self.partial_bytes = state.partial_bytes
@@ -192,7 +194,7 @@ class Node:
         )
 
     def is_stalled(self) -> bool:
-        """Whether a write has been under way for longer than a leader may wait."""
+        """Whether a write has been in progress for longer than a leader may wait."""
         under_way = self.writes.under_way
         return bool(under_way) and self.ticks - under_way[0][1] > self.config.storage_stall_ticks
 
@@ -226,7 +228,7 @@ class Node:
         self.elapsed_ticks = 0
 
     def protects_leader(self) -> bool:
-        """Whether this node must ignore candidates, because a living leader relies on it."""
+        """Whether this node must ignore candidates, because a live leader relies on it."""
         if not self.config.check_quorum or self.elapsed_ticks >= self.config.election_ticks:
             return False
         return self.leader != NO_NODE or self.grace

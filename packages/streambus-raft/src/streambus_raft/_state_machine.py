@@ -1,4 +1,4 @@
-"""The interface of what a program replicates: a deterministic state machine."""
+"""The interface of the deterministic state machine that a program replicates."""
 
 from __future__ import annotations
 

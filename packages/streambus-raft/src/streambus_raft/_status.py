@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_raft._reads import pending_reads
 
@@ -14,8 +13,7 @@ if TYPE_CHECKING:
     from streambus_raft._types import Index, NodeId, Role, Term
 
 
-@dataclass(frozen=True, slots=True)
-class MemberStatus:
+class MemberStatus(NamedTuple):
     """One member as its leader sees it."""
 
     match: Index
@@ -34,8 +32,7 @@ class MemberStatus:
     inflight_bytes: int
 
 
-@dataclass(frozen=True, slots=True)
-class Status:
+class Status(NamedTuple):
     """One node at one moment; a copy."""
 
     node_id: NodeId

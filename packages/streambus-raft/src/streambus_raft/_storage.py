@@ -4,8 +4,8 @@ The core calls ``LogReader`` alone. The core's owner passes each ``Write`` of a 
 ``LogStorage.write``, in order. It calls ``RaftCore.persisted`` once ``sync`` has returned, or at
 once if the write asks for no sync.
 
-Every method may raise ``StorageError``. The owner then calls ``RaftCore.storage_failed`` and
-never tries again: after a failed sync nobody knows what is on the disk. The one exception is
+Every method may raise ``StorageError``. The owner then calls ``RaftCore.storage_failed`` and never
+tries again: after a failed sync the disk's contents are unknown. The one exception is
 ``StorageFullError``, after which the same write may be made again.
 """
 
@@ -67,14 +67,14 @@ class StorageState(NamedTuple):
     partial_bytes: int = 0
     """How many bytes of ``partial`` are durable."""
     loss: str | None = None
-    """What the storage has lost, if it knows of a loss; the node stays in quarantine then."""
+    """A description of the storage's known data loss; the node then stays in quarantine."""
 
 
 class Write(NamedTuple):
     """All that one ``Ready`` has to write, in this order.
 
-    After a crash the storage holds a prefix of the sequence of writes. Of the first lost write
-    it holds at most a beginning, in the order of these fields.
+    After a crash the storage holds a prefix of the sequence of writes. It holds at most a prefix of
+    the first lost write, in the order of these fields.
     """
 
     sequence: int
@@ -95,10 +95,13 @@ class Write(NamedTuple):
 
 
 class LogReader(Protocol):
-    """What the core reads. It blocks the event loop, so keep the newest entries in memory."""
+    """The core's read access to the log.
+
+    It blocks the event loop, so keep the newest entries in memory.
+    """
 
     def state(self) -> StorageState:
-        """Return what is durable. The core calls it once, at its start."""
+        """Return the durable state. The core calls it once, at its start."""
         ...
 
     def first_index(self) -> Index:

@@ -60,7 +60,7 @@ class MembershipTrack:
         """Whether ``node`` is a voter now, or would be if uncommitted entries were truncated.
 
         A leader that removes itself and crashes may be the only node that holds that entry. It must
-        campaign so that the others can go on (thesis, section 4.2.2).
+        campaign so that the others can continue (thesis, section 4.2.2).
         """
         for index, membership in reversed(self._history):
             if membership.is_voter(node):

@@ -11,7 +11,7 @@ repetitions.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -32,22 +32,17 @@ class Transport(Protocol):
     """Carries messages between the servers of one cluster."""
 
     def running(self, receiver: Receiver) -> AbstractAsyncContextManager[None]:
-        """Carry messages while the context is open, and give those that arrive to ``receiver``."""
+        """Carry messages while the context is open, and pass incoming messages to ``receiver``."""
 
     def send(self, to: NodeId, messages: Sequence[PeerMessage]) -> None:
         """Try to deliver messages. Never block and never raise; drop what cannot be sent."""
 
 
-@runtime_checkable
-class MeasuredTransport(Protocol):
-    """A transport that counts. The server's metrics include its numbers."""
-
-    metrics: TransportMetrics
-
-
 @dataclass(slots=True)
 class TransportMetrics:
-    """What a transport has counted since it was made.
+    """A transport's counters since its creation.
+
+    A transport may have these as its attribute ``metrics``. The server's metrics include them then.
 
     Attributes:
         messages_sent: Messages given to the network.

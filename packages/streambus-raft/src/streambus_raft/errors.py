@@ -5,6 +5,9 @@ Facts are attributes, and the message is built from them.
 
 from __future__ import annotations
 
+import copyreg
+from typing import Any
+
 
 class RaftError(Exception):
     """The root of this package's errors.
@@ -13,6 +16,10 @@ class RaftError(Exception):
     """
 
     retriable = False
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Cross from one process to another whole: by the message and the facts."""
+        return copyreg.__newobj__, (type(self), *self.args), self.__dict__  # type: ignore[attr-defined]  # its stubs miss it
 
 
 class ConfigError(RaftError, ValueError):
@@ -80,7 +87,7 @@ class MembershipError(RaftError):
 
 
 class MembershipPendingError(RaftError):
-    """A membership change must wait: another one is under way, or the leader is new.
+    """A membership change must wait: another one is in progress, or the leader is new.
 
     A leader first commits an entry of its own term. Otherwise two leaders could each remove a
     different node, and both find a majority.
@@ -146,8 +153,8 @@ class SnapshotGoneError(StorageError):
 class StorageFullError(StorageError):
     """The storage has no room for a write now, and has written nothing of it.
 
-    The node stands still, as if paused, and another node leads. It repeats the write by itself,
-    and goes on when there is room.
+    The node stands still, as if paused, and another node leads. It repeats the write by itself, and
+    continues when there is room.
     """
 
     retriable = True
@@ -204,7 +211,7 @@ class StorageEmptyError(StorageError):
     """The storage is empty, and neither ``bootstrap`` nor ``join`` is True.
 
     Pass ``bootstrap=True`` once, to found a new cluster. If the node was a member before, it has
-    lost its disk: start it with ``join=True``, and add it at the leader as a learner, then as a
+    lost its disk. Start it with ``join=True``, and add it at the leader as a learner, then as a
     voter.
     """
 
@@ -269,7 +276,7 @@ class ProposalDroppedError(RaftError):
 
 
 class ProposalUnknownError(RaftError):
-    """Nobody knows whether the command was or will be applied.
+    """The outcome is unknown: the command may have been applied, or may be applied later.
 
     Repeat it only if applying it twice does no harm. A client session repeats safely.
     """

@@ -44,14 +44,17 @@ def check_state_machine(
 ) -> int:
     """Run a state machine on simulated clusters that crash, restart, and restore snapshots.
 
-    Each seed is one cluster in virtual time, with faults of its own. Four rules are checked: every
-    node gives the same answers; a restored state machine goes on like the captured one; a snapshot
-    does not change with later commands; your invariant holds. All nodes live in one process, so
-    what differs between processes, such as the order of a set of strings, is not found.
+    Each seed is one cluster in virtual time, with faults of its own. Four rules are checked:
+
+    - Every node gives the same answers.
+    - A restored state machine behaves like the original.
+    - A snapshot does not change with later commands.
+    - Your invariant holds. All nodes live in one process, so differences between processes, such as
+      the order of a set of strings, are not found.
 
     Args:
         make_machine: Makes an empty state machine; your class, usually.
-        make_command: Draws a command from the dice that it is given, and from nothing else.
+        make_command: Draws a command, using only the random generator that it is given.
         invariant: Raises where a state machine's state is wrong; called after each command.
         state: Returns a value that is equal for equal states. Give it where your snapshots may
             encode one state in several ways.

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from streambus_raft.testing._simulation import Simulation
 
 PATIENCE_SECONDS = 4.0
-"""After this time a client goes on, with an unknown outcome."""
+"""After this time a client continues, with an unknown outcome."""
 
 
 def choose_node(simulation: Simulation, random: Random) -> SimulatedNode | None:
@@ -65,12 +65,12 @@ class Client:
         self.acknowledged: list[bytes] = []
         self._count = 0
         self._current = 0
-        """The number of the operation under way. An answer to an earlier one is ignored."""
+        """The number of the operation in progress. An answer to an earlier one is ignored."""
         self._under_way: Operation | None = None
 
     @property
     def operations(self) -> list[Operation]:
-        """All operations, including one under way, whose outcome is unknown."""
+        """All operations, including one in progress, whose outcome is unknown."""
         return self.history if self._under_way is None else [*self.history, self._under_way]
 
     def think(self) -> None:

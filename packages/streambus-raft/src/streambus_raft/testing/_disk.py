@@ -104,7 +104,7 @@ class SimulatedDisk:
         self.disk = Image(snapshot)
         self.unsynced: list[Write] = []
         self.contents: dict[SnapshotMeta, bytes] = {snapshot: b""}
-        """The bytes of complete snapshots, including those that are still being sent."""
+        """The bytes of complete snapshots, including snapshots still being sent."""
 
     # The core's part
 

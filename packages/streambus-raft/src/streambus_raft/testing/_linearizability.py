@@ -1,9 +1,9 @@
 """Whether a single copy could have produced a history of concurrent operations.
 
-The search is that of Wing and Gong (1993), with the memory of Lowe (2017). Take any operation
-that no finished one precedes, see whether its result fits the state, and go on with the others.
-Never look twice at one set of operations in one state. Keys are independent, so each key's
-history is judged alone (Herlihy and Wing's locality).
+The search follows Wing and Gong (1993), with the memoisation of Lowe (2017). Take any operation
+that no finished one precedes, see whether its result fits the state, and continue with the others.
+Never look twice at one set of operations in one state. Keys are independent, so each key's history
+is judged alone (Herlihy and Wing's locality).
 
 An operation whose outcome is unknown may have happened at any time after its beginning, or never.
 """

@@ -35,7 +35,7 @@ class Registers:
         return True
 
     def query(self, key: str) -> object:
-        """Return a register's value; None for one that was never written."""
+        """Return a register's value; None if it was never written."""
         return self.values.get(key)
 
     def snapshot(self) -> Iterable[bytes]:
@@ -55,7 +55,7 @@ def write_command(key: str, value: object) -> bytes:
 
 
 def compare_command(key: str, expected: object, value: object) -> bytes:
-    """Set a register if it holds ``expected``, which is None for one that was never written."""
+    """Set a register if it holds ``expected``, where None means never written."""
     packed: bytes = msgpack.packb([key, expected, value])
     return packed
 

@@ -178,8 +178,8 @@ class SimulatedNode:
     def propose(self, data: bytes, answer: Answer) -> None:
         """Propose a command. Raises as the core.
 
-        ``answer(result, True)`` means that this node has applied it. ``answer(None, True)``
-        means that no node ever will. ``answer(None, False)`` means that nobody knows.
+        ``answer(result, True)`` means that this node has applied it. ``answer(None, True)`` means
+        that no node ever will. ``answer(None, False)`` means that the outcome is unknown.
         """
         proposal = self.core.propose(data)
         self.proposals[proposal] = answer

@@ -182,10 +182,9 @@ class Simulation:
     def _come_to_rest(self) -> None:
         """Wait until all nodes agree, as long as they make progress.
 
-        A fixed limit would be wrong: with two entries in each append and a slow network,
-        hundreds of entries take minutes. Progress is an entry, of those that were there when the
-        faults ended, that a node applies. Entries of new terms do not count, so endless
-        elections are no progress.
+        A fixed limit would be wrong: with two entries in each append and a slow network, hundreds
+        of entries take minutes. Progress means that a node applies an entry that existed when the
+        faults ended. Entries of new terms do not count, so endless elections are no progress.
         """
         deadline = self.kernel.now + HEAL_SECONDS
         goal = max(node.core._node.log.last for node in self.nodes.values())

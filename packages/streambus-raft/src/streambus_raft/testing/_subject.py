@@ -1,7 +1,7 @@
 """The state machine of a simulation, and the rules that it has to keep.
 
 - *Same answers*: every node gives the same answer to an entry, also after a restore.
-- *Whole snapshots*: a restored state machine goes on like the one that was captured.
+- *Whole snapshots*: a restored state machine behaves like the original.
 - *Captured snapshots*: what ``snapshot`` returned does not change with later commands.
 - *Invariant*: the program's own rule for its state holds after each command.
 """
