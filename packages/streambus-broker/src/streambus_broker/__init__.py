@@ -2,8 +2,8 @@
 
 Start here: `Broker` runs on an event loop (``async with Broker(config) as broker``),
 `EmbeddedBroker` in a thread of its own; ``streambus serve`` runs one as a process. A request's way
-is `requests.pipeline`, then `requests.table`. `partitions.node` is what a broker holds,
-`controller.state` the metadata, `quorum.metadata` how brokers agree on it.
+is `requests.pipeline`, then `requests.table`. `partitions.node` holds a broker's replicas,
+`controller.state` holds the metadata, and `quorum.metadata` replicates it.
 """
 
 from typing import TYPE_CHECKING, Any

@@ -2,7 +2,7 @@
 
 `Broker` is an async context manager; inside it the broker serves on its data port. It can run on
 any asyncio event loop, real or simulated: files, scheduler, clock and randomness come in through
-`Doors`. Every broker is one of a cluster, be it the only one.
+`Doors`. Every broker belongs to a cluster, even if it is the only member.
 """
 
 from __future__ import annotations
@@ -11,10 +11,11 @@ import asyncio
 import contextlib
 import time
 from importlib import import_module
-from typing import TYPE_CHECKING, Self, TextIO
+from typing import TYPE_CHECKING, Any, Self, TextIO
 
 import anyio
 
+from streambus_broker.backup.conducting import Conductor
 from streambus_broker.config.addresses import OFF, split_address
 from streambus_broker.config.advertised import check_advertised
 from streambus_broker.controller.commands import DeleteTopic
@@ -26,16 +27,16 @@ from streambus_broker.coordinators.office import EXPIRE_S, Coordinators
 from streambus_broker.coordinators.office import LOOK_S as COORDINATE_S
 from streambus_broker.data_directory import DataDirectory
 from streambus_broker.doors import Doors, steady_clock_s
-from streambus_broker.errors import BrokerError, DataDirectoryError, RefusedError
+from streambus_broker.errors import DataDirectoryError, RefusedError
+from streambus_broker.http.history import History
 from streambus_broker.jobs import Jobs
 from streambus_broker.liveness.control import Control
 from streambus_broker.liveness.outage import LOOK_S as OUTAGE_LOOK_S
-from streambus_broker.liveness.outage import Outage
+from streambus_broker.liveness.outage import Outage, why_apart
 from streambus_broker.liveness.registration import IncompatibleReleaseError, Registration
 from streambus_broker.liveness.storage_watch import LOOK_S, StorageWatch
 from streambus_broker.log.store import LogStore
 from streambus_broker.network.listener import bind
-from streambus_broker.network.peers import PeerError
 from streambus_broker.network.server import DataServer
 from streambus_broker.partitions.compacting import Compactor
 from streambus_broker.partitions.fetcher import Fetchers
@@ -45,29 +46,30 @@ from streambus_broker.partitions.replica_sessions import ReplicaSessions
 from streambus_broker.partitions.throttle import Throttle
 from streambus_broker.partitions.upkeep import CHECKPOINT_S, Upkeep
 from streambus_broker.quorum.identity import keep_group, load_identity, note_damage
-from streambus_broker.quorum.joining import be_taken_in
+from streambus_broker.quorum.joining import be_taken_in, withdraw
 from streambus_broker.quorum.metadata import MetadataQuorum
-from streambus_broker.quorum.origin import JOIN_TIMEOUT_S, find_origin
+from streambus_broker.quorum.origin import find_origin
 from streambus_broker.requests.guarding import begin_upkeep, problems, set_rules
+from streambus_broker.requests.links import LinksApi
 from streambus_broker.requests.logins import Logins
 from streambus_broker.requests.pipeline import Pipeline
-from streambus_broker.requests.table import Handlers, make_handlers, make_table
+from streambus_broker.requests.table import Handlers, link_rows, make_handlers, make_table
+from streambus_broker.requests.tracing import trace_requests
+from streambus_broker.schemas.registry import Registry
+from streambus_broker.scrubbing.rounds import Scrubber, scrub
 from streambus_broker.security.loading import load_credentials
-from streambus_broker.telemetry import check_tracing, load_traces
+from streambus_broker.telemetry import check_tracing
 from streambus_broker.telemetry.health import Facts, judge
 from streambus_broker.telemetry.lag import LoopLag
 from streambus_broker.telemetry.logs import Logger, LogSink
-from streambus_protocol import AlterMemberRequest, AlterMemberResponse
 from streambus_raft.errors import QuarantinedError, RaftError, StorageFullError, TransferError
 from streambus_raft.errors import StorageError as RaftStorageError
 from streambus_storage import CorruptionError, StorageError
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Coroutine, Iterator, Mapping
     from types import TracebackType
-
-    from anyio.abc import TaskGroup
 
     from streambus_broker.config.broker import BrokerConfig
     from streambus_broker.network.connection import ApiStats
@@ -80,7 +82,7 @@ _FAREWELL_S = 0.05
 
 
 async def _until(holds: Callable[[], bool]) -> None:
-    """Wait for something that nobody signals, because it happens once in a broker's life."""
+    """Poll a condition. It is awaited once in a broker's life, so nothing signals it."""
     while not holds():  # noqa: ASYNC110 - an event would cost every request
         await asyncio.sleep(_POLL_S)
 
@@ -100,16 +102,20 @@ class Broker:
         node: The partitions that this broker holds.
         quorum: The metadata quorum.
         registration: This broker's registration with the controller, and its lease.
-        control: What this broker does as the controller.
-        pipeline: The way of every request.
+        control: The broker's role as controller.
+        pipeline: The stages that every request passes.
         handlers: The request handlers whose counters others read.
-        logins: Judges logins, in every dialect.
+        logins: Authenticates clients, in every protocol.
+        schemas: The schema registry.
+        conductor: The broker's role in backups.
+        links: The service that runs links between clusters.
         jobs: The background work.
-        failed: Set when the broker cannot go on, and is to be stopped.
-        failure: Why.
+        history: Its recent metrics; present while HTTP is on.
+        failed: Set when the broker cannot continue and must be stopped.
+        failure: The error that set `failed`, or None.
 
     Raises:
-        ConfigError: Clients would be told an address that is none (on entering).
+        ConfigError: The address to advertise to clients is unusable (on entering).
         DataDirectoryError: The data directory is in use, damaged, of an unknown format or not
             writable (on entering).
         AddressInUseError: A port cannot be bound (on entering).
@@ -127,7 +133,12 @@ class Broker:
     coordinators: Coordinators
     ends: Ends
     logins: Logins
+    schemas: Registry
+    conductor: Conductor
+    links: LinksApi
     jobs: Jobs
+    history: History
+    scrubber: Scrubber | None = None
     data_tree: LSMTree
     meta_tree: LSMTree
 
@@ -167,6 +178,8 @@ class Broker:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> bool | None:
+        if kind is GeneratorExit:  # its event loop has ended without it
+            return None
         with anyio.CancelScope(shield=True):
             await self._hand_over()
             await self._drain()
@@ -185,17 +198,18 @@ class Broker:
         await self._open_trees(stack)
         server = DataServer(config, self.logger("network"))
         if config.token:
-            from streambus_broker.quorum.enrolling import enrol  # ssl takes its time
+            from streambus_broker.quorum.enrolling import enrol  # ssl is slow to import
 
             await enrol(config, self._logger)
         server.credentials = load_credentials(config)
         if server.credentials is not None:
             server.audit = audit = self._directory.open_audit(self.logger("broker"))
             stack.callback(audit.close)
-        if self._doors.scheduler is None:  # under virtual time nothing comes while one waits awake
+        if self._doors.scheduler is None:  # busy waiting is useless under virtual time
             server.stay_awake()
         with self._directory.errors(), self._group_errors():
             await self._make_parts(server)
+        stack.callback(self.schemas.close)
         self.address = await server.listen()
         stack.callback(server.stop_listening)
         listener = None
@@ -206,15 +220,15 @@ class Broker:
         if config.kafka_listen not in ("", OFF):
             await self._listen_for_kafka(server)
         self.started_s = time.monotonic()
-        tasks = await stack.enter_async_context(anyio.create_task_group())
-        stack.callback(tasks.cancel_scope.cancel)
+        self.jobs = await stack.enter_async_context(Jobs(self._logger, self._fail))
+        self.node.stir = self.jobs.stir
         self.serving = True
         with self._group_errors():
             await stack.enter_async_context(self.quorum.running())
         stack.push_async_callback(self.node.fetchers.stop)
-        self._begin_work(tasks)
-        if self.quorum.is_alone:  # then nothing but this broker has to be waited for
-            await _until(self._is_settled)
+        self._begin_work()
+        if self.quorum.is_alone:  # no other broker is needed, so wait until ready
+            await self.jobs.until(self._is_settled)
         self._logger.info(
             "start",
             "broker started",
@@ -225,9 +239,10 @@ class Broker:
             took_ms=round((time.perf_counter() - began_s) * 1000, 1),
         )
         if listener is not None:
+            self.history = History(self, self.jobs)
             self.jobs.keep("http", lambda: self._serve_http(listener))
         if config.tracing != OFF:
-            tasks.start_soon(self._trace)
+            self.jobs.begin(trace_requests(self.node.server, self.pipeline, config.node_id))
 
     async def _open_trees(self, stack: contextlib.AsyncExitStack) -> None:
         """Open both trees at the same time: each waits for the disk, a new one seven times."""
@@ -240,7 +255,7 @@ class Broker:
 
     async def _listen_for_kafka(self, server: DataServer) -> None:
         """Open the port for Kafka's clients."""
-        from streambus_broker.kafka.connection import KafkaConnection  # paid for by who wants it
+        from streambus_broker.kafka.connection import KafkaConnection  # imported only if used
         from streambus_broker.kafka.groups import KafkaGroups
 
         config, node, pipeline = self.config, self.node, self.pipeline
@@ -251,7 +266,7 @@ class Broker:
         node.kafka_advertised = split_address(config.kafka_advertise or self.kafka_address)
 
     async def _make_parts(self, server: DataServer) -> None:
-        """Make everything that knows something, and the way of requests to it."""
+        """Create the stateful parts, and the request pipeline that leads to them."""
         config, random = self.config, self._doors.random
         identity = load_identity(
             self.meta_tree, self.data_tree, config.data_dir, config.node_id, random
@@ -261,7 +276,7 @@ class Broker:
         state = ClusterState()
         store = LogStore(self.data_tree, config.data_dir, config.tail_cache_bytes)
         self.node = node = Node(
-            config, state, store, server, self._doors, self.logger, self._damaged
+            config, state, store, server, self._doors, self.logger, self._met_damage
         )
         node.sessions = ReplicaSessions(node, Throttle(config.replication_throttle_bytes_per_s))
         node.fetchers = Fetchers(node)
@@ -281,12 +296,16 @@ class Broker:
         self.control = control = Control(node, quorum)
         self.registration = Registration(node, quorum, control, identity.storage_id)
         quorum.another_votes = self.registration.another_votes
+        quorum.transport.beat = self.registration.beat
         self.handlers = make_handlers(node)
         self.coordinators = Coordinators(node, Markers(node, quorum.transport))
         enlisting = Enlisting(node, self.coordinators, quorum.transport)
         node.enlist, node.release_offsets = enlisting.enlist, self.coordinators.release
         self.ends = Ends(node, self.coordinators, quorum.transport)
         self.logins = Logins(node, self.logger("network"))
+        self.schemas = Registry(node, quorum)
+        self.conductor = Conductor(node, quorum, self._doors.object_store)
+        self.links = LinksApi(node, quorum, self.coordinators, self._doors)
         table = make_table(
             self.handlers,
             node,
@@ -295,24 +314,32 @@ class Broker:
             self.coordinators,
             enlisting,
             self.logins,
+            self.schemas,
+            self.conductor,
             self.health,
         )
-        self.pipeline = Pipeline(server, table)
+        self.pipeline = Pipeline(server, (*table, *link_rows(self.links, node)))
         set_rules(node, self.pipeline, self.logins)
 
-    def _begin_work(self, tasks: TaskGroup) -> None:
-        """Begin what runs beside serving."""
+    def _begin_work(self) -> None:
+        """Start the background jobs."""
         node, quorum, control = self.node, self.quorum, self.control
-        self.jobs = jobs = Jobs(tasks, self._logger)
+        jobs = self.jobs
         upkeep = Upkeep(node, self.logger("retention"), quorum.server.take_snapshot)
         compactor = Compactor(node, self.logger("retention"))
         in_sync = InSyncRequests(node)
         storage = StorageWatch(node, quorum, self.data_tree, self.meta_tree)
+        self.scrubber = scrub(jobs, node, quorum, self.meta_tree, self._doors.aside, self.logger)
         quorum.follow_addresses()
-        tasks.start_soon(self._take_part)
-        tasks.start_soon(self._watch_group)
+        if self.config.join:
+            joining = be_taken_in(self.node, self.quorum, self._is_registered)
+            jobs.begin(self._take_part(joining))
+        jobs.begin(self._take_part(self.registration.run()))
+        jobs.begin(self._watch_group())
         jobs.keep("watch_connections", node.server.watch)
-        jobs.keep("watch_loop", lambda: self.lag.watch(self._sink.tick))
+        jobs.keep(
+            "watch_loop", lambda: self.lag.watch(lambda: node.server.bytes_in, self._sink.tick)
+        )
         jobs.keep("control", control.run)
         jobs.keep("watch_office", self.registration.watch_office)
         jobs.every(CHECK_S, "in_sync_sets", in_sync.look)
@@ -325,6 +352,8 @@ class Broker:
         jobs.every(CHECKPOINT_S, "checkpoints", upkeep.checkpoint)
         jobs.every(CHECKPOINT_S, "addresses", quorum.follow_addresses)
         begin_upkeep(jobs, node, quorum, self._logger)
+        self.conductor.begin(jobs)
+        self.links.begin(jobs)
         jobs.every(self.config.retention_check_ms / 1000, "retention", upkeep.retain)
         jobs.every(self.config.retention_check_ms / 1000, "compaction", compactor.compact)
 
@@ -332,35 +361,22 @@ class Broker:
         """Whether the only broker leads its partitions, or cannot for now."""
         return self.node.me is not None or self.failed.is_set() or self.quorum.full is not None
 
-    async def _take_part(self) -> None:
-        """Be taken in, where that is needed, and keep this broker's registration."""
+    async def _take_part(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a membership task; fail the broker if the cluster refuses its release."""
         try:
-            async with anyio.create_task_group() as tasks:
-                if self.config.join:
-                    tasks.start_soon(be_taken_in, self.node, self.quorum, self._is_registered)
-                tasks.start_soon(self.registration.run)
-        except* IncompatibleReleaseError as errors:
+            await work
+        except IncompatibleReleaseError as error:
             if self.config.node_id not in self.node.state.brokers:
-                await self._withdraw()
-            self._fail(errors.exceptions[0])
-        except* BrokerError as errors:
-            self._fail(errors.exceptions[0])
+                await withdraw(self.quorum)
+            self._fail(error)
 
     def _is_registered(self) -> bool:
         return self.registration.own_record() is not None
 
-    async def _withdraw(self) -> None:
-        """Be a member of the metadata quorum no more, if one may ask for that now."""
-        link = self.quorum.transport.link(self.quorum.controller or -1)
-        if link is not None:
-            request = AlterMemberRequest("remove", self.config.node_id, "", 0)
-            with contextlib.suppress(PeerError):
-                await link.request(request, AlterMemberResponse, JOIN_TIMEOUT_S)
-
     # --- the end -------------------------------------------------------------------------------
 
     async def _hand_over(self) -> None:
-        """Give others what this broker does for them, before it shuts down."""
+        """Hand over the controller role and the leaderships before shutting down."""
         if self.failed.is_set():
             return
         if self.quorum.is_controller:
@@ -380,7 +396,7 @@ class Broker:
                     return
 
     async def _drain(self) -> None:
-        """Finish what was accepted, within the time that the configuration gives."""
+        """Finish the accepted requests, within ``shutdown_timeout_ms``."""
         node = self.node
         server = node.server
         node.closing = True
@@ -390,7 +406,7 @@ class Broker:
         node.server.due.extend(node.waits.everything())
         server.answer_due()
         with anyio.move_on_after(self.config.shutdown_timeout_ms / 1000):
-            # Followers of what is still led here would wait for ever.
+            # Do not wait for followers' long polls: new ones would keep coming.
             await _until(lambda: server.pending <= node.sessions.waiting_count)
             server.close_connections()
             await _until(lambda: not server.connections)
@@ -418,7 +434,7 @@ class Broker:
 
     @contextlib.contextmanager
     def _group_errors(self) -> Iterator[None]:
-        """Say what an error of the metadata quorum's log means for the data directory."""
+        """Translate errors of the metadata log into errors of the data directory."""
         path = self.config.data_dir
         try:
             yield
@@ -433,18 +449,26 @@ class Broker:
         error = await self.quorum.server.wait_failed()
         if isinstance(error.__cause__, CorruptionError):  # met as a command was carried out
             self._damaged(error.__cause__)
-        elif isinstance(error, QuarantinedError):  # its log lacks what it had acknowledged
+        elif isinstance(error, QuarantinedError):  # its log lost acknowledged entries
             self._damaged(error)
         else:
             self._fail(error)
 
-    def _damaged(self, error: StorageError | QuarantinedError) -> None:
-        """Take no part any more: what this broker holds is not what was written.
+    def _met_damage(self, error: StorageError) -> bool:
+        """Return whether the scrubber takes the damage; otherwise this broker has to be rebuilt."""
+        is_taken = self.scrubber is not None and self.scrubber.takes(error)
+        if not is_taken:
+            self._damaged(error)
+        return is_taken
 
-        It is rebuilt from its peers. The only broker of a cluster has none: it goes on with what
-        can be read.
+    def _damaged(self, error: StorageError | QuarantinedError) -> None:
+        """Fail this broker: its stored data is corrupt.
+
+        It is rebuilt from its peers. The only broker of a cluster has none: it serves the readable
+        records.
         """
-        if self.failed.is_set() or len(self.node.state.brokers) < 2:
+        # Truncated metadata may list no other broker while the Raft membership still does.
+        if self.failed.is_set() or self.control.is_only_broker:
             return
         note_damage(self.meta_tree, str(error))
         self._fail(self._directory.damage(error))
@@ -458,22 +482,11 @@ class Broker:
 
     async def _serve_http(self, listener: socket.socket) -> None:
         """Serve health and metrics over HTTP; starting does not wait for it."""
-        # The import takes longer than all that came before it: it is left to a thread, and to a
-        # moment when the first clients have been served.
+        # The import takes longer than the rest of the start-up. So a thread does it, after the
+        # first clients have been served.
         await asyncio.sleep(_HTTP_DELAY_S)
         http = await anyio.to_thread.run_sync(import_module, "streambus_broker.http.app")
         await http.serve_http(self, listener)
-
-    async def _trace(self) -> None:
-        """Trace requests from now on; export what is left at the end."""
-        traces = await anyio.to_thread.run_sync(load_traces, self.config.node_id)
-        self.node.server.tracer = traces
-        self.pipeline.trace()
-        try:
-            await anyio.sleep_forever()
-        finally:
-            with anyio.CancelScope(shield=True):
-                await anyio.to_thread.run_sync(traces.close)
 
     def logger(self, component: str) -> Logger:
         """Make the logger of a component."""
@@ -495,13 +508,8 @@ class Broker:
         return self._sink.dropped
 
     def health(self) -> Health:
-        """Judge how this broker does."""
+        """Assess this broker's health."""
         node = self.node
-        offline = sum(
-            partition.leader < 0
-            for topic in node.state.topics.values()
-            for partition in topic.partitions
-        )
         error = node.storage.error or self.data_tree.background_error
         return judge(
             Facts(
@@ -514,27 +522,17 @@ class Broker:
                 loop_turned_s_ago=self.lag.since_turn_s(),
                 connections=len(node.server.connections),
                 connections_max=node.server.admission.connections_max,
-                offline_partitions=offline,
+                offline_partitions=node.state.offline_count,
                 cluster_problem=self._cluster_problem(),
                 untold=self.coordinators.untold(),
                 failing_jobs=self.jobs.failing,
                 security_problems=problems(node),
+                damage=None if self.scrubber is None else self.scrubber.problem,
             )
         )
 
     def _cluster_problem(self) -> str | None:
         """Why this broker cannot take its part in the cluster, or None."""
-        node, quorum = self.node, self.quorum
         if self.failure is not None:
             return str(self.failure)
-        if quorum.full is not None:
-            return f"no room for metadata: {quorum.full}"
-        if not quorum.has_quorum:
-            return quorum.why_no_quorum()
-        if node.me is None:
-            return "this broker is not registered with the controller"
-        if node.me.read_only:
-            return "its storage takes no writes, or is not known to yet"
-        if node.lapsed():
-            return "the controller has not answered for too long"
-        return None
+        return why_apart(self.node, self.quorum)

@@ -1,4 +1,4 @@
-"""A broker's data directory: making it durably, opening its trees, saying what is wrong with it."""
+"""A broker's data directory: creating it durably, opening its trees, reporting its faults."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class DataDirectory:
                 files.make_directory(new)
                 files.sync_directory(os.path.dirname(new))
             if missing and self._doors.file_system is None:
-                os.chmod(self.path, 0o700)  # others on the machine are not asked who they are
+                os.chmod(self.path, 0o700)  # file access would bypass authentication
 
     def open_meta(self) -> LSMTree:
         """Open the tree of the metadata; raises as `errors`."""
@@ -99,7 +99,7 @@ class DataDirectory:
 
     @contextlib.contextmanager
     def errors(self) -> Iterator[None]:
-        """Say what an error of storage means for the directory.
+        """Translate storage errors into errors of the data directory.
 
         Raises:
             DataDirectoryError: It is in use, of an unknown format, damaged, or cannot be opened.
@@ -120,7 +120,7 @@ class DataDirectory:
             raise DataDirectoryError(path, f"cannot be opened: {exc}", remedy) from exc
 
     def damage(self, error: Exception) -> DataDirectoryError:
-        """The error of a directory in which something is not what was written."""
+        """The error for a directory with corrupt data."""
         return DataDirectoryError(self.path, f"is damaged: {error}", DAMAGE_REMEDY)
 
     def _open(self, name: str, **options: Any) -> LSMTree:

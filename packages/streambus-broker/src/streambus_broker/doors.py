@@ -6,15 +6,28 @@ disk that forgets.
 
 from __future__ import annotations
 
+import asyncio
 import random
 import time
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Protocol
+
+import anyio
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from streambus_storage import FileSystem, Scheduler
+
+
+def event_loop() -> asyncio.AbstractEventLoop:
+    """Make the fastest event loop there is: uvloop where it exists."""
+    try:
+        import uvloop
+    except ImportError:
+        return asyncio.new_event_loop()
+    loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()
+    return loop
 
 
 def wall_clock_ms() -> int:
@@ -26,15 +39,42 @@ if hasattr(time, "CLOCK_BOOTTIME"):  # there is none on some systems
 
     def steady_clock_s() -> float:
         """A clock that never jumps, seconds."""
-        return time.clock_gettime(time.CLOCK_BOOTTIME)  # it goes on while the machine sleeps
+        return time.clock_gettime(time.CLOCK_BOOTTIME)  # it continues while the machine sleeps
 
 else:
     steady_clock_s = time.monotonic
 
 
+class ObjectStore(Protocol):
+    """A folder or a bucket, as backups need it. Names have slashes; objects are never changed.
+
+    Every method raises OSError where the store fails, refuses or does not answer in time.
+    """
+
+    async def create(self, name: str, data: bytes) -> None:
+        """Store an object durably.
+
+        Raises:
+            FileExistsError: The name exists, perhaps from an earlier attempt.
+        """
+
+    async def read(self, name: str) -> bytes | memoryview:
+        """Give an object's bytes.
+
+        Raises:
+            FileNotFoundError: There is none of this name.
+        """
+
+    async def names(self, folder: str, after: str = "") -> list[str]:
+        """List the objects in a folder in order, starting after the name ``after``."""
+
+    async def delete(self, names: Sequence[str]) -> None:
+        """Delete objects; missing objects are ignored."""
+
+
 @dataclass(frozen=True, slots=True)
 class Doors:
-    """See the module.
+    """A broker's clocks, randomness, files and threads.
 
     Attributes:
         clock_ms: The wall clock, milliseconds since 1970.
@@ -43,6 +83,7 @@ class Doors:
         scheduler: Makes the scheduler of one tree; None for threads.
         steady_s: A clock that never jumps, seconds; None for the event loop's time, which an event
             loop may hold still while it works.
+        object_store: Opens the folder or bucket of a URL, for backups; None for the real ones.
     """
 
     clock_ms: Callable[[], int] = wall_clock_ms
@@ -50,3 +91,10 @@ class Doors:
     file_system: FileSystem | None = None
     scheduler: Callable[[], Scheduler] | None = None
     steady_s: Callable[[], float] | None = None
+    object_store: Callable[[str], ObjectStore] | None = None
+
+    async def aside(self, work: Callable[..., Any], *arguments: Any) -> Any:
+        """Run a function that waits for the disk, in a thread, where there are threads."""
+        if self.scheduler is not None:
+            return work(*arguments)
+        return await anyio.to_thread.run_sync(work, *arguments, abandon_on_cancel=True)

@@ -3,8 +3,8 @@
     with EmbeddedBroker() as broker:
         Producer(broker.address) ...
 
-Meant for tests, tools and notebooks. Without a configuration it listens on free ports of the
-loopback address and keeps its data in a temporary directory that goes when it stops.
+Meant for tests, tools and notebooks. By default it listens on a free loopback port. Its data is in
+a temporary directory, which is removed when it stops.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING, Any, Self, TextIO
 
 from streambus_broker.broker import Broker
 from streambus_broker.config.addresses import OFF
-from streambus_broker.config.broker import BrokerConfig
+from streambus_broker.config.broker import BrokerConfig, LeftOpen
+from streambus_broker.doors import event_loop
 from streambus_broker.errors import ServeTimeoutError
 
 if TYPE_CHECKING:
@@ -28,24 +29,25 @@ _TIMEOUT_S = 60.0
 
 
 class EmbeddedBroker:
-    """See the module.
+    """A broker that runs in a background thread, as a context manager.
 
     Args:
-        config: The broker's whole configuration; None for free ports and a temporary directory.
+        config: The broker's configuration. Unless it sets them, ``data_dir`` is a temporary
+            directory, ``listen`` a free port, and ``http`` off.
         kafka: Without a configuration: listen for Kafka's clients, too, and create topics when they
             are first used, as Kafka does.
         log_stream: Where JSON log lines go; None for nowhere.
-        settings: Without a configuration: settings that are to differ, by name, as in
+        settings: Without a configuration: settings to override, by name, as in
             ``EmbeddedBroker(auto_create_topics=True)``.
 
     Attributes:
         address: ``host:port`` for clients; empty while it does not run.
-        kafka_address: The same for Kafka's clients; None where it is off.
-        http_address: The same for health and metrics; None where it is off.
+        kafka_address: ``host:port`` for Kafka's clients; None where it is off.
+        http_address: ``host:port`` for health and metrics; None where it is off.
         broker: The broker itself, while it runs; its event loop is another thread's.
 
     Raises:
-        BrokerError: What `Broker` raises when it cannot start (on entering).
+        BrokerError: The broker cannot start; see `Broker` (on entering).
         ServeTimeoutError: It did not start or stop within a minute.
     """
 
@@ -64,10 +66,9 @@ class EmbeddedBroker:
         self.http_address: str | None = None
         self.broker: Broker | None = None
         self._config = config
-        self._settings: dict[str, Any] = {"listen": "127.0.0.1:0", "http": OFF}
+        self._settings: dict[str, Any] = settings
         if kafka:
-            self._settings |= {"kafka_listen": "127.0.0.1:0", "auto_create_topics": True}
-        self._settings |= settings
+            self._settings = {"kafka_listen": "127.0.0.1:0", "auto_create_topics": True} | settings
         self._running: BrokerConfig
         self._log_stream = log_stream
         self._temporary: str | None = None
@@ -90,12 +91,15 @@ class EmbeddedBroker:
 
     def start(self) -> None:
         """Start; returns when clients can connect."""
-        config = self._config
-        if config is None:
-            if "data_dir" not in self._settings:
-                self._temporary = tempfile.mkdtemp(prefix="streambus-")
-            config = BrokerConfig(**{"data_dir": self._temporary, **self._settings})
-        self._running = config
+        config = self._config or BrokerConfig(**self._settings)
+        places: dict[str, Any] = {}
+        if isinstance(config.listen, LeftOpen):
+            places["listen"] = "127.0.0.1:0"
+        if isinstance(config.http, LeftOpen):
+            places["http"] = OFF
+        if isinstance(config.data_dir, LeftOpen):
+            places["data_dir"] = self._temporary = tempfile.mkdtemp(prefix="streambus-")
+        self._running = config = dataclasses.replace(config, **places)
         started = threading.Event()
         self._error = None
         self._thread = threading.Thread(
@@ -109,7 +113,7 @@ class EmbeddedBroker:
             raise self._error
 
     def stop(self) -> None:
-        """Stop as on SIGTERM: what was accepted is finished. A second call does nothing."""
+        """Stop as on SIGTERM: accepted requests are finished. A second call does nothing."""
         thread, self._thread = self._thread, None
         if thread is not None:
             if self._loop is not None and self._stop is not None and thread.is_alive():
@@ -139,7 +143,7 @@ class EmbeddedBroker:
         self._temporary = temporary
 
     def clear(self) -> None:
-        """Delete every topic; much quicker than another broker, which it is as good as for a test.
+        """Delete every topic. Between tests, this is much faster than starting a new broker.
 
         Raises:
             BrokerError: It cannot be done now.
@@ -168,13 +172,3 @@ class EmbeddedBroker:
             self._stop = asyncio.Event()
             started.set()
             await self._stop.wait()
-
-
-def event_loop() -> asyncio.AbstractEventLoop:
-    """Make the fastest event loop there is: uvloop where it exists."""
-    try:
-        import uvloop
-    except ImportError:
-        return asyncio.new_event_loop()
-    loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()
-    return loop

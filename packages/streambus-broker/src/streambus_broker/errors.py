@@ -1,12 +1,13 @@
 """Errors of the broker: one root, facts as attributes, messages built from the facts.
 
-What goes over the wire to a client is an error code of ``streambus_protocol``; these exceptions
-are for whoever starts, embeds or configures a broker.
+Clients get error codes of ``streambus_protocol``. These exceptions are for the program that starts,
+embeds or configures a broker.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import copyreg
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -15,11 +16,13 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AddressInUseError",
+    "BackupError",
     "BrokerError",
     "BrokerFailedError",
     "ConfigError",
     "DataDirectoryError",
     "RefusedError",
+    "SchemaError",
     "ServeTimeoutError",
     "SettingError",
     "StoredStateError",
@@ -30,6 +33,10 @@ __all__ = [
 class BrokerError(Exception):
     """Root of every error that the broker package raises."""
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle the message and the attributes, so that the error can cross processes."""
+        return copyreg.__newobj__, (type(self), *self.args), self.__dict__  # type: ignore[attr-defined]  # its stubs miss it
+
 
 class SettingError(BrokerError):
     """One setting has a wrong value, or does not exist.
@@ -37,8 +44,8 @@ class SettingError(BrokerError):
     Attributes:
         key: Name of the setting as the user wrote it.
         value: The offending value, as given; None where the key itself is wrong.
-        problem: What is wrong with it.
-        remedy: What to write instead.
+        problem: Why the value is invalid.
+        remedy: Advice on a valid value.
         source: Where the value came from (a file, the environment, a flag); may be empty.
     """
 
@@ -72,8 +79,8 @@ class DataDirectoryError(BrokerError):
 
     Attributes:
         path: The directory.
-        problem: What is wrong with it.
-        remedy: What to do.
+        problem: Why the directory cannot be used.
+        remedy: Advice for the operator.
     """
 
     def __init__(self, path: str, problem: str, remedy: str) -> None:
@@ -93,7 +100,7 @@ class AddressInUseError(BrokerError):
     Attributes:
         address: ``host:port`` as configured.
         setting: The setting that names it (``listen`` or ``http``).
-        problem: What the operating system said.
+        problem: The operating system's error message.
     """
 
     def __init__(self, address: str, setting: str, problem: str) -> None:
@@ -107,10 +114,10 @@ class AddressInUseError(BrokerError):
 
 
 class BrokerFailedError(BrokerError):
-    """A broker that served cannot go on; it has stopped.
+    """A broker that served cannot continue; it has stopped.
 
     Attributes:
-        reason: Why.
+        reason: The error that stopped it.
     """
 
     def __init__(self, reason: Exception) -> None:
@@ -136,8 +143,8 @@ class RefusedError(BrokerError):
     """A request, or a part of it, is refused; nothing of that part was done.
 
     Attributes:
-        code: What the client is answered.
-        detail: What was wrong and what to do.
+        code: The error code that the client gets.
+        detail: The reason and a remedy.
     """
 
     def __init__(self, code: ErrorCode, detail: str) -> None:
@@ -146,8 +153,27 @@ class RefusedError(BrokerError):
         super().__init__(detail)
 
 
+class SchemaError(BrokerError):
+    """A request about schemas is refused; nothing was changed.
+
+    Attributes:
+        code: Confluent's error code; its first three digits are the status over HTTP.
+        detail: The reason and a remedy.
+    """
+
+    def __init__(self, code: int, detail: str) -> None:
+        self.code = code
+        self.detail = detail
+        super().__init__(detail)
+
+    @property
+    def status(self) -> int:
+        """The status over HTTP."""
+        return int(str(self.code)[:3])
+
+
 class UncertainError(BrokerError):
-    """Whether a change of the metadata is made cannot be known here: look at it, or ask again."""
+    """The outcome of a metadata change is unknown: check the metadata, or retry."""
 
 
 class CompactionError(BrokerError):
@@ -155,3 +181,19 @@ class CompactionError(BrokerError):
 
     def __init__(self, problems: list[str]) -> None:
         super().__init__("not compacted: " + "; ".join(problems))
+
+
+class BackupError(BrokerError):
+    """A backup cannot be written, read or restored.
+
+    Attributes:
+        url: The backup's folder or bucket.
+        problem: A description of the failure.
+        remedy: Advice for the operator.
+    """
+
+    def __init__(self, url: str, problem: str, remedy: str) -> None:
+        self.url = url
+        self.problem = problem
+        self.remedy = remedy
+        super().__init__(f"{url} {problem}; {remedy}")

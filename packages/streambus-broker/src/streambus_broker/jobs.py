@@ -1,37 +1,53 @@
-"""The broker's background work: every job runs again and again, whatever it meets.
+"""The broker's background work: every job runs repeatedly, even after errors.
 
-No failing job ends the broker. Its error goes to the log, it rests for a growing time and is tried
-again; until it succeeds, the broker's health names it.
+No failing job ends the broker. Its error goes to the log, and the job is tried again after a
+growing pause. Until it succeeds, the broker's health names it.
+
+A broker without work uses hardly any processor time. So a job may say that nothing will be due for
+a while. It rests then, until that time is over or `Jobs.stir` wakes it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import inspect
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from anyio.abc import TaskGroup
+    from collections.abc import Awaitable, Callable, Coroutine
 
     from streambus_broker.telemetry.logs import Logger
 
 _PAUSE_S_MIN, _PAUSE_S_MAX = 0.1, 60.0
 
 
+async def set_or_later(event: asyncio.Event, timeout_s: float) -> None:
+    """Wait until an event is set, and clear it; or until the time is over.
+
+    A timer sets the event when the time is over. A timeout, which cancels, costs several times as
+    much, and jobs wait in here as long as the broker lives.
+    """
+    timer = asyncio.get_running_loop().call_later(timeout_s, event.set)
+    try:
+        await event.wait()
+    finally:
+        timer.cancel()
+    event.clear()
+
+
 class Job:
     """One piece of background work.
 
     Attributes:
-        name: What health, log and metrics call it.
-        interval_s: Time between two runs; 0 for work that goes on by itself.
+        name: Its name in health, logs and metrics.
+        interval_s: Time between two runs; 0 for work that continues by itself.
         runs: How often it was begun.
         failures: How often it failed.
         problem: Why it failed last; None once it has succeeded again.
+        stirred: Set to end its rest.
     """
 
-    __slots__ = ("failures", "interval_s", "name", "problem", "runs", "work")
+    __slots__ = ("failures", "interval_s", "name", "problem", "runs", "stirred", "work")
 
     def __init__(self, name: str, interval_s: float, work: Callable[[], Any]) -> None:
         self.name = name
@@ -39,33 +55,79 @@ class Job:
         self.work = work
         self.runs = self.failures = 0
         self.problem: str | None = None
+        self.stirred = asyncio.Event()
 
 
 class Jobs:
-    """See the module.
+    """Runs the background jobs. Leaving its context cancels all work.
 
     Args:
-        tasks: Where the jobs run; they end with it.
-        logger: Told of failures.
+        logger: Logs failures.
+        broken: Called when a task started by `begin` fails: the broker cannot continue without it.
 
     Attributes:
         jobs: Every job that was begun.
     """
 
-    def __init__(self, tasks: TaskGroup, logger: Logger) -> None:
+    def __init__(self, logger: Logger, broken: Callable[[Exception], None]) -> None:
         self.jobs: list[Job] = []
-        self._tasks = tasks
+        self._broken = broken
+        self._running: set[asyncio.Task[None]] = set()
+        self._stirred = asyncio.Event()
         self._logger = logger
 
     def every(
-        self, interval_s: float, name: str, work: Callable[[], Awaitable[None] | None]
+        self,
+        interval_s: float,
+        name: str,
+        work: Callable[[], Awaitable[float | None] | float | None],
     ) -> None:
-        """Run ``work``, a function or a coroutine function, each so many seconds from now on."""
+        """Run ``work``, a function or a coroutine function, again and again.
+
+        Args:
+            interval_s: Seconds between two runs.
+            name: Its name in health, logs and metrics.
+            work: Returns None, or for how many seconds nothing will be due: it is run again after
+                these, or within ``interval_s`` of the next `stir`.
+        """
         self._begin(Job(name, interval_s, work))
 
     def keep(self, name: str, work: Callable[[], Awaitable[None]]) -> None:
-        """Run work that goes on by itself until it returns; should it fail, it begins anew."""
+        """Run a long-lived task until it returns; restart it if it fails."""
         self._begin(Job(name, 0.0, work))
+
+    def stir(self) -> None:
+        """Wake all resting jobs: the metadata has changed, or a write has failed."""
+        self._stirred.set()
+        for job in self.jobs:
+            job.stirred.set()
+
+    async def until(self, holds: Callable[[], bool]) -> None:
+        """Wait until a condition holds; check it after each `stir`, and periodically."""
+        while not holds():
+            await set_or_later(self._stirred, _PAUSE_S_MIN)
+
+    def begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Run work once, beside the jobs; the caller may cancel its task."""
+        task = asyncio.get_running_loop().create_task(work)
+        self._running.add(task)
+        task.add_done_callback(self._ended)
+        return task
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        self._running.discard(task)
+        error = None if task.cancelled() else task.exception()
+        if isinstance(error, Exception):
+            self._broken(error)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        for task in self._running:
+            task.cancel()
+        if self._running and kind is not GeneratorExit:  # else the event loop has ended
+            await asyncio.wait(self._running)
 
     @property
     def failing(self) -> dict[str, str]:
@@ -74,18 +136,22 @@ class Jobs:
 
     def _begin(self, job: Job) -> None:
         self.jobs.append(job)
-        self._tasks.start_soon(self._run, job)
+        self.begin(self._run(job))
 
     async def _run(self, job: Job) -> None:
         pause_s = _PAUSE_S_MIN
+        rest_s: float | None = None
         while True:
+            if rest_s is not None and rest_s > job.interval_s:
+                await set_or_later(job.stirred, rest_s - job.interval_s)
             if job.interval_s:
                 await asyncio.sleep(job.interval_s)
             job.runs += 1
+            rest_s = None
+            job.stirred.clear()
             try:
                 done = job.work()
-                if inspect.isawaitable(done):
-                    await done
+                rest_s = await done if inspect.isawaitable(done) else done
             except Exception as error:  # noqa: BLE001 - the broker serves on
                 job.failures += 1
                 if job.problem != repr(error):

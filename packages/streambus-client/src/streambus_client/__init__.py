@@ -1,9 +1,9 @@
 """Producer, consumer and admin clients for StreamBus, blocking and async, and the command.
 
 Start here: ``Producer``, ``Consumer`` and ``Admin`` block; ``AsyncProducer``, ``AsyncConsumer`` and
-``AsyncAdmin`` have the same methods, awaited, on asyncio, uvloop and trio. Below both lie the same
-pure decisions: ``_producing`` and ``_consuming`` lead to them, ``_operations`` to what takes
-several requests, ``_connection`` to the bytes.
+``AsyncAdmin`` have the same methods, awaited, on asyncio, uvloop and trio. Both kinds share the
+same pure decisions. See ``_producing`` and ``_consuming`` first, ``_operations`` for sequences of
+requests, and ``_connection`` for the bytes.
 
 Names are loaded when they are first used: a blocking program does not pay for the async clients,
 and ``streambus --help`` for neither.
@@ -18,8 +18,10 @@ if TYPE_CHECKING:
     from streambus_client._aio._consumer import AsyncConsumer
     from streambus_client._aio._futures import AsyncSendFuture, AsyncSendManyFuture
     from streambus_client._aio._importer import AsyncImporter
+    from streambus_client._aio._link_client import AsyncLinkClient
     from streambus_client._aio._producer import AsyncProducer
     from streambus_client._aio._transactions import AsyncTransaction
+    from streambus_client._backup_operations import BackupStatus
     from streambus_client._blocking._admin import Admin
     from streambus_client._blocking._consumer import Consumer
     from streambus_client._blocking._futures import SendFuture, SendManyFuture
@@ -27,6 +29,8 @@ if TYPE_CHECKING:
     from streambus_client._blocking._producer import Producer
     from streambus_client._blocking._transactions import Transaction
     from streambus_client._circuit import BrokerCircuit
+    from streambus_client._cli._json_records import record_as_json
+    from streambus_client._cli._places import parse_time
     from streambus_client._cluster_operations import (
         ClusterDescription,
         ClusterMember,
@@ -48,6 +52,7 @@ if TYPE_CHECKING:
     )
     from streambus_client._group_options import ConsumerHealth, Retry
     from streambus_client._importing import ImportPosition, LogSlice
+    from streambus_client._links import LinkStatus, LinkTopic
     from streambus_client._security import Security
     from streambus_client._transaction_admin import TransactionInfo
     from streambus_client._types import (
@@ -77,11 +82,13 @@ __all__ = [
     "AsyncAdmin",
     "AsyncConsumer",
     "AsyncImporter",
+    "AsyncLinkClient",
     "AsyncProducer",
     "AsyncSendFuture",
     "AsyncSendManyFuture",
     "AsyncTransaction",
     "AuditCheck",
+    "BackupStatus",
     "BrokerCircuit",
     "BrokerHealth",
     "BrokerInfo",
@@ -102,6 +109,8 @@ __all__ = [
     "Headers",
     "ImportPosition",
     "Importer",
+    "LinkStatus",
+    "LinkTopic",
     "LogSlice",
     "MemberInfo",
     "PartitionInfo",
@@ -128,6 +137,8 @@ __all__ = [
     "User",
     "Waiting",
     "__version__",
+    "parse_time",
+    "record_as_json",
 ]
 
 _HOMES = {
@@ -148,6 +159,7 @@ _HOMES = {
     "Transaction": "streambus_client._blocking._transactions",
     "AsyncSendManyFuture": "streambus_client._aio._futures",
     "BrokerCircuit": "streambus_client._circuit",
+    "BackupStatus": "streambus_client._backup_operations",
     "BrokerHealth": "streambus_client._types",
     "BrokerInfo": "streambus_client._types",
     "ClientError": "streambus_client.errors",
@@ -165,6 +177,10 @@ _HOMES = {
     "Consumer": "streambus_client._blocking._consumer",
     "Election": "streambus_client._cluster_operations",
     "Headers": "streambus_client._types",
+    "AsyncLinkClient": "streambus_client._aio._link_client",
+    "LinkStatus": "streambus_client._links",
+    "LinkTopic": "streambus_client._links",
+    "record_as_json": "streambus_client._cli._json_records",
     "LogSlice": "streambus_client._importing",
     "Importer": "streambus_client._blocking._importer",
     "ImportPosition": "streambus_client._importing",
@@ -185,6 +201,7 @@ _HOMES = {
     "TopicListing": "streambus_client._types",
     "TopicPartition": "streambus_client._types",
     "Waiting": "streambus_client._waits",
+    "parse_time": "streambus_client._cli._places",
 }
 
 

@@ -3,14 +3,14 @@
 Rules:
     1. Pure: no clock, no thread, no socket. Times come in as seconds of one monotonic clock.
     2. Per partition, batches leave in the order in which their first records came, and one at a
-       time: the next leaves after the one before was acknowledged or has failed for good. A retry
+       time. The next leaves after the one before was acknowledged or has failed for good. A retry
        therefore never overtakes.
     3. Every batch that was begun ends in exactly one call of its outcome's ``resolve`` or ``fail``.
     4. The bytes of every batch that has not ended count against ``buffer_bytes_max``. One record
        larger than the bound is let in alone, else it could never be sent.
     5. An exception from a signal handler may come between any two steps, and the handler itself may
-       add records. So a record is in its batch when ``count`` says so, which is the last step; and
-       a batch in which that step was not reached takes no further record.
+       add records. So a record joins its batch in the last step, which raises ``count``. A batch
+       that was interrupted before that step takes no further record.
 
 Not thread-safe: the shells hold a lock around every call.
 """
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 class _Queue:
-    """The batches of one partition: the first may be under way, the last may be open."""
+    """The batches of one partition: the first may be in flight, the last may be open."""
 
     __slots__ = ("batches", "under_way")
 
@@ -46,10 +46,10 @@ class Accumulator:
     Args:
         linger_s: how long an open batch waits for more records, seconds.
         batch_bytes_max: a batch is closed before it grows beyond this.
-        buffer_bytes_max: the bound of rule 4.
+        buffer_bytes_max: the limit on the bytes of all unfinished batches (rule 4).
         delivery_timeout_s: from a record's arrival to its batch's deadline, seconds.
-        on_closed: told the topic and partition of each batch that takes no more records.
-        on_opened: told each new batch, before it can be sent.
+        on_closed: called with the topic and partition of each batch that takes no more records.
+        on_opened: called with each new batch, before it can be sent.
     """
 
     def __init__(
@@ -70,7 +70,7 @@ class Accumulator:
         self._on_opened = on_opened
         self._queues: dict[TopicPartition, _Queue] = {}
         self._buffered_bytes = 0
-        self._limits: dict[str, int] = {}  # of topics that refused a batch as too large
+        self._limits: dict[str, int] = {}  # for topics that refused a batch as too large
 
     @property
     def buffered_bytes(self) -> int:
@@ -93,7 +93,7 @@ class Accumulator:
     def has_room(self, size_bytes: int) -> bool:
         """Whether ``size_bytes`` more may come in now (rule 4)."""
         if self._buffered_bytes + size_bytes > self._buffer_bytes_max:
-            # Counted anew: an interruption may have left a record out of one of the two sums.
+            # Recount: an interruption may have left a record out of one of the two sums.
             self._buffered_bytes = sum(batch.size_bytes for batch in self.pending())
         held = self._buffered_bytes
         return held == 0 or held + size_bytes <= self._buffer_bytes_max
@@ -113,19 +113,10 @@ class Accumulator:
         Returns:
             Its batch, and its index there.
         """
-        batch = self._open_batch(where, size_bytes)
-        if batch is None:
-            batch = self._new_batch(where, timestamp_ms, now)
-            index = batch.add(key, value, headers, timestamp_ms, size_bytes)
-            self._insert(where, batch)
-            self._buffered_bytes += size_bytes
-        else:
-            before = batch.size_bytes
-            index = batch.add(key, value, headers, timestamp_ms, size_bytes)
-            self._buffered_bytes += batch.size_bytes - before
-        limit = self.batch_limit(where.topic) if self._limits else self._batch_bytes_max
-        if batch.size_bytes >= limit:
-            self._close(batch)
+        batch = self._open_batch(where, size_bytes) or self._new_batch(where, timestamp_ms, now)
+        before = batch.size_bytes
+        index = batch.add(key, value, headers, timestamp_ms, size_bytes)
+        self._take_in(where, batch, before)
         return batch, index
 
     def extend(
@@ -142,25 +133,18 @@ class Accumulator:
         Returns:
             Their batch, and the index of the first there.
         """
-        batch = self._open_batch(where, size_bytes)
-        if batch is None:
-            batch = self._new_batch(where, timestamp_ms, now)
-            index = batch.add_columns(keys, values, timestamp_ms, size_bytes)
-            self._insert(where, batch)
-        else:
-            index = batch.add_columns(keys, values, timestamp_ms, size_bytes)
-        self._buffered_bytes += size_bytes
-        limit = self.batch_limit(where.topic) if self._limits else self._batch_bytes_max
-        if batch.size_bytes >= limit:
-            self._close(batch)
+        batch = self._open_batch(where, size_bytes) or self._new_batch(where, timestamp_ms, now)
+        before = batch.size_bytes
+        index = batch.add_columns(keys, values, timestamp_ms, size_bytes)
+        self._take_in(where, batch, before)
         return batch, index
 
     def burst_room(self, batch: PendingBatch) -> int:
-        """How many bytes may come into a batch the short way before somebody counts them."""
+        """How many bytes the fast path may add to a batch before they are counted."""
         if batch.closed or batch.adding:
             return 0
         return min(
-            self.batch_limit(batch.topic) - batch.size_bytes,
+            batch.bytes_max - batch.size_bytes,
             self._buffer_bytes_max - self._buffered_bytes,
         )
 
@@ -176,7 +160,7 @@ class Accumulator:
         """When the next batch should leave or expires, in seconds; None if nothing waits.
 
         Args:
-            after: Leave out what was due by then: whoever asks has seen it.
+            after: ignore times up to this one: the caller has already handled them.
         """
         times = [
             moment
@@ -187,8 +171,12 @@ class Accumulator:
         ]
         return min(times, default=None)
 
+    def next_expiry(self) -> float:
+        """The earliest delivery deadline of all batches, in seconds; infinite without any."""
+        return min((each.batches[0].deadline for each in self._queues.values()), default=math.inf)
+
     def peek_closed(self, where: TopicPartition) -> PendingBatch | None:
-        """The next closed batch behind the one under way: it may be encoded ahead."""
+        """The next closed batch after the batch in flight; it may be encoded ahead."""
         queue = self._queues.get(where)
         if queue is None or not queue.under_way or len(queue.batches) < 2:
             return None
@@ -199,7 +187,7 @@ class Accumulator:
         return follower
 
     def take(self, where: TopicPartition) -> PendingBatch:
-        """Give out the first batch of a sendable partition; it is under way from now on."""
+        """Give out the first batch of a sendable partition; it is in flight from now on."""
         queue = self._queues[where]
         assert not queue.under_way, "one batch of a partition at a time"
         batch = queue.batches[0]
@@ -221,7 +209,7 @@ class Accumulator:
         return batch.outcome.fail(error)
 
     def withdraw(self, where: TopicPartition) -> PendingBatch:
-        """Remove the first batch of a partition that has none under way; it has not ended."""
+        """Remove the first batch of a partition that has none in flight; it has not ended."""
         batch = self.take(where)
         self._remove(batch)
         return batch
@@ -232,7 +220,7 @@ class Accumulator:
         return () if queue is None else queue.batches
 
     def put_back(self, batch: PendingBatch, retry_at: float, error: Exception) -> None:
-        """A batch that was taken shall leave again, first of its partition, not before."""
+        """Queue a taken batch for a retry at ``retry_at``, first in its partition."""
         queue = self._queues[TopicPartition(batch.topic, batch.partition)]
         assert queue.under_way
         assert queue.batches[0] is batch
@@ -245,16 +233,24 @@ class Accumulator:
 
         Later batches of the topic are made no larger than a half.
         """
+        first, second = batch.halves()
+        self.replace(batch, first, second)
+        limit = self._limits[batch.topic] = max(first.size_bytes, second.size_bytes)
+        for waiting in self._queues.values():
+            if waiting.batches[-1].topic == batch.topic:
+                waiting.batches[-1].bytes_max = limit
+
+    def replace(self, batch: PendingBatch, *parts: PendingBatch) -> None:
+        """Replace a taken batch by other batches, which are sendable at once."""
         queue = self._queues[TopicPartition(batch.topic, batch.partition)]
         assert queue.batches[0] is batch
-        first, second = batch.halves()
         queue.batches.popleft()
-        queue.batches.extendleft((second, first))
+        queue.batches.extendleft(reversed(parts))
         queue.under_way = False
-        self._limits[batch.topic] = max(first.size_bytes, second.size_bytes)
+        self._buffered_bytes += sum(part.size_bytes for part in parts) - batch.size_bytes
 
     def expired(self, now: float) -> list[PendingBatch]:
-        """Remove and return the batches whose deadline has passed and that are not under way."""
+        """Remove and return the batches whose deadline has passed and that are not in flight."""
         gone: list[PendingBatch] = []
         for queue in list(self._queues.values()):
             while queue.batches and not queue.under_way and queue.batches[0].deadline <= now:
@@ -282,7 +278,7 @@ class Accumulator:
                 self._close(queue.batches[-1])
 
     def drain(self) -> list[PendingBatch]:
-        """Remove and return every batch that has not ended, those under way too (a hard close)."""
+        """Remove and return every batch that has not ended, those in flight too (a hard close)."""
         gone = self.pending()
         self._queues.clear()
         self._buffered_bytes = 0
@@ -297,9 +293,9 @@ class Accumulator:
         if last.closed:
             return None
         if not last.adding:
-            self._settle(last)
-            limit = self.batch_limit(where.topic) if self._limits else self._batch_bytes_max
-            if last.size_bytes + size_bytes <= limit:
+            if last.burst is not None:
+                self._settle(last)
+            if last.size_bytes + size_bytes <= last.bytes_max:
                 return last
         self._close(last)
         return None
@@ -307,16 +303,24 @@ class Accumulator:
     def _new_batch(self, where: TopicPartition, timestamp_ms: int, now: float) -> PendingBatch:
         deadline = now + self._delivery_timeout_s
         batch = PendingBatch(where.topic, where.partition, timestamp_ms, now, deadline)
+        batch.bytes_max = self.batch_limit(where.topic)
         if self._on_opened is not None:
             self._on_opened(batch)
         return batch
 
-    def _insert(self, where: TopicPartition, batch: PendingBatch) -> None:
-        """Let a batch that has its first record wait for its turn."""
-        fresh = _Queue(batch)
-        queue = self._queues.setdefault(where, fresh)
-        if queue is not fresh:
-            queue.batches.append(batch)
+    def _take_in(self, where: TopicPartition, batch: PendingBatch, before: int) -> None:
+        """Count the bytes added to a batch that had ``before`` bytes, and queue the batch.
+
+        A signal handler may have submitted meanwhile: its records are counted, too.
+        """
+        if not before:
+            fresh = _Queue(batch)
+            queue = self._queues.setdefault(where, fresh)
+            if queue is not fresh:
+                queue.batches.append(batch)
+        self._buffered_bytes += batch.size_bytes - before
+        if batch.size_bytes >= batch.bytes_max:
+            self._close(batch)
 
     def _settle(self, batch: PendingBatch) -> None:
         if batch.burst is not None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import string
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -11,6 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 DEFAULT_PORT = 9092
+_NEVER_IN_HOST = frozenset(string.whitespace + "=;'\"")
 
 
 class Address(NamedTuple):
@@ -66,7 +69,7 @@ def _parse_one(text: str) -> Address:
         port_text = rest[1:] if rest else str(DEFAULT_PORT)
     elif not separator or text.count(":") > 1:
         host, port_text = text, str(DEFAULT_PORT)
-    if not host or not port_text.isascii() or not port_text.isdigit():
+    if not host or set(host) & _NEVER_IN_HOST or not re.fullmatch("[0-9]{1,9}", port_text):
         raise InvalidArgumentError("brokers", f"{text!r} is not HOST:PORT")
     port = int(port_text)
     if not 1 <= port <= 65535:

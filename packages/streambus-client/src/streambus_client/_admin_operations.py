@@ -6,7 +6,7 @@ import hashlib
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._addresses import Address
-from streambus_client._arguments import INT_32_MAX, check_topic, whole_number
+from streambus_client._arguments import INT_32_MAX, check_topic, flag_of, whole_number
 from streambus_client._cluster import NO_NODE
 from streambus_client._consuming import time_query
 from streambus_client._operations import (
@@ -70,8 +70,8 @@ def create_topic(
     """Create a topic, or say whether it could be; False if there is one and that is fine.
 
     The topic's id is drawn here, so that an attempt whose answer was lost is not taken for somebody
-    else's topic. The time is in it because a seeded client repeats its dice, and must not take the
-    topic of an earlier run for its own.
+    else's topic. The id includes the time, because a seeded client repeats its random numbers. It
+    must not mistake an earlier run's topic for its own.
     """
     check_topic(name)
     partitions = _count_of("partitions", partitions)
@@ -81,7 +81,8 @@ def create_topic(
     topic_id = hashlib.blake2b(seed, digest_size=16).digest()
     new = NewTopic(name, partitions, replication_factor, dict(config), topic_id)
     timeout_ms = _left_ms(session, deadline)
-    request = CreateTopicsRequest((new,), timeout_ms, validate_only)
+    flag_of("if_not_exists", if_not_exists)
+    request = CreateTopicsRequest((new,), timeout_ms, flag_of("validate_only", validate_only))
     try:
         yield from at_controller(
             session, request, f"topic {name!r}", _only_topic, deadline, repeatable=True
@@ -98,11 +99,12 @@ def delete_topic(
 ) -> Operation[None]:
     """Delete a topic with all its records, or say whether it could be.
 
-    By its id: an attempt that is repeated, or comes late, leaves alone what somebody has made under
-    this name since. A topic that was there, and is unknown once an attempt may have been carried
-    out, is gone, as was wanted.
+    The request names the topic's id, so a repeated or late attempt cannot delete a re-created
+    topic. If the topic is unknown after an attempt with an unknown outcome, the deletion counts as
+    successful.
     """
     check_topic(name)
+    validate_only = flag_of("validate_only", validate_only)
     found = yield from _topic_id(session, name, deadline)
     ids = (found,) if found else ()
     request = DeleteTopicsRequest((name,), _left_ms(session, deadline), validate_only, ids)
@@ -115,7 +117,7 @@ def delete_topic(
 
 
 def _topic_id(session: Session, name: str, deadline: float) -> Operation[bytes | None]:
-    """A topic's id; empty where the broker does not tell, None for one that it does not know."""
+    """A topic's id; empty if the broker sends no ids, None for an unknown topic."""
 
     def code_of(answer: DescribeTopicsResponse) -> tuple[int, str | None]:
         found = _only(answer.topics, "the topic")
@@ -139,11 +141,12 @@ def alter_topic(
 ) -> Operation[None]:
     """Change a topic, whole or not at all, or say whether it could be.
 
-    To ask twice for the same change, because the first answer was lost, changes nothing more.
+    Repeating the change after a lost answer has no further effect.
     """
     check_topic(name)
     count = -1 if partitions is None else _count_of("partitions", partitions)
     change = TopicAlteration(name, count, dict(config))
+    validate_only = flag_of("validate_only", validate_only)
     request = AlterTopicsRequest((change,), _left_ms(session, deadline), validate_only)
     yield from at_controller(
         session, request, f"topic {name!r}", _only_topic, deadline, repeatable=True
@@ -243,7 +246,7 @@ def cluster_info(session: Session, deadline: float) -> Operation[ClusterInfo]:
 
 
 def broker_health(session: Session, deadline: float) -> Operation[list[BrokerHealth]]:
-    """Ask every broker how it is; one that does not answer is reported as not live."""
+    """Ask every broker for its health; a silent broker is reported as not live."""
     info: ClusterInfo = yield from cluster_info(session, deadline)
     healths = []
     for broker in info.brokers:
@@ -267,6 +270,7 @@ def broker_health(session: Session, deadline: float) -> Operation[list[BrokerHea
                     for part in answer.components
                 ),
                 circuit=circuit,
+                release=answer.release,
             )
         )
     return healths
@@ -285,14 +289,13 @@ def at_controller(
     """Put a request to the controller, following it where it moves, until the deadline.
 
     Args:
-        session: Of the client.
-        request: What is asked, the same at every attempt.
-        subject: What it is about, for errors.
+        session: The client's session.
+        request: The request, the same at every attempt.
+        subject: The request's subject, for error messages.
         code_of: Finds the code and the detail in an answer.
-        deadline: Seconds.
-        done_code: The refusal that says, after an attempt that may have been carried out, that it
-            was.
-        repeatable: Whether it may be put twice without harm: then the first attempts are short.
+        deadline: When to give up, in seconds of the session's clock.
+        done_code: The error code that means success if an earlier attempt may have taken effect.
+        repeatable: Whether the request is idempotent: then the first attempts are short.
     """
     uncertain = False
     attempts = 0
@@ -327,7 +330,7 @@ def at_controller(
 
 
 def _count_of(argument: str, value: int) -> int:
-    """How many partitions or replicas a topic is to have; the brokers judge the number."""
+    """A topic's requested number of partitions or replicas; the brokers validate it."""
     return whole_number(argument, value, -INT_32_MAX, INT_32_MAX, "or leave it out")
 
 

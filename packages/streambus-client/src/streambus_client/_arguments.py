@@ -1,11 +1,12 @@
 """Arguments of the public functions: checked, and taken over, before anything is changed.
 
-Taken over means: what the caller can still change is copied, and what counts as a whole number
-(``numpy.int64``, say) becomes an ``int``. Every refusal says what to write instead.
+Mutable arguments are copied, and integer-like values such as ``numpy.int64`` become an ``int``.
+Every error suggests a correction.
 """
 
 from __future__ import annotations
 
+import inspect
 import operator
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeAlias
@@ -27,13 +28,18 @@ INT_64_MAX = 2**63 - 1
 _PAIR = '("orders", 0)'
 _BYTES_OR_NONE = frozenset({bytes, type(None)})
 
+HEADER_ITEM_BYTES = 5
+"""The most that the encoding adds to a header's name or value."""
+
 
 def whole_number(argument: str, value: Any, low: int, high: int, advice: str = "") -> int:
-    """Take a whole number over, of whatever type.
+    """Validate a whole number of any type, and convert it to ``int``.
 
     Raises:
-        InvalidArgumentError: it is none, or outside of ``low`` to ``high``.
+        InvalidArgumentError: it is not a whole number, or outside of ``low`` to ``high``.
     """
+    if type(value) is int and low <= value <= high:
+        return value
     try:
         if isinstance(value, bool):
             raise TypeError
@@ -58,7 +64,7 @@ def timestamp_of(value: Any) -> int:
 
 
 def partition_of(value: Any) -> int:
-    """Take the number of a partition over; whether there is one is for the cluster to say.
+    """Validate a partition number; only the cluster knows whether it exists.
 
     Raises:
         InvalidArgumentError: it is not a number from 0.
@@ -67,11 +73,13 @@ def partition_of(value: Any) -> int:
 
 
 def duration(argument: str, value: Any, *, zero: bool = False) -> float:
-    """Take a length of time over, whatever its unit.
+    """Validate a duration in any unit.
 
     Raises:
         InvalidArgumentError: it is no number above 0, or from 0 on where ``zero`` is allowed.
     """
+    if type(value) is float and value > 0:
+        return value
     least = "0 or more" if zero else "more than 0"
     if isinstance(value, bool | str) or not hasattr(value, "__float__"):
         raise InvalidArgumentError(argument, f"is {value!r}, not a number; use {least}")
@@ -90,17 +98,83 @@ def timeout_of(value: Any) -> float | None:
 
 
 def check_topic(topic: Any) -> None:
-    """Refuse what is no topic name at all; the broker judges the characters.
+    """Refuse a value that cannot be a topic name; the broker checks the characters.
 
     Raises:
         InvalidArgumentError: not a str, or empty.
     """
-    if type(topic) is not str or not topic:
+    if type(topic) is not str or not topic or not (topic.isascii() or _is_text(topic)):
         raise InvalidArgumentError("topic", f"is {topic!r}, not a name")
 
 
+def _is_text(value: str) -> bool:
+    """Whether a string has characters alone: half a surrogate pair cannot be sent."""
+    try:
+        value.encode()
+    except UnicodeEncodeError:
+        return False
+    return True
+
+
+def text_of(argument: str, value: Any) -> str:
+    """Take text over; the broker judges its meaning.
+
+    Raises:
+        InvalidArgumentError: it is not valid text.
+    """
+    if not isinstance(value, str) or not _is_text(value):
+        raise InvalidArgumentError(argument, f"is {value!r}, not text")
+    return str(value)
+
+
+def texts_of(argument: str, values: Any) -> tuple[str, ...]:
+    """Take several texts over.
+
+    Raises:
+        InvalidArgumentError: it is not a collection of texts; a single string is refused.
+    """
+    if isinstance(values, str) or not isinstance(values, Iterable):
+        raise InvalidArgumentError(argument, f"is {values!r}; use a list, as [{str(values)!r}]")
+    return tuple(text_of(argument, value) for value in values)
+
+
+def flag_of(argument: str, value: Any) -> bool:
+    """Take a choice over. ``"false"`` would count as true: it is refused.
+
+    Raises:
+        InvalidArgumentError: it is neither True nor False.
+    """
+    if not isinstance(value, int) or value not in (0, 1):
+        raise InvalidArgumentError(argument, f"is {value!r}; use True or False")
+    return bool(value)
+
+
+def check_function(argument: str, value: object, *, awaited: bool = False) -> None:
+    """Refuse a callback whose body would never run.
+
+    Args:
+        argument: its name, for the message.
+        value: the callback.
+        awaited: whether the client awaits the callback's result.
+
+    Raises:
+        InvalidArgumentError: it is not callable, is a generator, or is async and not awaited.
+    """
+    if not callable(value):
+        raise InvalidArgumentError(argument, f"is {value!r}; use a function")
+    if inspect.isgeneratorfunction(value) or inspect.isasyncgenfunction(value):
+        raise InvalidArgumentError(argument, "is a generator; use a function without `yield`")
+    if not awaited and inspect.iscoroutinefunction(value):
+        raise not_awaited(argument)
+
+
+def not_awaited(argument: str) -> InvalidArgumentError:
+    """The error for an async callback where only a plain one works."""
+    return InvalidArgumentError(argument, "is async, and nothing awaits it; use a plain function")
+
+
 def check_bytes(argument: str, value: Any) -> None:
-    """Refuse what is neither bytes nor None.
+    """Refuse a value that is neither bytes nor None.
 
     Raises:
         InvalidArgumentError: with the type that was given, and how to make bytes of it.
@@ -143,15 +217,18 @@ def headers_of(headers: Headers) -> FlatHeaders:
         if type(headers) is tuple or type(headers) is list or not isinstance(headers, Mapping):
             return flatten_headers(headers)
         return flatten_headers(headers.items())
-    except (InvalidRecordError, TypeError, ValueError) as error:
+    except InvalidRecordError as error:
+        raise InvalidArgumentError("headers", f"cannot be used: {error}") from error
+    except (TypeError, ValueError) as error:
         raise InvalidArgumentError(
-            "headers", f"are neither pairs of a name and bytes nor a dict of them: {error}"
+            "headers",
+            f'is {headers!r}; use pairs, as [("name", b"value")], or a dict of them',
         ) from error
 
 
 def header_bytes(flat: FlatHeaders) -> int:
     """Estimate the encoded size of headers, in bytes."""
-    return 5 * len(flat) + sum(map(len, filter(None, flat)))
+    return HEADER_ITEM_BYTES * len(flat) + sum(map(len, filter(None, flat)))
 
 
 def node_of(value: Any) -> int:
@@ -167,7 +244,7 @@ def partitions_of(partitions: Any) -> tuple[TopicPartition, ...]:
     """Take partitions over: pairs of a topic and a number.
 
     Raises:
-        InvalidArgumentError: one is none.
+        InvalidArgumentError: an item is not such a pair.
     """
     if isinstance(partitions, str) or not isinstance(partitions, Iterable):
         raise InvalidArgumentError("partitions", f"is {partitions!r}; use pairs, as {_PAIR}")
@@ -180,7 +257,7 @@ def partitions_of(partitions: Any) -> tuple[TopicPartition, ...]:
     return tuple(taken)
 
 
-def settings_of(config: Any) -> Mapping[str, object]:
+def settings_of(config: Any, argument: str = "config") -> Mapping[str, object]:
     """Take settings over.
 
     Raises:
@@ -189,5 +266,5 @@ def settings_of(config: Any) -> Mapping[str, object]:
     if config is None:
         return {}
     if not isinstance(config, Mapping) or not all(type(name) is str for name in config):
-        raise InvalidArgumentError("config", f'is {config!r}; use a dict, as {{"retention_ms": 1}}')
+        raise InvalidArgumentError(argument, f"is {config!r}; use a dict of names and values")
     return dict(config)

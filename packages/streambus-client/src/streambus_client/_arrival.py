@@ -1,4 +1,4 @@
-"""How long an answer is waited for that may be large. Pure."""
+"""The timeout for an answer that may be large. Pure."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ class Arrival:
     So a dead connection is noticed soon, and a slow one has all the time that it needs.
 
     Args:
-        core: Of the connection.
+        core: The connection's state.
         began: When the answer was asked for; seconds.
-        patience_s: For how long nothing may come.
+        patience_s: The longest allowed silence.
 
     Attributes:
         deadline: When it is late, unless more of it comes; seconds.

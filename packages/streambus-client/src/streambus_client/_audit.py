@@ -1,4 +1,4 @@
-"""Who did what: reading and checking the audit logs of all brokers. Generators, as elsewhere."""
+"""Reading and checking the audit logs of all brokers. Generators, as elsewhere."""
 
 from __future__ import annotations
 
@@ -17,12 +17,13 @@ _PIECE_BYTES = 4 * 1024 * 1024
 
 
 class AuditCheck(NamedTuple):
-    """What the audit log of one broker is worth.
+    """The result of verifying one broker's audit log.
 
     Attributes:
         broker_id: The broker.
         entries: How many it has.
-        problems: Sentences about what is missing, changed or out of order; empty where it is whole.
+        problems: Sentences about entries that are missing, changed or out of order; empty where it
+            is whole.
     """
 
     broker_id: int
@@ -31,7 +32,7 @@ class AuditCheck(NamedTuple):
 
 
 def read_audit(session: Session, last: int, deadline: float) -> Operation[list[dict[str, Any]]]:
-    """The newest entries of each living broker, in the order of time."""
+    """The newest entries of each live broker, in the order of time."""
     found: list[dict[str, Any]] = []
     yield from refresh(session, (), deadline)
     for _, address in sorted(session.cluster.brokers.items()):
@@ -46,12 +47,12 @@ def read_audit(session: Session, last: int, deadline: float) -> Operation[list[d
 
 
 def verify_audit(session: Session, deadline: float) -> Operation[tuple[AuditCheck, ...]]:
-    """Read every entry of every broker, and see that each is what was written."""
+    """Read every entry of every broker, and verify that none was changed."""
     checks: list[AuditCheck] = []
     heads: dict[int, AuditHead] = {}
     yield from refresh(session, (), deadline)
     brokers = dict(sorted(session.cluster.brokers.items()))
-    for address in brokers.values():  # what the cluster remembers comes first: logs only grow
+    for address in brokers.values():  # ask for the remembered entries first: logs only grow
         answer = yield from _piece(session, address, 1, deadline)
         for head in answer.heads:
             heads[head.broker_id] = max(head, heads.get(head.broker_id, head))

@@ -1,11 +1,11 @@
 """How long to wait before trying again: exponential, capped, with jitter, against a deadline.
 
-Pure: the caller owns clock and sleep, the dice are injected. Jitter keeps clients that lost the
-same broker from coming back in step.
+Pure: the caller owns clock and sleep, and randomness is injected. Jitter keeps clients that lost
+the same broker from coming back in step.
 
-Most of what fails in a cluster is over within the time that a failover takes. So for so long the
-waits grow only to `QUICK_MAX_S`: a wait of a second would often begin just before there is a new
-leader, and last longer than the election. What lasts longer is asked about less and less often.
+Most failures in a cluster end within the time of a failover. So during that time the waits grow
+only to `QUICK_MAX_S`. A wait of a second would often outlast the election. Longer failures are
+retried less and less often.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
 
 FAILOVER_S = 3.0
-"""As long as it takes a cluster, at most, to have another leader in the place of a silent one:
-waits that sum up to this, before jitter, are quick."""
+"""The longest time that a cluster needs to replace a silent leader. Retries are quick until their
+waits, before jitter, add up to this."""
 QUICK_MAX_S = 0.15
 
 
@@ -91,7 +91,7 @@ def wait_before_retry_s(
     """Decide whether to try again, and after how long.
 
     Args:
-        backoff: of this operation; a failure is counted if the answer is to wait.
+        backoff: this operation's backoff; a failure is counted if the answer is to wait.
         now: seconds, on the clock of the deadline.
         deadline: seconds; no attempt begins after it.
         attempts: how many attempts were made, at least 1.

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from itertools import chain, groupby
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import header_bytes
-from streambus_client._outcome import Outcome
+from streambus_client._outcome import Outcome, Part
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from streambus_protocol import ProducerStamp
 
 RECORD_OVERHEAD_BYTES = 16
-"""What a record costs beside its key and value: lengths, timestamp, its share of the header."""
+"""A record's size beside its key and value: lengths, timestamp, its share of the header."""
 
 _SLICE_RECORDS_MAX = 65536
 
@@ -26,11 +27,12 @@ class PendingBatch:
     Attributes:
         adding: whether a record is being added; see rule 5 of the accumulator.
         burst: records that come the short way and are not in the columns yet.
-        count: how many records it has; columns may be longer, by what was never added whole.
+        bytes_max: it takes no more records once it has so many bytes.
+        count: how many records it has; columns may be longer after an interrupted add.
         keys: None while no record has a key.
         headers: None while no record has any.
         timestamps_ms: None while all have ``timestamp_ms``.
-        timestamp_ms: of the first record.
+        timestamp_ms: the timestamp of the first record.
         size_bytes: an estimate of the encoded size, compression aside.
         pinned: runs of indexes; these records are for this partition and no other.
         opened_at: seconds, when its first record came.
@@ -39,8 +41,8 @@ class PendingBatch:
         retry_at: seconds; not sent again before.
         encoded: the wire form, once made; kept for retries.
         stamp: its number, of an idempotent producer; once given, kept for retries.
-        flags: as the stamp's sequencer says.
-        topic_id: of the topic as it was known when the stamp was given.
+        flags: the batch flags from the stamp's sequencer.
+        topic_id: the topic's id as known when the stamp was given.
         uncertain: whether an attempt may have been written without an answer.
     """
 
@@ -48,6 +50,7 @@ class PendingBatch:
         "adding",
         "attempts",
         "burst",
+        "bytes_max",
         "closed",
         "count",
         "deadline",
@@ -85,6 +88,7 @@ class PendingBatch:
         self.adding = False
         self.burst: Burst[Any] | None = None
         self.count = 0
+        self.bytes_max = 0
         self.size_bytes = 0
         self.opened_at = now
         self.deadline = deadline
@@ -193,7 +197,7 @@ class PendingBatch:
             self.adding = False
 
     def _settle(self, burst: Burst[Any]) -> None:
-        """The same amid ``adding``, while nobody else adds to the batch or settles it."""
+        """Settle a burst during ``adding``, while no other thread changes the batch."""
         burst.close()
         futures, values, keys, headers = burst.columns()
         if values and self.count == burst.start:
@@ -204,7 +208,7 @@ class PendingBatch:
                 future._index = index
             size_bytes = columns_bytes(values, keys)
             if headers is not None:
-                size_bytes += sum(header_bytes(flat) for flat in headers if flat)
+                size_bytes += header_bytes([*chain.from_iterable(filter(None, headers))])
             self._extend(keys, values, burst.timestamp_ms, size_bytes, headers)
         self.burst = None
 
@@ -221,29 +225,50 @@ class PendingBatch:
         middle = self.count // 2
         outcomes = self.outcome.divide((middle, self.count - middle))
         first, second = (
-            self._part(start, stop, outcome)
-            for (start, stop), outcome in zip(
-                ((0, middle), (middle, self.count)), outcomes, strict=True
+            self._part(indexes, outcome)
+            for indexes, outcome in zip(
+                (range(middle), range(middle, self.count)), outcomes, strict=True
             )
         )
         first.size_bytes = min(columns_bytes(first.values, first.keys), self.size_bytes)
         second.size_bytes = self.size_bytes - first.size_bytes
         return first, second
 
-    def _part(self, start: int, stop: int, outcome: Outcome) -> PendingBatch:
-        times = self.timestamps_ms and self.timestamps_ms[start:stop]
+    @property
+    def keys_differ(self) -> bool:
+        """Whether some records have a key, and others none."""
+        return self.keys is not None and 0 < self.keys[: self.count].count(None) < self.count
+
+    def without_keyless(self) -> tuple[PendingBatch, Outcome]:
+        """Leave out the records without a key; gives the others, and the outcome of those."""
+        keys = self.keys or [None] * self.count
+        outcomes = {True: Outcome(), False: Outcome()}
+        indexes: dict[bool, list[int]] = {True: [], False: []}
+        parts = []
+        for keyed, run in groupby(range(self.count), lambda index: keys[index] is not None):
+            taken = list(run)
+            parts.append(Part(outcomes[keyed], len(indexes[keyed]), len(taken)))
+            indexes[keyed] += taken
+        for outcome in outcomes.values():
+            outcome.partition = self.outcome.partition
+        self.outcome.follow(parts)
+        kept = self._part(indexes[True], outcomes[True])
+        kept.size_bytes = min(columns_bytes(kept.values, kept.keys), self.size_bytes)
+        return kept, outcomes[False]
+
+    def _part(self, indexes: Sequence[int], outcome: Outcome) -> PendingBatch:
+        """Some records of this batch, closed and not sent yet; the caller tells their bytes."""
+        times = self.timestamps_ms and [self.timestamps_ms[index] for index in indexes]
         time_ms = times[0] if times else self.timestamp_ms
         part = PendingBatch(self.topic, self.partition, time_ms, self.opened_at, self.deadline)
-        part.values = self.values[start:stop]
-        part.keys = self.keys and self.keys[start:stop]
-        part.headers = self.headers and self.headers[start:stop]
+        part.values = [self.values[index] for index in indexes]
+        part.keys = self.keys and [self.keys[index] for index in indexes]
+        part.headers = self.headers and [self.headers[index] for index in indexes]
         part.timestamps_ms = times
-        part.pinned = tuple(
-            range(max(run.start, start) - start, min(run.stop, stop) - start)
-            for run in self.pinned
-            if run.start < stop and start < run.stop
-        )
-        part.count = stop - start
+        for place, index in enumerate(indexes if self.pinned else ()):
+            if any(index in run for run in self.pinned):
+                part.pin(place, 1)
+        part.count = len(indexes)
         part.attempts, part.last_error = self.attempts, self.last_error
         part.closed = True
         part.outcome = outcome
@@ -255,8 +280,8 @@ def slices(
 ) -> Iterable[tuple[int, int, int]]:
     """Cut columns into runs that fit a batch, without work per record in Python.
 
-    The cut is by average size and halved where a run is over the limit, so a run may end early but
-    is never too large, unless it is one record.
+    Runs are cut by average size, and halved if they exceed the limit. So a run may end early, but
+    only a single record can be too large.
 
     Yields:
         (start, stop, size in bytes) of each run, in order.

@@ -1,16 +1,16 @@
 """Plain records that follow each other within a millisecond: the short way into a batch.
 
-The lock and the checks of the general way cost several times what such a record needs. So the
-general way opens a burst behind the first record of a millisecond, and those that follow it are
-added here, by whatever thread, without a lock.
+The lock and the checks of the general path cost several times what such a record needs. So the
+general path opens a burst after the first record of a millisecond. Any thread can then add further
+records here, without a lock.
 
 Rules:
     1. A record comes into the list in one step, which neither another thread nor a signal handler
        can divide. Its future has its index in the batch when the batch takes the list over.
-    2. Closing a burst and taking its list over happen under the client's lock, and in this order.
-       Whoever has added a record looks afterwards whether the burst is open. If it is not, the
-       record may have come too late: then it is not in the batch, and goes the general way.
-    3. What is unusual in any way goes the general way.
+    2. Closing a burst and taking its list over happen under the client's lock, and in this order. A
+       thread that has added a record checks afterwards whether the burst is open. If it is not, the
+       record may have come too late: then it is not in the batch, and takes the general path.
+    3. Every unusual record takes the general path.
 """
 
 from __future__ import annotations
@@ -18,8 +18,9 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
-from streambus_client._arguments import header_bytes
+from streambus_client._arguments import HEADER_ITEM_BYTES
 from streambus_client._outcome import Submitted
+from streambus_protocol import HEADERS_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,9 +29,8 @@ if TYPE_CHECKING:
     from streambus_client._arguments import FlatHeaders
 
 Future = TypeVar("Future", bound=Submitted)
-_new = object.__new__
 _FIELDS = 4
-"""Of each record in the list: its future, value, key and headers."""
+"""The list items for each record: its future, value, key and headers."""
 
 
 class Burst(Generic[Future]):
@@ -41,27 +41,26 @@ class Burst(Generic[Future]):
         start: how many records the batch has.
         until: when the millisecond is over, in seconds of ``clock``.
         clock: monotonic, in seconds.
-        item_bytes_max: a record with a longer value or key, or more headers, goes the general way.
+        item_bytes_max: a record with a longer value or key, or more headers, takes the general
+            path.
         records_max: as many records come in, and perhaps one more for each thread.
-        lock: the client's.
+        lock: the client's lock.
 
     Attributes:
-        start: as given.
-        timestamp_ms: of all its records.
+        start: the index in the batch of the burst's first record.
+        timestamp_ms: the timestamp of all its records.
     """
 
     __slots__ = (
         "_clock",
         "_end",
-        "_ended",
         "_item_bytes_max",
         "_kind",
         "_length_max",
         "_lock",
-        "_outcome",
+        "_origin",
         "_records",
         "_until",
-        "_where",
         "start",
         "timestamp_ms",
     )
@@ -78,10 +77,8 @@ class Burst(Generic[Future]):
         lock: AbstractContextManager[Any],
     ) -> None:
         self._kind = type(first)
-        self._outcome = first._outcome
-        self._where = first._where
-        self._ended = first._ended
-        self.timestamp_ms = first._timestamp_ms
+        self._origin = first._origin
+        _, _, self.timestamp_ms, _ = self._origin
         self.start = start
         self._until = until
         self._clock = clock
@@ -91,26 +88,24 @@ class Burst(Generic[Future]):
         self._records: list[Any] = []
         self._end: int | None = None
 
-    def add(self, value: object, key: object, headers: FlatHeaders | None) -> Future | None:
-        """Take a record over; None if it has to go the general way."""
-        records = self._records
+    def add(self, value: object, key: object, headers: Any) -> Future | None:
+        """Take a record over; None if it has to take the general path."""
+        records, clock, kind = self._records, self._clock, self._kind
+        flat = None
         if (
             type(value) is not bytes
             or len(value) > self._item_bytes_max
             or (key is not None and (type(key) is not bytes or len(key) > self._item_bytes_max))
-            or (headers is not None and header_bytes(headers) > self._item_bytes_max)
+            or (headers and (flat := _plain_headers(headers, self._item_bytes_max)) is None)
             or len(records) >= self._length_max
-            or self._clock() >= self._until
+            or clock() >= self._until
         ):
             return None
-        future = _new(self._kind)  # all that ``Submitted.__init__`` does, without its call
-        future._outcome = self._outcome
+        future = kind()
+        future._origin = self._origin
         future._index = 0
-        future._where = self._where
-        future._timestamp_ms = self.timestamp_ms
-        future._ended = self._ended
-        records.extend((future, value, key, headers))
-        if self._until > 0 or self._came_in_time(future):
+        records += (future, value, key, flat)
+        if self._until > 0.0 or self._came_in_time(future):
             return future
         return None
 
@@ -137,6 +132,25 @@ class Burst(Generic[Future]):
             return any(each is future for each in self._records[: self._end])
 
 
+def _plain_headers(headers: Any, bytes_max: int) -> FlatHeaders | None:
+    """Check, flatten and measure usual headers in one pass; None leaves them to the general way."""
+    if type(headers) is dict:
+        headers = headers.items()
+    elif type(headers) is not list and type(headers) is not tuple:
+        return None
+    flat: FlatHeaders = []
+    for pair in headers:
+        if type(pair) is not tuple or len(pair) != 2:
+            return None
+        name, value = pair
+        if type(name) is not str or type(value) is not bytes or not name.isprintable():
+            return None
+        bytes_max -= len(name) + len(value)
+        flat += pair
+    fits = len(flat) * HEADER_ITEM_BYTES <= bytes_max and len(headers) <= HEADERS_MAX
+    return flat if fits else None
+
+
 class BurstColumns(NamedTuple):
     """The records of a burst, a column each; None where no record has anything."""
 
@@ -151,10 +165,10 @@ class Bursts(Generic[Future]):
 
     Args:
         choose: gives the partition, of a key and the count of partitions.
-        count: of partitions.
+        count: the number of partitions.
 
     Attributes:
-        count: as given.
+        count: the number of partitions.
         keyless: where a record without a key belongs now.
         keyed: by partition, where records with a key belong.
     """
@@ -167,8 +181,8 @@ class Bursts(Generic[Future]):
         self.keyless: Burst[Future] | None = None
         self.keyed: dict[int, Burst[Future]] = {}
 
-    def add(self, value: object, key: object, headers: FlatHeaders | None) -> Future | None:
-        """Take a record over; None if it has to go the general way."""
+    def add(self, value: object, key: object, headers: Any) -> Future | None:
+        """Take a record over; None if it has to take the general path."""
         if key is None:
             burst = self.keyless
         elif type(key) is bytes:

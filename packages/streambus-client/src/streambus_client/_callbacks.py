@@ -1,4 +1,4 @@
-"""Calls what users want to be called when a record has ended."""
+"""Runs the user's callbacks when a record is acknowledged or has failed."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _log = logging.getLogger("streambus_client")
 
 
 def call_back(callbacks: Iterable[Callable[[], None]]) -> None:
-    """Call callbacks; one that raises is logged and keeps no other from being called."""
+    """Call callbacks; an exception is logged, and the remaining callbacks still run."""
     for callback in callbacks:
         try:
             callback()

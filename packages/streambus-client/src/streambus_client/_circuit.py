@@ -1,8 +1,8 @@
 """Whether a broker is connected to at all: a circuit breaker for each address. Pure.
 
-*Closed*: requests go there. After `FAILURES_MAX` failures in a row the circuit is *open*: the
-broker is left alone, each time for longer, and requests fail at once, so that others are asked
-instead. Then it is *half open*: one connection is tried, and an answer closes the circuit.
+*Closed*: requests go there. After `FAILURES_MAX` failures in a row the circuit is *open*. Requests
+then fail at once, so the client tries other brokers. The circuit stays open longer each time. Then
+it is *half open*: one connection is tried, and an answer closes the circuit.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ if TYPE_CHECKING:
 
 FAILURES_MAX = 3
 TRIAL_S = 1.0
-"""A trial that is not heard of for so long was cut off, or is slow: another may begin."""
+"""A trial without a result after this time was interrupted or is slow; another may begin."""
 
 CircuitState: TypeAlias = Literal["closed", "open", "half_open"]
 
 
 class BrokerCircuit(NamedTuple):
-    """How a client stands to a broker that it had trouble with.
+    """The state of the circuit breaker for a broker that has failed.
 
     Attributes:
-        address: of the broker, as ``host:port``.
+        address: the broker's address, as ``host:port``.
         state: ``closed`` (requests go there), ``open`` (it is left alone), or ``half_open`` (the
             next connection is a trial).
-        failures: in a row.
-        reason: of the last one.
+        failures: the number of consecutive failures.
+        reason: the reason for the last failure.
         retry_in_s: seconds until the next trial; 0 where it may come now.
     """
 
@@ -52,26 +52,25 @@ class _Circuit:
 
 
 class Circuits:
-    """The brokers that a client has trouble with; those that are well have no entry.
+    """The circuit breakers of failing brokers; healthy brokers have no entry.
 
     Args:
         backoff: makes the backoff that says how long a broker is left alone.
+
+    Attributes:
+        troubled: the circuit of each broker that there is trouble with.
     """
 
     def __init__(self, backoff: Callable[[], Backoff]) -> None:
         self._backoff = backoff
-        self._circuits: dict[Address, _Circuit] = {}
-
-    def __bool__(self) -> bool:
-        """Whether there is trouble with any broker."""
-        return bool(self._circuits)
+        self.troubled: dict[Address, _Circuit] = {}
 
     def refuses(self, address: Address, now: float) -> str | None:
-        """Why no connection to this broker is to be opened now; None where one may.
+        """Why no connection to this broker may be opened now; None if it may.
 
         The caller opens it, and tells how that went.
         """
-        circuit = self._circuits.get(address)
+        circuit = self.troubled.get(address)
         if circuit is None or circuit.failures < FAILURES_MAX:
             return None
         if now >= circuit.until and now >= circuit.trial_until:
@@ -81,15 +80,15 @@ class Circuits:
 
     def trial_cut_off(self, address: Address) -> None:
         """An exception ended a trial, and says nothing of the broker: another may begin."""
-        circuit = self._circuits.get(address)
+        circuit = self.troubled.get(address)
         if circuit is not None:
             circuit.trial_until = 0.0
 
     def failed(self, address: Address, reason: str, now: float) -> None:
         """A connection could not be opened, or ended while an answer was waited for."""
-        circuit = self._circuits.get(address)
+        circuit = self.troubled.get(address)
         if circuit is None:
-            circuit = self._circuits[address] = _Circuit(self._backoff())
+            circuit = self.troubled[address] = _Circuit(self._backoff())
         circuit.failures += 1
         circuit.reason = reason
         circuit.trial_until = 0.0
@@ -98,11 +97,11 @@ class Circuits:
 
     def answered(self, address: Address) -> None:
         """The broker is well."""
-        self._circuits.pop(address, None)
+        self.troubled.pop(address, None)
 
     def state(self, address: Address, now: float) -> CircuitState:
-        """How the client stands to one broker."""
-        circuit = self._circuits.get(address)
+        """The state of one broker's circuit."""
+        circuit = self.troubled.get(address)
         if circuit is None or circuit.failures < FAILURES_MAX:
             return "closed"
         return "open" if now < circuit.until else "half_open"
@@ -110,7 +109,7 @@ class Circuits:
     def states(self, now: float) -> tuple[BrokerCircuit, ...]:
         """All brokers with trouble."""
         found = []
-        for address, circuit in sorted(self._circuits.items()):
+        for address, circuit in sorted(self.troubled.items()):
             state = self.state(address, now)
             wait_s = max(circuit.until - now, 0.0)
             found.append(

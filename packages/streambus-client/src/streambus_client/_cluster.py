@@ -1,4 +1,4 @@
-"""What a client knows of the cluster: brokers, leaders, and how old that knowledge is.
+"""A client's view of the cluster: brokers, leaders, and the age of that metadata.
 
 Pure. Changed only by metadata answers and by what requests found out to be wrong.
 Not thread-safe: the shells hold a lock around changes; reads of single entries are atomic.
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 NO_NODE = -1
 OUTDATED_CODES = frozenset({ErrorCode.UNKNOWN_TOPIC, ErrorCode.UNKNOWN_PARTITION})
-"""What a broker says may only mean that metadata is old, here or there: new metadata decides."""
+"""Error codes that may only mean stale metadata, in client or broker: a refresh decides."""
 
 
 @dataclass(slots=True)
@@ -29,7 +29,7 @@ class TopicRoute:
     """One topic as the last metadata answer described it.
 
     Attributes:
-        topic_id: of this topic alone: one that is made again under the same name has another.
+        topic_id: the topic's id; a re-created topic has a different one.
         partitions: by number; a gap cannot occur.
         fetched_at: seconds.
         stale: something contradicted it since; ask again before relying on it.
@@ -58,7 +58,7 @@ class ClusterView:
         self.controller = NO_NODE
         self.brokers: dict[int, Address] = {}
         self.topics: dict[str, TopicRoute] = {}
-        self.changes = 0  # counts what may make another decision right than the last one
+        self.changes = 0  # counts the changes that may invalidate a routing decision
         self.missing: dict[str, int] = {}
 
     def apply(
@@ -132,7 +132,7 @@ class ClusterView:
         return route.partitions[where.partition].leader_epoch
 
     def mark_stale(self, topic: str) -> None:
-        """Something contradicted what is known of this topic."""
+        """Mark a topic's metadata as stale: a response has contradicted it."""
         route = self.topics.get(topic)
         if route is not None:
             self.changes += 1
@@ -153,22 +153,22 @@ class ClusterView:
         return wanted
 
     def candidates(self) -> list[Address]:
-        """Whom to ask next about the cluster: the last that answered, the others, the bootstrap.
+        """The brokers to ask for metadata: the last to answer, the others, then the bootstrap.
 
-        Those that did not answer when they were asked last come at the end.
+        Brokers that failed to answer come at the end, the latest failure last.
         """
         known = list(self.brokers.values())
         self._random.shuffle(known)
         bootstrap = list(self._bootstrap)
         first = [self._preferred] if self._preferred is not None else []
         found = dict.fromkeys([*first, *known, *bootstrap])
-        return sorted(found, key=self._failing.__contains__)
+        failing = [address for address in list(self._failing) if address in found]
+        return [address for address in found if address not in failing] + failing
 
     def note_answer(self, address: Address, *, came: bool) -> None:
         """A broker answered a request, or it did not in time or could not be reached."""
-        if came:
-            self._failing.pop(address, None)
-        else:
+        self._failing.pop(address, None)
+        if not came:
             self._failing[address] = None
 
     def _newer(

@@ -10,6 +10,7 @@ from streambus_client._admin_operations import at_controller
 from streambus_client._arguments import (
     INT_16_MAX,
     check_topic,
+    flag_of,
     node_of,
     partitions_of,
     whole_number,
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
     from streambus_client._types import TopicPartition
 
 MemberAction = Literal[
-    "promote", "demote", "remove", "transfer", "maintenance_on", "maintenance_off"
+    "promote", "demote", "remove", "transfer", "maintenance_on", "maintenance_off", "restart"
 ]
 
 
@@ -43,13 +44,16 @@ class ClusterMember:
     Attributes:
         state: ``alive``, ``fenced``, ``leaving``, ``maintenance`` or ``read_only`` (its storage
             takes no writes: it leads only where nobody else can).
-        role: in the metadata group: ``voter``, ``learner`` or ``none``.
-        epoch: of its present or last session.
+        role: in the metadata quorum: ``voter``, ``learner`` or ``none``.
+        epoch: the epoch of its current or last registration.
         leaders: partitions that it leads.
         replicas: partitions that it holds.
-        metadata_lag: entries of the metadata that it lacks; -1 where nobody knows.
-        pending: what is to become of its role, and what that waits for.
-        replaced_by: who takes over from it, -1 for nobody.
+        metadata_lag: entries of the metadata that it lacks; -1 if unknown.
+        pending: a pending change of its role, and what that change waits for.
+        replaced_by: the broker that replaces it; -1 for none.
+        level_min: the oldest level of metadata that its release takes part in; -1 where the
+            controller does not say.
+        level_max: the newest level of metadata that its release supports.
     """
 
     node_id: int
@@ -64,6 +68,8 @@ class ClusterMember:
     metadata_lag: int = -1
     pending: str | None = None
     replaced_by: int = -1
+    level_min: int = -1
+    level_max: int = -1
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,10 +97,11 @@ class ClusterDescription:
     """A cluster with its members, as its controller sees it.
 
     Attributes:
-        term: of the metadata group.
+        term: the Raft term of the metadata quorum.
         applied: position in the metadata log up to which the controller has applied.
-        partition_count: of all topics.
+        partition_count: the number of partitions in all topics.
         troubles: partitions that need attention, a thousand at most.
+        level: which commands and formats the brokers may use; -1 where the controller does not say.
     """
 
     cluster_id: str
@@ -104,15 +111,16 @@ class ClusterDescription:
     members: tuple[ClusterMember, ...]
     partition_count: int
     troubles: tuple[PartitionTrouble, ...]
+    level: int = -1
 
 
 @dataclass(frozen=True, slots=True)
 class Election:
-    """What an election did.
+    """The result of an election.
 
     Attributes:
         elected: how many partitions have another leader now.
-        warnings: what an operator must know.
+        warnings: warnings for the operator.
     """
 
     elected: int
@@ -126,7 +134,9 @@ def _code(answer: Any) -> tuple[int, str | None]:
 def describe_cluster(session: Session, deadline: float) -> Operation[ClusterDescription]:
     """Members, and partitions that need attention."""
     request = DescribeClusterRequest()
-    answer = yield from at_controller(session, request, "the cluster", _code, deadline)
+    answer = yield from at_controller(
+        session, request, "the cluster", _code, deadline, repeatable=True
+    )
     return ClusterDescription(
         answer.cluster_id,
         answer.controller,
@@ -135,6 +145,7 @@ def describe_cluster(session: Session, deadline: float) -> Operation[ClusterDesc
         tuple(ClusterMember(*member) for member in answer.members),
         answer.partitions,
         tuple(PartitionTrouble(*trouble) for trouble in answer.trouble),
+        answer.level,
     )
 
 
@@ -187,10 +198,10 @@ def elect_leaders(
     unclean: bool,
     deadline: float,
 ) -> Operation[Election]:
-    """Elect leaders anew."""
+    """Run a leader election."""
     chosen = None
     if partitions is not None:
         chosen = tuple(NamedPartition(*where) for where in partitions_of(partitions))
-    request = ElectLeadersRequest(chosen, unclean)
+    request = ElectLeadersRequest(chosen, flag_of("unclean", unclean))
     answer = yield from at_controller(session, request, "the election", _code, deadline)
     return Election(answer.elected, tuple(answer.warnings))

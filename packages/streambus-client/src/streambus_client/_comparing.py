@@ -1,8 +1,8 @@
 """Comparing the replicas of a partition with each other. Generators, as in ``_operations``.
 
-What is committed must be the same on every replica, to the byte: batches are copied as they are.
-Compared is what all of them hold and know to be committed, by digests of ranges; where two differ
-the range is divided until the batch is found.
+Committed records must be identical on every replica: batches are copied unchanged. The comparison
+covers the committed range that all replicas hold, by digests. If two digests differ, the range is
+divided until the batch is found.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ if TYPE_CHECKING:
 RANGE_BYTES = 8 * 1024 * 1024
 """Read by one request: a few milliseconds of a broker's time."""
 ANSWER_S = 30.0
-"""For one range; a broker that does not answer by then is told of."""
+"""The time limit for one range; a broker that exceeds it is reported."""
 DIFFERENCES_MAX = 10
-"""Told of one partition; what follows the first ones seldom says more."""
+"""The most differences reported for one partition; further ones seldom add anything."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicaDifference:
-    """What is wrong with a replica.
+    """A problem found in a replica.
 
     Attributes:
-        partition: which.
+        partition: the replica's partition.
         node_id: the broker that holds it.
-        problem: in words.
-        offset: where, -1 where that does not say anything.
+        problem: a description of the problem.
+        offset: the offset of the problem; -1 if it has none.
     """
 
     partition: TopicPartition

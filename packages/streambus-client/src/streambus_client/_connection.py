@@ -43,7 +43,7 @@ from streambus_protocol.errors import UnsupportedVersionError
 
 CLIENT_NAME = "streambus-client-python"
 ANSWER_BYTES_MAX = 4 * FRAME_BYTES_MAX
-"""What this side accepts: one batch always fits an answer, whatever the limits asked for."""
+"""The largest answer that the client accepts. One batch always fits, regardless of fetch limits."""
 
 CLOSED_AT_ONCE = (
     "the broker closed it at once: it may be at a limit (connections_max, "
@@ -57,13 +57,17 @@ TLS_CLOSED_AT_ONCE = (
 )
 """As `CLOSED_AT_ONCE`, where the client speaks TLS."""
 
+LOGIN_S = 10.0
+"""How long a broker that has greeted may judge a login. It answers a wrong one late, after up to
+5 s. A client that gave up before would never hear that, and guess again."""
+
 _CORRELATION_MASK = 0xFFFFFFFF
 _RESPONSE, _ERROR = int(FrameFlags.RESPONSE), int(FrameFlags.ERROR)  # an int tests bits faster
 _TRACED = int(FrameFlags.TRACED)
 
 
 class Answer(NamedTuple):
-    """What came back for a request: a message, or the error that the broker answered with."""
+    """The response to a request: a message, or the broker's error."""
 
     correlation_id: int
     message: Any
@@ -112,7 +116,7 @@ class ConnectionCore:
             raise ProtocolViolationError(f"{self.address}: {error}") from error
 
     def next_id(self) -> int:
-        """A correlation id that no request under way has."""
+        """A correlation id that no request in flight has."""
         self._last_id = (self._last_id + 1) & _CORRELATION_MASK
         return self._last_id
 
@@ -159,7 +163,7 @@ class ConnectionCore:
 
         Raises:
             ProtocolViolationError: the bytes are not what a StreamBus broker sends.
-            BrokerError: the handshake was refused, or the broker has something to say about the
+            BrokerError: the handshake was refused, or the broker reported an error for the
                 connection as a whole.
             ConnectionLostError: the session has ended.
         """
@@ -182,7 +186,7 @@ class ConnectionCore:
                 if expected is None or self.broker is None:
                     raise refused
                 if self.has_logged_in and problem.error == ErrorCode.NOT_AUTHENTICATED:
-                    # Nothing was done; a new connection logs in anew.
+                    # Nothing was done; a new connection logs in again.
                     raise ConnectionLostError(self.address, "the session has ended")
                 return Answer(frame.correlation_id, None, refused)
             if expected is None or expected[0].key != frame.api:

@@ -1,4 +1,4 @@
-"""What both consumers decide in the same way: subscription, starts, seeks, and what to ask for.
+"""The decisions that both consumers share: subscription, start positions, seeks and fetches.
 
 Pure apart from the operations, which are generators as in ``_operations``.
 """
@@ -10,7 +10,7 @@ import math
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._arguments import partitions_of
+from streambus_client._arguments import check_topic, partitions_of
 from streambus_client._fetcher import Fetcher
 from streambus_client._operations import (
     Operation,
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from streambus_client._fetcher import FetchCall
+    from streambus_client._membership import Membership
     from streambus_client._partition_reader import PartitionReader
 
 
@@ -36,8 +37,11 @@ class ConsumerCore:
     """Assignment and fetcher of one consumer.
 
     Args:
-        session: of the client.
-        options: of the consumer.
+        session: the client's session.
+        options: the consumer's options.
+
+    Attributes:
+        membership: the consumer's membership in its group; None without a group.
     """
 
     def __init__(self, session: Session, options: ConsumerOptions) -> None:
@@ -45,7 +49,9 @@ class ConsumerCore:
         self.options = options
         self.fetcher = Fetcher(session, options)
         session.committed = options.committed
+        session.creates = True
         self.topics: tuple[str, ...] = ()
+        self.membership: Membership | None = None
         self._known_counts: dict[str, int] = {}
         self._settled_at = (-1, -1)
         self._settled_until = 0.0
@@ -78,7 +84,7 @@ class ConsumerCore:
         return reader
 
     def seek(self, topic: str, partition: int, to: Start) -> None:
-        """Go on reading a partition elsewhere."""
+        """Continue reading a partition elsewhere."""
         check_start(to)
         reader = self.reader(topic, partition)
         if isinstance(to, int) and not isinstance(to, Timestamp):
@@ -132,8 +138,8 @@ class ConsumerCore:
         wanted = {*fetcher.topics_without_leader(now), *self._outdated(now)}
         if wanted:
             topics = sorted(wanted)
-            try:
-                yield from refresh(session, topics, deadline)
+            try:  # a broker far away needs more time than a short poll has
+                yield from refresh(session, topics, deadline, session.attempt_s)
             except ClientError as error:
                 if session.cluster.cluster_id is None:
                     raise
@@ -147,13 +153,13 @@ class ConsumerCore:
         yield from self._resolve(deadline)
 
     def _outdated(self, now: float) -> list[str]:
-        """Subscribed topics whose metadata is to be asked for now."""
+        """Subscribed topics whose metadata needs a refresh now."""
         age_s_max = self.session.options.metadata_age_s_max
         wanted = self.session.cluster.needs_refresh(self.topics, now, age_s_max)
         return [topic for topic in wanted if not self.fetcher.rests(topic, now)]
 
     def _replaced(self) -> dict[str, PartitionReader]:
-        """Topics that are not those that their readers' positions belong to."""
+        """The topics that were re-created since their readers got their positions."""
         cluster = self.session.cluster
         found = {}
         for reader in self.fetcher.readers.values():
@@ -163,7 +169,7 @@ class ConsumerCore:
         return found
 
     def _begin_anew(self, topic: str, known: PartitionReader) -> None:
-        """Note which topic is read; where it is another than before, begin with its first record.
+        """Record the topic's id; if the topic was re-created, restart at its first record.
 
         Everything in it was written after this consumer had begun to read.
         """
@@ -172,6 +178,8 @@ class ConsumerCore:
             self.session.warn(
                 f"topic {topic!r} was deleted and made again: it is read from its first record"
             )
+            if self.membership is not None:
+                self.membership.topic_recreated(topic)
         for reader in self.fetcher.readers.values():
             if reader.where.topic == topic and reader.topic_id != topic_id:
                 if reader.topic_id:
@@ -180,7 +188,7 @@ class ConsumerCore:
         self.fetcher.changes += 1
 
     def look_around(self, calls: Sequence[FetchCall]) -> Operation[None]:
-        """Ask others than the brokers that are overdue who leads what these calls are about."""
+        """Ask other brokers than the overdue ones for the leaders of these calls' partitions."""
         session = self.session
         addresses = [session.cluster.brokers.get(call.node_id) for call in calls]
         topics = sorted({reader.where.topic for call in calls for reader, _ in call.readers})
@@ -208,7 +216,7 @@ class ConsumerCore:
             if where.partition < count:
                 if cluster.leader(where) is None:
                     return error_for(ErrorCode.LEADER_NOT_AVAILABLE, str(where))
-            elif topic not in self.topics:  # of a subscription such a partition is given up
+            elif topic not in self.topics:  # a subscription just drops such a partition
                 return no_partition(where, count)
         return None
 
@@ -221,9 +229,9 @@ class ConsumerCore:
         )
 
     def _take_over(self) -> None:
-        """Read the partitions that subscribed topics have; ones that appear later from their start.
+        """Assign all partitions of the subscribed topics; read new ones from their start.
 
-        What is written to a new partition before it is noticed must not be missed.
+        Records written to a new partition before it is noticed must not be missed.
         """
         for topic in self.topics:
             count = self.session.cluster.partition_count(topic)
@@ -282,6 +290,8 @@ def names_of(topics: str | Sequence[str]) -> tuple[str, ...]:
     names = (given,) if single else tuple(given)
     if not names or not all(type(name) is str and name for name in names):
         raise InvalidArgumentError("topics", f"is {topics!r}; name at least one topic")
+    for name in names:
+        check_topic(name)
     return tuple(dict.fromkeys(names))
 
 

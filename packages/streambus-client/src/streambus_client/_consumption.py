@@ -1,4 +1,4 @@
-"""What a member of a group reads within a transaction: counted with it, or read again.
+"""The records that a member reads within a transaction: committed with it, or read again.
 
 While it lasts, records that the program has done with stay in its hand. So nothing of them is
 committed in another way, and their partitions stay until the end.
@@ -23,28 +23,40 @@ _TURN_S = 0.005
 
 
 class Consumption:
-    """See the module. From the beginning of a transaction to its end; the shells hold a lock.
+    """Tracks the records that a member has read within one transaction.
+
+    From the beginning of a transaction to its end; the shells hold a lock.
 
     Args:
-        group: of the consumer.
+        group: the consumer's group state.
 
     Raises:
         TransactionStateError: the consumer takes part in another transaction, or has workers.
     """
+
+    repeats = True
+    """Whether records of an aborted transaction are redelivered, so no error is needed."""
 
     def __init__(self, group: GroupCore) -> None:
         if group.consumption is not None:
             raise TransactionStateError("this consumer takes part in another transaction")
         if group.membership.parallel:
             raise TransactionStateError("the workers of this consumer commit by themselves")
-        self._group = group
-        self._spans: list[Span] = []
-        self._stored: dict[Claim, Committable] = {}
-        group.consumption = self
+        self._hold(group, [])
 
-    def take(self, spans: list[Span]) -> None:
-        """The program asks for more: it has done with these."""
-        self._spans += spans
+    def begin(self) -> None:
+        """From now on the consumer's records count with the transaction."""
+        self._group.consumption = self
+
+    def _hold(self, group: GroupCore, spans: list[Span]) -> None:
+        self._group = group
+        self._spans = spans
+        self._stored: dict[Claim, Committable] = {}
+        self._commits = False
+
+    def take(self) -> None:
+        """Take over the records in the program's hand."""
+        self._group.leave_hand(self._spans)
 
     def offsets(self) -> Consumed:
         """How far the member is, with everything that was handed out.
@@ -54,7 +66,7 @@ class Consumption:
         """
         group = self._group
         membership = group.membership
-        self.take(group.leave_hand())
+        self.take()
         spans: dict[Claim, list[tuple[int, int]]] = {}
         for claim, start, stop in self._spans:
             spans.setdefault(claim, []).append((start, stop))
@@ -71,11 +83,25 @@ class Consumption:
         return Consumed(membership.group, membership.member_id, claims)
 
     def hold_commits(self) -> Operation[None]:
-        """Wait until no other commit is under way: one that is late must not set this one back."""
+        """Wait until no other commit is in flight: a late commit must not rewind this one."""
         membership = self._group.membership
         while membership.committing:
             yield Pause(_TURN_S)
-        membership.committing = True
+        membership.committing = self._commits = True
+
+    def _release(self) -> None:
+        """Allow other commits again; leave an earlier commit in flight alone."""
+        if self._commits:
+            self._group.membership.committing = self._commits = False
+
+    def end(self, committed: bool | None, now: float) -> None:
+        """Take in the transaction's outcome; None if that is not known."""
+        if committed is None:
+            self.give_up(now)
+        elif committed:
+            self.committed(now)
+        else:
+            self.go_back(now)
 
     def committed(self, now: float) -> None:
         """The transaction is committed, and with it the offsets."""
@@ -88,24 +114,24 @@ class Consumption:
     def go_back(self, now: float) -> None:
         """The transaction is aborted: its records come again."""
         group = self._group
-        self.take(group.leave_hand())
+        self.take()
         for claim in {claim: None for claim, _, _ in self._spans}:
             group.read_again(claim, claim.progress.go_back())
         self._end(now)
 
     def give_up(self, now: float) -> None:
-        """Whether it is committed is not known: have the coordinator say where to go on.
+        """The outcome is unknown: let the coordinator decide where to resume.
 
         The partitions are given back, and come again with the offset that counts. An order to
         commit that is still on its way is refused from then on: it names claims that have ended.
         """
-        claims = {claim: None for claim, _, _ in self._spans}
-        self._end(now)
-        for claim in claims:
+        self.take()
+        for claim, _, _ in self._spans:
             self._group.membership.gave_up(claim)
+        self._end(now)
 
     def _end(self, now: float) -> None:
         for claim, _, _ in self._spans:
             claim.ended(now)
         self._group.consumption = None
-        self._group.membership.committing = False
+        self._release()

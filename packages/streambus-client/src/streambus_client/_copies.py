@@ -6,8 +6,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._admin_operations import at_controller, cluster_info
-from streambus_client._arguments import node_of, partitions_of, settings_of
+from streambus_client._arguments import flag_of, node_of, partitions_of
 from streambus_client._operations import Call
+from streambus_client._settings import alteration_text
 from streambus_client._types import TopicPartition
 from streambus_client.errors import BrokerUnreachableError, ConnectionLostError, error_for
 from streambus_protocol import (
@@ -29,13 +30,13 @@ class ReplicaCopy:
     """How far one replica of a partition is.
 
     Attributes:
-        partition: which.
+        partition: the replica's partition.
         node_id: the broker that holds it.
         leader: the broker that it copies from.
         state: ``in_sync``, ``copying``, or ``waiting`` (it does not fetch).
         adding: whether a reassignment brings it here.
-        copied_bytes: what it has on disk.
-        total_bytes: what the leader has; grows while records are written.
+        copied_bytes: bytes that the replica has on disk.
+        total_bytes: bytes that the leader has; grows while records are written.
         bytes_per_s: how fast it is copied, over the last ten seconds.
     """
 
@@ -60,10 +61,10 @@ class CopyProgress:
 
     Attributes:
         copies: replicas that are not in sync yet, or that a reassignment adds.
-        copied_bytes: of all of them.
-        total_bytes: the same.
-        bytes_per_s: the same.
-        throttle_bytes_per_s: of each leader; -1 for none.
+        copied_bytes: bytes copied so far, over all copies.
+        total_bytes: bytes to copy in total, over all copies.
+        bytes_per_s: the rate of all copies together.
+        throttle_bytes_per_s: each leader's limit for copying; -1 for none.
     """
 
     copies: tuple[ReplicaCopy, ...]
@@ -110,7 +111,7 @@ def _code(answer: Any) -> tuple[int, str | None]:
 def copy_progress(
     session: Session, partitions: Iterable[TopicPartition] | None, deadline: float
 ) -> Operation[CopyProgress]:
-    """Ask every broker how far the copies of what it leads are."""
+    """Ask every broker for the copy progress of the partitions that it leads."""
     named = None
     if partitions is not None:
         named = tuple(NamedPartition(*where) for where in partitions_of(partitions))
@@ -159,7 +160,7 @@ def rebalance(
     session: Session, dry_run: bool, leaders_only: bool, deadline: float
 ) -> Operation[tuple[ReplicaMove, ...]]:
     """Spread replicas and leaders evenly."""
-    request = RebalanceRequest(dry_run, leaders_only)
+    request = RebalanceRequest(flag_of("dry_run", dry_run), flag_of("leaders_only", leaders_only))
     answer = yield from at_controller(session, request, "the cluster", _code, deadline)
     return _moves(answer.moves)
 
@@ -180,9 +181,7 @@ def alter_cluster(
     session: Session, settings: Mapping[str, object | None] | None, deadline: float
 ) -> Operation[tuple[ClusterSetting, ...]]:
     """Set settings of the cluster, and give all of them."""
-    taken = settings_of(settings)
-    text = {key: None if value is None else str(value) for key, value in taken.items()}
-    request = AlterClusterRequest(text)
+    request = AlterClusterRequest(alteration_text(settings, "settings"))
     answer = yield from at_controller(session, request, "the cluster", _code, deadline)
     return tuple(ClusterSetting(*each) for each in answer.settings)
 

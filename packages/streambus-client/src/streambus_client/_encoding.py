@@ -1,7 +1,7 @@
 """Records to batches, and the frame of one record in as few steps as there are.
 
-The blocking ``send`` of a single record is measured against a bare TCP echo, so its frame is put
-together from parts that are prepared once for each partition; everything else goes through the
+The blocking ``send`` of a single record is measured against a bare TCP echo. So its frame is put
+together from parts that are prepared once for each partition. Everything else goes through the
 protocol's general encoder.
 """
 
@@ -108,8 +108,8 @@ class _Shape:
         checked: Packs what the batch's checksum covers.
         head: Its bytes before the timestamps.
         mark: Its bytes between the header and the value.
-        frame: Packs what stands before that.
-        length: What the frame declares.
+        frame: Packs the bytes that precede the checksummed part.
+        length: The length that the frame declares.
         prefix: The request's bytes up to the batch.
     """
 
@@ -136,8 +136,8 @@ class ProduceTemplate:
     """The frame of a produce request for one batch of one partition, all but the batch.
 
     Args:
-        topic: where it goes.
-        partition: the same.
+        topic: the target topic.
+        partition: the target partition.
         acks: as on the wire.
         timeout_ms: for the acknowledgement.
         version: the negotiated version of PRODUCE.
@@ -221,5 +221,5 @@ class ProduceTemplate:
 
 
 def _bin_mark(size: int) -> bytes:
-    """What msgpack writes before so many bytes; wider than it must be from 256 on."""
+    """The msgpack header for this many bytes; wider than necessary from 256 on."""
     return bytes((_BIN_8_MARK, size)) if size < 256 else _BIN_32.pack(_BIN_32_MARK, size)

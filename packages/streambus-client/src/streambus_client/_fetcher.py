@@ -1,17 +1,17 @@
-"""What a consumer reads next: positions, fetch requests, and the records that wait to be taken.
+"""A consumer's read state: positions, fetch requests, and the records that wait to be taken.
 
 Rules:
     1. Pure, and not thread-safe.
-    2. A partition has a *position*, the offset of the next record that the caller gets, and a
-       *fetch offset*, where the next request goes on; between them lie the fetched batches.
+    2. A partition's *position* is the offset of the caller's next record. Its *fetch offset* is
+       where the next request starts. The fetched batches lie between them.
     3. A seek, a new assignment, or a reset begins a new *generation* of the partition: answers to
        requests of an older one are dropped.
-    4. A broker answers a fetch within ``fetch_wait_ms``. One that is overdue may be paused or cut
-       off: others are asked who leads by now, and if it is not the same broker any more, it is
-       given up (``has_moved``). As long as it is, its answer is waited for.
+    4. A broker answers a fetch within ``fetch_wait_ms``. An overdue broker may be paused or cut
+       off. The consumer asks other brokers for the leader, and abandons the fetch if the leader has
+       changed (``has_moved``). Otherwise it keeps waiting for the answer.
     5. A partition is read from its leader, or where that sends the consumer on (``_read_place``).
-       One request per broker is under way at a time. Paused partitions are not asked for, what was
-       fetched of them stays, and it takes no room from the others.
+       One request per broker is in flight at a time. Paused partitions are not fetched. Their
+       buffered records stay, and take no room from other partitions.
 """
 
 from __future__ import annotations
@@ -30,7 +30,9 @@ from streambus_client.errors import (
     BrokerError,
     ClientError,
     OffsetOutOfRangeError,
+    PartitionNotFoundError,
     ProtocolViolationError,
+    TopicNotFoundError,
     error_for,
 )
 from streambus_protocol import (
@@ -44,7 +46,7 @@ from streambus_protocol import (
 from streambus_protocol.errors import BatchError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Container, Iterable
 
     from streambus_client._backoff import Backoff
     from streambus_client._operations import Session
@@ -52,7 +54,7 @@ if TYPE_CHECKING:
     from streambus_client._types import TopicPartition
 
 REMINDER_S = 60.0
-"""How often a caller that reads other topics is told of one that is missing."""
+"""How often a missing topic is reported to a caller that reads other topics."""
 
 _new_tuple = tuple.__new__
 
@@ -87,23 +89,25 @@ class Fetcher(Taking):
 
     Args:
         session: for the cluster and the backoff.
-        options: of the consumer.
+        options: the consumer's options.
     """
 
     def __init__(self, session: Session, options: ConsumerOptions) -> None:
         super().__init__()
         self._session = session
         self._options = options
-        self._busy: set[int] = set()
+        self.overdue_s = options.fetch_wait_ms / 1000 + OVERDUE_S  # from asking a broker
+        self._busy: dict[int, FetchCall] = {}  # the latest fetch, by broker
         self._node_blocked_until: dict[int, float] = {}
         self._node_backoffs: dict[int, Backoff] = {}
         self._troubles: dict[str, TopicTrouble] = {}
         self._place_s = session.options.metadata_age_s_max
         self._calm = True  # nothing waits for a pause to end
+        self.in_group = False  # then the coordinator reports missing topics and partitions
         self.changes = 0  # counts assignments and seeks
 
     def assign(self, partitions: Iterable[TopicPartition], start: Start) -> None:
-        """Read these partitions and no others; those that stay keep position and buffer."""
+        """Read these partitions and no others; retained partitions keep position and buffer."""
         self.end_run()
         self.changes += 1
         wanted = dict.fromkeys(partitions)
@@ -114,6 +118,15 @@ class Fetcher(Taking):
                 backoff, place = self._session.backoff(), ReadPlace(self._session.patient_backoff())
                 self._readers[where] = PartitionReader(where, start, backoff, place)
         self._turn = deque(self._readers.values())
+        if self.in_group:
+            for topic in self._troubles.keys() - {where.topic for where in wanted}:
+                self.topic_is_well(topic)
+
+    def rewind(self, reader: PartitionReader, offset: int) -> None:
+        """Read a partition again from an offset; ``recover`` does not undo that."""
+        self.undo = [each for each in self.undo if each[0] is not reader]
+        reader.begin(offset)
+        self.changes += 1
 
     def go_on_from(self, other: Fetcher) -> None:
         """Read the partitions of another fetcher, from its positions."""
@@ -169,15 +182,21 @@ class Fetcher(Taking):
             }
         )
 
-    def plan(self, now: float) -> list[FetchCall]:
-        """The requests that should be under way and are not."""
+    def plan(self, now: float, calls: list[FetchCall] | None = None) -> list[FetchCall]:
+        """The requests that should be in flight and are not.
+
+        Args:
+            now: seconds.
+            calls: takes them as they are made: so a caller that is cut off has them all the same.
+        """
+        calls = [] if calls is None else calls
         wanted: dict[int, list[PartitionReader]] = {}
         held = 0
         for reader in self._turn:
             if not reader.paused:
                 held += reader.buffered_bytes
         if held >= max(self._options.prefetch_bytes_max, 1):
-            return []
+            return calls
         for reader in self._turn:
             if not self._askable(reader, now):
                 continue
@@ -192,13 +211,15 @@ class Fetcher(Taking):
             readers.append(reader)
         self._turn.rotate(-1)
         try:
-            return [self._call(node, readers, now) for node, readers in wanted.items()]
+            for node, readers in wanted.items():
+                calls.append(self._call(node, readers, now))
         except BaseException:  # out of a signal handler: nobody will send these
             for node, readers in wanted.items():
-                self._busy.discard(node)
+                self._busy.pop(node, None)
                 for reader in readers:
                     reader.under_way = False
             raise
+        return calls
 
     def node_for(self, reader: PartitionReader, now: float) -> int | None:
         """Whom to ask for this partition; None if its leader is not known."""
@@ -221,12 +242,8 @@ class Fetcher(Taking):
         timeout_s = answer_timeout_s(self._session.options, failures, repeatable=True)
         return self._options.fetch_wait_ms / 1000 + timeout_s
 
-    def overdue_s(self) -> float:
-        """How long after it was asked a broker is overdue."""
-        return self._options.fetch_wait_ms / 1000 + OVERDUE_S
-
     def has_moved(self, call: FetchCall, now: float) -> bool:
-        """Whether another broker is to be asked by now, of anything that a call is about."""
+        """Whether any partition of a call must now be fetched from another broker."""
         if call.node_id not in self._session.cluster.brokers:
             return True
         return any(
@@ -244,12 +261,17 @@ class Fetcher(Taking):
             return None
         return reader
 
+    def is_at_the_end(self) -> bool:
+        """Whether one partition is assigned, and its last answer reached the high watermark."""
+        turn = self._turn
+        return len(turn) == 1 and turn[0].fetch_offset >= turn[0].high_watermark >= 0
+
     def began(self, reader: PartitionReader, node: int, now: float) -> FetchCall:
-        """A request for this partition alone is under way to a broker."""
+        """A request for this partition alone is in flight to a broker."""
         return self._call(node, [reader], now)
 
     def took(self, reader: PartitionReader, high_watermark: int, batches: bytes) -> None:
-        """Take in what a lone partition was answered."""
+        """Process the answer for a lone partition."""
         reader.high_watermark = high_watermark
         if batches:
             self._keep(reader, batches)
@@ -271,7 +293,7 @@ class Fetcher(Taking):
         return taken
 
     def next_due(self, now: float) -> float | None:
-        """When a partition or broker that failed is to be asked again; None if none waits."""
+        """When to retry a failed partition or broker; None if none waits."""
         if self._calm:
             return None
         times = [reader.blocked_until for reader in self._readers.values() if not reader.paused]
@@ -316,16 +338,21 @@ class Fetcher(Taking):
 
     def _call(self, node: int, readers: list[PartitionReader], now: float) -> FetchCall:
         request = self.request(readers, now)
-        self._busy.add(node)
+        asked = tuple((reader, reader.generation) for reader in readers)
+        call = self._busy[node] = FetchCall(node, request, asked)
         for reader in readers:
             reader.under_way = True
-        return FetchCall(node, request, tuple((reader, reader.generation) for reader in readers))
+        return call
+
+    def lost(self, known: Container[int]) -> list[FetchCall]:
+        """The fetches that a signal handler has interrupted: their brokers are not ``known``."""
+        return [call for node, call in self._busy.items() if node not in known]
 
     # --- Answers ----------------------------------------------------------------------------------
 
     def answered(self, call: FetchCall, answer: FetchResponse, now: float) -> None:
-        """Take in what a broker sent."""
-        self._busy.discard(call.node_id)
+        """Process a broker's answer."""
+        self._busy.pop(call.node_id, None)
         if self._node_backoffs.pop(call.node_id, None) is not None:
             self._session.waits.over(f"records of broker {call.node_id}")
         if answer.throttle_ms:  # over the user's quota: the broker says how long to wait
@@ -361,7 +388,7 @@ class Fetcher(Taking):
 
     def failed(self, call: FetchCall, error: ClientError, now: float) -> None:
         """A request was not answered: its partitions are asked for again after a pause."""
-        self._busy.discard(call.node_id)
+        self._busy.pop(call.node_id, None)
         backoff = self._node_backoffs.setdefault(call.node_id, self._session.backoff())
         self._node_blocked_until[call.node_id] = now + backoff.next_wait_s()
         self._session.waits.note(f"records of broker {call.node_id}", error)
@@ -380,8 +407,8 @@ class Fetcher(Taking):
     def metadata_failed(self, topics: Iterable[str], error: ClientError, now: float) -> None:
         """Metadata could not be had: ask again after a pause, and tell the caller why not.
 
-        The other topics are read meanwhile. So what cannot be had is told of when it begins, and
-        then once in `REMINDER_S`; always, where there is nothing else to read.
+        The other topics are read meanwhile. So the failure is reported when it begins, and then
+        once per `REMINDER_S`. It is always reported if there is nothing else to read.
         """
         self._calm = False
         for topic in topics:
@@ -393,6 +420,8 @@ class Fetcher(Taking):
             readers = [reader for reader in self._readers.values() if reader.where.topic == topic]
             for reader in readers:
                 reader.blocked_until = trouble.until
+            if self.in_group and isinstance(error, TopicNotFoundError | PartitionNotFoundError):
+                continue
             if not error.retriable and (now >= trouble.told_until or not self._reads_beside(topic)):
                 trouble.told_until = now + REMINDER_S
                 self._failure = error
@@ -420,7 +449,7 @@ class Fetcher(Taking):
         if replica in cluster.brokers:
             epoch, lasts_s = cluster.leader_epoch(reader.where), self._place_s
             reader.place.prefer(replica, epoch, now, lasts_s)
-        else:  # it is younger than what is known of the cluster
+        else:  # it is newer than the client's metadata
             cluster.mark_stale(reader.where.topic)
             reader.place.failed(now)
 

@@ -2,9 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from streambus_client._arguments import (
+    INT_64_MAX,
+    flag_of,
+    partitions_of,
+    text_of,
+    whole_number,
+)
 from streambus_client._group_operations import at_coordinator
 from streambus_client._operations import (
     Call,
@@ -21,6 +29,7 @@ from streambus_client.errors import (
     BrokerError,
     ClientError,
     GroupNotFoundError,
+    InvalidArgumentError,
     OffsetOutOfRangeError,
     error_for,
 )
@@ -42,8 +51,6 @@ from streambus_protocol import (
 from streambus_protocol.errors import BatchError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from streambus_client._addresses import Address
     from streambus_protocol import FetchResponse
 
@@ -56,10 +63,10 @@ class GroupListing:
 
     Attributes:
         name: its name.
-        kind: what its members do with partitions; ``consumer``.
+        kind: the group's protocol type, such as ``consumer``.
         state: ``active``, or ``empty`` without members.
         member_count: how many members it has.
-        partition_count: of how many partitions it has an owner or an offset.
+        partition_count: the number of partitions with an owner or an offset.
     """
 
     name: str
@@ -78,11 +85,11 @@ class MemberInfo:
         name: its fixed name, or None.
         client_id: how its client calls itself.
         host: where it connects from.
-        rack: where it stands, or None.
+        rack: its rack, or None.
         topics: names and patterns that it reads.
         state: ``reading``, or ``stalled``: at one record for longer than a minute.
         busy_ms: how long its program has been at one record.
-        silent_ms: since the coordinator heard of it last.
+        silent_ms: the time since its last heartbeat; -1 in Kafka's classic groups.
     """
 
     member_id: str
@@ -101,10 +108,10 @@ class GroupPartitionInfo:
     """How far a group is in one partition.
 
     Attributes:
-        topic: of the partition.
+        topic: the partition's topic.
         partition: its number.
-        member_id: who reads it; empty for nobody.
-        offset: of the next record to be read; None for none, or an expired one.
+        member_id: the member that reads it; empty for none.
+        offset: the next offset to read; None if there is none, or it has expired.
         expired: whether the offset was deleted because nobody used it.
         latest: offset that the next record will get; None where it could not be had.
         finished_beyond: records beyond ``offset`` that are done already.
@@ -141,8 +148,8 @@ class GroupInfo:
         kind: ``consumer``.
         state: ``active``, or ``empty`` without members.
         empty_since_ms: when the last member left; None while there are some.
-        members: by id.
-        partitions: by topic and number.
+        members: its members, ordered by id.
+        partitions: its partitions, ordered by topic and number.
     """
 
     name: str
@@ -185,7 +192,7 @@ def ask_coordinators(
         ClientError: one could not be reached before the deadline.
     """
     answers = []
-    yield from refresh(session, None, deadline)  # by its name the topic would be made
+    yield from refresh(session, None, deadline)  # naming the topic would create it
     asked: set[Address] = set()
     for number in range(session.cluster.partition_count(COORDINATION_TOPIC) or 0):
         where = TopicPartition(COORDINATION_TOPIC, number)
@@ -285,27 +292,36 @@ def reset_offsets(
     *,
     dry_run: bool,
 ) -> Operation[None]:
-    """Have a group without members go on elsewhere; None forgets where it was.
+    """Set the offsets of a group without members; None deletes an offset.
 
     Raises:
         GroupNotEmptyError: it has members.
         OffsetOutOfRangeError: an offset lies beyond the end of its partition.
         ClientError: as for ``at_coordinator``.
     """
-    chosen = {where: offset for where, offset in offsets.items() if offset is not None}
+    name, dry_run = text_of("name", name), flag_of("validate_only", dry_run)
+    if not isinstance(offsets, Mapping):
+        raise InvalidArgumentError(
+            "offsets", f"is {offsets!r}; use a dict of partitions to offsets"
+        )
+    wanted = {
+        where: None if offset is None else whole_number("offsets", offset, 0, INT_64_MAX)
+        for where, offset in zip(partitions_of(offsets), offsets.values(), strict=True)
+    }
+    chosen = {where: offset for where, offset in wanted.items() if offset is not None}
     ends = yield from list_offsets(session, dict.fromkeys(chosen, LATEST), deadline)
     for where, offset in chosen.items():
-        if not 0 <= offset <= ends[where]:
+        if offset > ends[where]:
             raise OffsetOutOfRangeError(
                 ErrorCode.OFFSET_OUT_OF_RANGE,
                 str(where),
                 f"offset {offset} is not within 0 to {ends[where]}, where the log ends",
             )
-    wanted = tuple(
-        GroupOffset(topic, partition, NO_OFFSET if offset is None else offset)
-        for (topic, partition), offset in offsets.items()
+    entries = tuple(
+        GroupOffset(*where, NO_OFFSET if offset is None else offset)
+        for where, offset in wanted.items()
     )
-    request = AlterGroupRequest(name, wanted, delete=False, validate_only=dry_run)
+    request = AlterGroupRequest(name, entries, delete=False, validate_only=dry_run)
     yield from at_coordinator(session, name, request, deadline)
 
 
@@ -317,6 +333,7 @@ def delete_group(session: Session, name: str, deadline: float, *, dry_run: bool)
         GroupNotEmptyError: it has members.
         ClientError: as for ``at_coordinator``.
     """
+    name, dry_run = text_of("name", name), flag_of("validate_only", dry_run)
     request = AlterGroupRequest(name, (), delete=True, validate_only=dry_run)
     yield from at_coordinator(session, name, request, deadline)
 
@@ -348,6 +365,7 @@ def _fetched_code(answer: FetchResponse) -> tuple[int, str | None]:
 
 
 def _described(session: Session, name: str, deadline: float) -> Operation[GroupDescription]:
+    name = text_of("name", name)
     request = DescribeGroupsRequest((name,), details=True)
     answer = yield from at_coordinator(session, name, request, deadline)
     (group,) = answer.groups

@@ -1,4 +1,4 @@
-"""What a member asks of its coordinator: generators as in ``_operations``, for both shells."""
+"""A member's requests to its coordinator: generators as in ``_operations``, for both shells."""
 
 from __future__ import annotations
 
@@ -103,10 +103,10 @@ def cut_below(
     Only partitions with another leader since the commit are asked about.
 
     Args:
-        session: of the client.
-        claims: that have begun.
+        session: the client's session.
+        claims: the claims that have begun.
         deadline: seconds.
-        found: is given, for each such claim, the offset up to which the log is what it was.
+        found: receives, for each such claim, the offset up to which the log is unchanged.
 
     Raises:
         ClientError: as for ``at_leader``.
@@ -146,11 +146,12 @@ def commit(
     deadline: float,
     only: Iterable[Claim] | None = None,
 ) -> Operation[None]:
-    """Store what is finished and not committed yet.
+    """Commit the records finished since the last commit.
 
     Raises:
         PartitionLostError: some of it belongs to others by now; the rest is stored.
-        ClientError: as for ``at_leader``; maybe stored, and the next commit says it again.
+        ClientError: as for ``at_leader``; the outcome is unknown, and the next commit repeats the
+            offsets.
     """
     while membership.committing and session.clock() < deadline:  # a late one must not overtake
         yield Pause(_TURN_S)

@@ -1,4 +1,4 @@
-"""What a consumer can be told about its group, checked once, at construction."""
+"""A consumer's group options, validated at construction."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
-from streambus_client._arguments import duration
+from streambus_client._arguments import check_function, duration
 from streambus_client._types import TopicPartition
 from streambus_client.errors import InvalidArgumentError
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from streambus_client._waits import Waiting
 
 CommitMode: TypeAlias = Literal["done", "manual"]
-"""What makes a record done: asking for the next one, or only the program's word."""
+"""When a record is done: when the program asks for the next one, or only when it says so."""
 
 Order: TypeAlias = Literal["key", "partition", "none"]
 """Which records wait for each other in ``run``: of one key, of one partition, or none."""
@@ -67,8 +67,8 @@ class GroupOptions:
         if commit not in ("done", "manual"):
             raise InvalidArgumentError("commit", f'is {commit!r}; use "done" or "manual"')
         for name, value in (("on_assigned", on_assigned), ("on_revoked", on_revoked)):
-            if value is not None and not callable(value):
-                raise InvalidArgumentError(name, f"is {value!r}; use a function")
+            if value is not None:
+                check_function(name, value, awaited=True)
         if group is None:
             if member_name is not None or on_assigned is not None or on_revoked is not None:
                 raise InvalidArgumentError(
@@ -109,8 +109,8 @@ class Retry:
     def __post_init__(self) -> None:
         if type(self.attempts) is not int or self.attempts < 1:
             raise InvalidArgumentError("attempts", f"is {self.attempts!r}; use 1 or more")
-        duration("wait_ms", self.wait_ms)
-        if not self.wait_ms_max >= self.wait_ms:
+        wait_ms = duration("wait_ms", self.wait_ms)
+        if not duration("wait_ms_max", self.wait_ms_max) >= wait_ms:
             raise InvalidArgumentError("wait_ms_max", "is below wait_ms")
 
     def wait_s(self, failures: int) -> float:
@@ -125,8 +125,7 @@ def check_run(handler: object, order: object, retry: object, dead_letters: objec
     Raises:
         InvalidArgumentError: one of the arguments.
     """
-    if not callable(handler):
-        raise InvalidArgumentError("handler", f"is {handler!r}; use a function of a record")
+    check_function("handler", handler, awaited=True)
     if order not in ("key", "partition", "none"):
         raise InvalidArgumentError("order", f'is {order!r}; use "key", "partition" or "none"')
     if retry is not None and not isinstance(retry, Retry):
@@ -144,10 +143,10 @@ class ConsumerHealth:
             ``stalled`` (the program has been at one record for longer than a minute); or
             ``cut off`` (the brokers do not answer, or refuse).
         reason: why, for a person; empty while it reads.
-        partitions: what it reads.
+        partitions: the partitions that the consumer reads.
         busy_s: how long the program has been at one record, in seconds.
-        brokers: those that the client has trouble with, and how it goes on with each.
-        waiting: what the client waits for longer than it should, and why; the longest first.
+        brokers: the failing brokers, with the state of each circuit breaker.
+        waiting: the client's overdue waits with their reasons, the longest first.
     """
 
     state: str

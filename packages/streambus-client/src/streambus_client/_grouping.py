@@ -1,10 +1,10 @@
-"""What a consumer does as a member of a group, for both shells: membership, progress and fetcher.
+"""A consumer's logic as a group member, for both shells: membership, progress and fetcher.
 
 Two sides meet here, and the shells hold a lock around each step. The *program's* side takes records
 and learns which partitions came and went. The *background* sends heartbeats and commits.
 
-A record is in the program's hand from the moment it is given it until it is finished: when it asks
-for the next one, or says so. Partitions that are asked for meanwhile go back when nothing of them
+A record is *in hand* from its delivery until it is finished. The program finishes it explicitly, or
+by asking for the next record. Partitions that are asked for meanwhile go back when nothing of them
 is in hand.
 """
 
@@ -23,6 +23,7 @@ from streambus_client._progress import UNKNOWN
 from streambus_client._types import Record, RecordColumns, TopicPartition
 from streambus_client.errors import (
     ClientError,
+    InvalidArgumentError,
     OffsetOutOfRangeError,
     PartitionLostError,
     TopicNotFoundError,
@@ -52,22 +53,22 @@ class Span(NamedTuple):
 
 
 class GroupCore:
-    """See the module.
+    """Ties a member's claims and progress to its fetcher.
 
     Args:
-        core: of the consumer.
-        options: of the member.
+        core: the consumer's core.
+        options: the member's options.
         draw_id: gives random text, another one each time.
 
     Attributes:
-        options: of the member.
-        membership: what the coordinator has said.
-        failure: what the program has to know, once.
-        session: of the client.
-        consumption: what the open transaction has read; None without one.
-        delivers: from when something is taken until the program has it, which the shell says.
-        revoked: partitions of which the program has to be told that they are gone.
-        assigned: partitions of which the program has to be told that they are its own.
+        options: the member's options.
+        membership: the member's state, as the coordinator reported it.
+        failure: an error to report to the program, once.
+        session: the client's session.
+        consumption: the records read in the open transaction; None outside a transaction.
+        delivers: true from taking records until the shell reports that the program has them.
+        revoked: revoked partitions not yet reported to the program.
+        assigned: assigned partitions not yet reported to the program.
     """
 
     def __init__(
@@ -97,6 +98,7 @@ class GroupCore:
             draw_id=draw_id,
             handler_timeout_s=options.handler_timeout_s,
         )
+        core.membership, core.fetcher.in_group = self.membership, True
 
     # --- Background -------------------------------------------------------------------------------
 
@@ -119,12 +121,12 @@ class GroupCore:
         return 0.0
 
     def commit_done(self) -> Operation[None]:
-        """Commit what is finished; what fails is said again by the next one."""
+        """Commit the finished records; after a failure, the next commit repeats them."""
         with contextlib.suppress(ClientError):
             yield from commit(self.session, self.membership, self.session.clock() + LEAVE_S)
 
     def give_back(self) -> Operation[None]:
-        """Commit and give back what is asked for and not in hand."""
+        """Commit and release the revoked partitions that have no record in hand."""
         asked = self.membership.asked_back()
         if not asked:
             return
@@ -134,7 +136,7 @@ class GroupCore:
             self.membership.gave_back(claim)
 
     def part(self) -> Operation[None]:
-        """Commit what is finished, and leave; one with a name may come back, and only commits."""
+        """Commit finished records and leave; a named member may return, so it only commits."""
         yield from self.commit_done()
         if self.options.member_name is None:
             yield from leave(self.session, self.membership)
@@ -151,7 +153,7 @@ class GroupCore:
         )
 
     def raise_failure(self) -> None:
-        """Raise, once, what the program has to know.
+        """Raise the pending error, once.
 
         Raises:
             ClientError: the coordinator refuses this member, or a topic does not exist.
@@ -162,23 +164,22 @@ class GroupCore:
         unmatched = self.membership.unmatched
         if unmatched != self._told_unmatched:
             self._told_unmatched = unmatched
-            if unmatched:
-                names = ", ".join(unmatched)
-                raise TopicNotFoundError(
-                    ErrorCode.UNKNOWN_TOPIC, "", f"no topic matches {names}: check the name"
-                )
+            missing = f"no topic matches {', '.join(unmatched)}"
+            if unmatched and self.membership.parallel and self.membership.matched >= {*unmatched}:
+                self.session.warn(f"{missing} any more: the workers go on, and wait for it")
+            elif unmatched:
+                raise TopicNotFoundError(ErrorCode.UNKNOWN_TOPIC, "", f"{missing}: check the name")
 
     def follow(self) -> None:
-        """Read what belongs to this member by now, and nothing else; note what came and went.
+        """Assign the fetcher exactly this member's partitions; record gains and losses.
 
         Where an exception from a signal handler cuts this off, the next call does the same again.
         """
         membership, core = self.membership, self._core
         changes, lost = membership.changes, list(membership.lost)
         gained = membership.gained()
-        self._unsaved += [
-            claim.where for claim in lost if claim.progress.done_to < claim.progress.handed_to
-        ]
+        unsaved = [each.where for each in lost if each.progress.done_to < each.progress.handed_to]
+        _note(self._unsaved, unsaved)
         _note(self.revoked, [claim.where for claim in (*lost, *membership.asked_back())])
         reads = [
             where
@@ -198,7 +199,7 @@ class GroupCore:
             elif claim.begins == OFFSET_EXPIRED and core.options.out_of_range != "error":
                 reader.begin_at(core.options.out_of_range)
             elif claim.begins == OFFSET_EXPIRED:
-                reader.paused = True  # until the program says where to go on
+                reader.paused = True  # until the program chooses a position
                 self.failure = _expired(self.options.group, claim.where)
             _note(self.assigned, [claim.where])
             claim.stage = Stage.READ
@@ -206,9 +207,9 @@ class GroupCore:
         self._seen_changes = changes
 
     def check_begun(self) -> Operation[None]:
-        """Go back where the log has lost what the group had read, or have the program told.
+        """Rewind, or report an error, if the log has lost records that the group had read.
 
-        A partition without a leader is not waited for for long: the others are to be read.
+        The wait for a leaderless partition is short, so that the other partitions are read.
         """
         claims = self.membership.claims
         gained = [claims[where] for where in self.assigned if where in claims]
@@ -234,8 +235,8 @@ class GroupCore:
     def begin_known(self) -> None:
         """Note where partitions begin whose start was looked up: that is committed, too.
 
-        Else a member that dies before its first record would begin at another "latest". What lies
-        before the next record and was no record, such as the end of a transaction, counts as done.
+        Else a member that dies before its first record would begin at another "latest". Offsets
+        without a record before the next record, such as transaction markers, count as done.
         """
         for where, claim in self.membership.claims.items():
             reader = self._core.fetcher.readers.get(where)
@@ -260,30 +261,28 @@ class GroupCore:
     # --- Records ----------------------------------------------------------------------------------
 
     def asks(self, now: float) -> None:
-        """The program asks for more: what it had in hand is done, unless it says that itself."""
+        """The program asks for more: finish the records in hand, unless it does so manually."""
         self.membership.asks(now)
         if self.consumption is not None:
-            self.consumption.take(self.leave_hand())
+            self.consumption.take()
         for claim, start, stop in self._in_hand:
             claim.ended(now)
             if not self.options.manual:
                 claim.progress.done(start, stop)
         self._in_hand.clear()
 
-    def leave_hand(self) -> list[Span]:
-        """Give what the program has in hand to a transaction."""
-        spans, self._in_hand = self._in_hand, []
-        return spans
+    def leave_hand(self, spans: list[Span]) -> None:
+        """Move the records in hand to a transaction's list, in a step that no signal divides."""
+        spans[len(spans) :], self._in_hand = self._in_hand, []
 
     def read_again(self, claim: Claim, offset: int) -> None:
         """Hand out the records of a partition again from an offset on."""
         reader = self._core.fetcher.readers.get(claim.where)
         if self.membership.reads(claim.where) is claim and reader is not None:
-            reader.begin(offset)
-            self._core.fetcher.changes += 1
+            self._core.fetcher.rewind(reader, offset)
 
     def recover(self, now: float) -> None:
-        """A call was cut off: what it had taken has not come to the program, and comes again."""
+        """Redeliver the records that an interrupted call had taken."""
         if self.delivers:
             for span in self._in_hand:
                 span.claim.ended(now)
@@ -333,7 +332,7 @@ class GroupCore:
         return None
 
     def _hand(self, run: list[Record], now: float) -> list[Record]:
-        """Hand out records of one partition, without those that are done or not this member's."""
+        """Deliver records of one partition, skipping those already done or no longer owned."""
         claim = self.membership.reads(TopicPartition(run[0].topic, run[0].partition))
         if claim is None:
             return []
@@ -352,6 +351,8 @@ class GroupCore:
         else:  # the log has gaps
             for offset in offsets:
                 claim.progress.hand(offset, offset + 1)
+        if not claim.working:
+            claim.taken_from = start
         claim.begun(now)
         self.delivers = True
         self._in_hand.append(Span(claim, start, stop))
@@ -361,19 +362,14 @@ class GroupCore:
     def work(self, *, parallel: bool) -> None:
         """Hand out records to workers from now on, or to the program again.
 
-        What earlier workers had not finished, because a handler failed or they were stopped, comes
-        again. An interrupted end may have left them in charge: then the next call sees to it.
+        Records that earlier workers left unfinished, after a failure or a stop, are redelivered. An
+        interrupted end may have left them in charge: then the next call sees to it.
         """
         if self.membership.parallel:
-            for where, claim in self.membership.claims.items():
-                reader = self._core.fetcher.readers.get(where)
-                progress = claim.progress
-                if (
-                    reader is not None
-                    and not reader.paused
-                    and UNKNOWN < progress.done_to < progress.handed_to
-                ):
-                    self._core.seek(*where, progress.done_to)
+            for claim in self.membership.claims.values():
+                if UNKNOWN < claim.progress.done_to < claim.progress.handed_to:
+                    self.read_again(claim, claim.progress.done_to)
+                    claim.progress.go_back()
         self.membership.parallel = parallel
 
     def take_for_workers(self, records_max: int, now: float) -> list[tuple[Record, Claim]]:
@@ -403,11 +399,13 @@ class GroupCore:
             raise TransactionStateError("the open transaction commits what its consumer has read")
 
     def done(self, record: Record, now: float) -> None:
-        """One record is finished, whatever became of those before it.
+        """Mark one record as finished, regardless of earlier records.
 
         Raises:
             PartitionLostError: others read its partition by now.
         """
+        if not isinstance(record, Record):
+            raise InvalidArgumentError("record", f"is {record!r}; use one that was read")
         self._refuse_within_transaction()
         where = TopicPartition(record.topic, record.partition)
         claim = self.membership.claims.get(where)
@@ -432,8 +430,11 @@ class GroupCore:
         unsaved += [
             claim.where for claim, _, _ in self._in_hand if claims.get(claim.where) is not claim
         ]
-        for claim in claims.values():
-            claim.progress.done_all()
+        if self.membership.parallel:
+            unsaved = []  # records that wait for a worker were never the caller's
+        else:
+            for claim in claims.values():
+                claim.progress.done_all()
         yield from commit(self.session, self.membership, deadline)
         if unsaved:
             raise PartitionLostError(
@@ -448,12 +449,16 @@ class GroupCore:
         busy_s = membership.busy_s(now)
         partitions = [where for where in membership.claims if membership.reads(where)]
         state, reason = "reading", ""
-        if membership.problem is not None:
+        if not membership.topics:
+            state, reason = "joining", "it has no topics yet: call subscribe()"
+        elif membership.problem is not None:
             state = "cut off" if membership.joined else "joining"
             reason = membership.problem
         elif busy_s >= STALLED_S:
             state = "stalled"
             reason = f"the program has been at one record for {busy_s:.0f} s"
+        elif not partitions and membership.unmatched:
+            state, reason = "waiting", f"no topic matches {', '.join(membership.unmatched)}"
         elif not partitions:
             state, reason = "waiting", "the other members have all partitions"
         return ConsumerHealth(state, reason, tuple(partitions), busy_s)
@@ -471,7 +476,7 @@ def lone_health(core: ConsumerCore, unreachable: ClientError | None) -> Consumer
 
 
 def _note(partitions: list[TopicPartition], more: Iterable[TopicPartition]) -> None:
-    """Add those that are not there yet."""
+    """Add the partitions that are not listed yet."""
     partitions += [where for where in more if where not in partitions]
 
 

@@ -4,16 +4,16 @@ A broker remembers, for each producer id and partition, which sequence number co
 the last batches were. A batch that is already there is answered with the offset that it has.
 
 Rules:
-    1. Pure, and not thread-safe: whoever holds a sequencer is alone with it.
-    2. Under one producer id one batch of a partition is under way at a time; it is sent again with
-       the same number and the same bytes until its fate is known or its time is over. So the
-       background has a sequencer of its own, and every ``send`` under way at the same time another.
-    3. A batch that is given up may be in the log or not. What follows it would wait for ever, or
-       be refused; so the partition goes on in the next epoch of the id, from number 0. Should the
-       old batch arrive later still, it is refused as one of an older epoch.
+    1. Pure, and not thread-safe: a sequencer has one user at a time.
+    2. Each producer id has at most one batch per partition in flight. A batch is resent with the
+       same sequence number and bytes until its outcome is known or it times out. So the background
+       has a sequencer of its own, and every ``send`` in progress at the same time another.
+    3. A batch that is given up may be in the log or not. Later batches would wait for ever, or be
+       refused. So the partition continues in the next epoch of the id, from number 0. If the old
+       batch arrives later, the broker refuses its stale epoch.
 
 An epoch belongs to a partition here: brokers keep it for each partition apart, and no other
-producer has the id. That is why nobody is asked for the next one.
+producer has the id. So the producer raises the epoch without asking a broker.
 
 Source: KIP-98, KIP-360.
 """
@@ -48,13 +48,13 @@ class Sequencer:
     """One producer id, and the numbers given under it.
 
     Args:
-        producer_id: given by the cluster to nobody else.
+        producer_id: the unique id that the cluster assigned.
         epoch: the first that may be used.
-        flags: of the batches: those of a transaction have one.
+        flags: the batch flags; set for transactional batches.
 
     Attributes:
-        exhausted: no epoch is left for some partition, or another has written under this id; no
-            further number may be given: take a sequencer with a new id.
+        exhausted: no epoch is left for some partition, or another producer has written under this
+            id. The caller must take a sequencer with a new id.
     """
 
     __slots__ = ("_epoch", "_marks", "exhausted", "flags", "producer_id")
@@ -84,7 +84,7 @@ class Sequencer:
         return bool(self._marks)
 
     def restart(self, where: TopicPartition) -> None:
-        """Go on in the next epoch of a partition: a batch of this one was given up (rule 3)."""
+        """Continue in the next epoch of a partition: a batch of this one was given up (rule 3)."""
         mark = self._marks.get(where)
         if mark is None:
             return
@@ -93,11 +93,17 @@ class Sequencer:
         if epoch > EPOCH_MAX:
             self.exhausted = True
 
-    def refused(self, where: TopicPartition, code: int) -> None:
-        """Go on in the next epoch, after a batch was refused with ``code``.
+    def rewind(self, where: TopicPartition, stamp: ProducerStamp) -> None:
+        """Give the numbers from a refused batch on again: a transaction has only one epoch."""
+        producer_id, epoch, base = stamp
+        if producer_id == self.producer_id:
+            self._marks[where] = (epoch, base)
 
-        A newer epoch of this id, which we never used, was forged by somebody: then the id is
-        given up, rather than all the epochs up to that one tried.
+    def refused(self, where: TopicPartition, code: int) -> None:
+        """Continue in the next epoch, after a batch was refused with ``code``.
+
+        A newer epoch that this producer never used must be forged. The producer then abandons the
+        id instead of trying every epoch up to it.
         """
         self.restart(where)
         if code == ErrorCode.INVALID_PRODUCER_EPOCH:
@@ -105,7 +111,7 @@ class Sequencer:
 
 
 class Verdict(Enum):
-    """What the refusal of a batch for its number means."""
+    """The meaning of a sequence error for a batch."""
 
     RENUMBER = "it is not in the log: send it with a new number, in the next epoch"
     WRITTEN = "it is in the log, at an offset that nobody remembers"

@@ -21,9 +21,9 @@ class ImportPosition:
     """How far the import of a partition is; the log itself says so.
 
     Attributes:
-        topic_id: of the topic, 16 bytes. One that is deleted and created again has another.
+        topic_id: the topic's id, 16 bytes. A re-created topic has a different one.
         log_start_offset: the first offset that is kept.
-        next_offset: where the import goes on.
+        next_offset: the offset at which the import continues.
         source_epoch: the leader epoch that the last record had in its source; -1 for none.
     """
 
@@ -38,7 +38,7 @@ class LogSlice:
     """Batches of a partition as they lie in its log.
 
     Attributes:
-        batches: one behind the other; the first may begin before the offset asked for.
+        batches: concatenated batches; the first may begin before the offset asked for.
         next_offset: where to read on.
         end_offset: where the committed records end.
     """
@@ -72,7 +72,7 @@ def import_position(
     session: Session, partition: TopicPartition, deadline: float
 ) -> Operation[ImportPosition]:
     """Ask a partition's leader how far the import is."""
-    return (yield from _ask(session, partition, b"", _ASKS, _ASKS, b"", -1, -1, deadline))
+    return (yield from _ask(session, partition, b"", _ASKS, _ASKS, b"", -1, -1, False, deadline))
 
 
 def import_batches(
@@ -84,14 +84,24 @@ def import_batches(
     log_start: int,
     source_epoch: int,
     topic_id: bytes,
+    verbatim: bool,
     deadline: float,
 ) -> Operation[ImportPosition]:
-    """Append batches that have their offsets; what the log has already is not appended again."""
+    """Append batches at their own offsets; skip batches that the log already has."""
     start = whole_number("start", start, 0, INT_64_MAX)
     end = whole_number("end", end, start, INT_64_MAX)
     return (
         yield from _ask(
-            session, partition, topic_id, start, end, batches, log_start, source_epoch, deadline
+            session,
+            partition,
+            topic_id,
+            start,
+            end,
+            batches,
+            log_start,
+            source_epoch,
+            verbatim,
+            deadline,
         )
     )
 
@@ -105,6 +115,7 @@ def _ask(
     batches: bytes,
     log_start: int,
     source_epoch: int,
+    verbatim: bool,
     deadline: float,
 ) -> Operation[ImportPosition]:
     [partition] = partitions_of([partition])
@@ -119,6 +130,7 @@ def _ask(
         source_epoch,
         batches,
         timeout_ms,
+        verbatim,
     )
     answer = yield from at_leader(session, partition, request, _code, deadline)
     return ImportPosition(

@@ -24,7 +24,7 @@ class LoginSteps:
     Each step may take milliseconds: keep it off an event loop.
 
     Args:
-        core: Of the connection, after its handshake.
+        core: The connection's core, after its handshake.
         login: The name and the password.
         certificate: The broker's, in DER.
 

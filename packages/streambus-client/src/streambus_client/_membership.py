@@ -1,10 +1,11 @@
-"""A member of a group: what it tells the coordinator, and what it may read. Pure.
+"""A member of a group: its heartbeats, and the partitions that it owns. Pure.
 
 Rules:
-    1. A member reads a partition from the answer that gives it until it is asked for it and has
-       finished the record in hand; then it commits, gives it back, and forgets it.
-    2. Its session lasts from the moment at which it sent the last heartbeat that was answered. When
-       that is over, others may read what it had: it hands out nothing until it is answered again.
+    1. A member reads a partition from its assignment until its revocation. It then finishes the
+       record in hand, commits, and releases the partition.
+    2. Its session lasts from the moment at which it sent the last heartbeat that was answered.
+       After that, other members may own its partitions. So it delivers nothing until a heartbeat is
+       answered again.
     3. A coordinator waits for a member less long once its connection has ended. So does the member.
     4. An answer counts for the membership in which it was asked for. A member that was excluded
        joins again by itself, under another id.
@@ -20,7 +21,12 @@ from typing import TYPE_CHECKING
 
 from streambus_client._progress import UNKNOWN, Progress
 from streambus_client._types import TopicPartition
-from streambus_protocol import ClaimOffset, GroupHeartbeatRequest, OffsetRange
+from streambus_protocol import (
+    BusyRange,
+    ClaimOffset,
+    GroupHeartbeatRequest,
+    OffsetRange,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -29,12 +35,14 @@ if TYPE_CHECKING:
     from streambus_protocol import GroupClaim, GroupHeartbeatResponse
 
 BROKEN_S = 1.0
-"""A member without a connection goes on for so long; its coordinator waits for 1.5 seconds."""
+"""A member without a connection continues for so long; its coordinator waits for 1.5 seconds."""
 HURRY_MS = 50
-"""How long a heartbeat may wait while a partition is to be given back: somebody waits for it."""
+"""How long a heartbeat may wait while a partition is being revoked: another member waits for it."""
 UNMATCHED_S = 2.0
 DOUBT_MS = 500
-"""The same while a topic is not known to the coordinator, who may only not have heard of it."""
+"""The heartbeat's wait while the coordinator does not know a topic, perhaps only briefly."""
+BUSY_REPORTED_S = 1.0
+"""Heartbeats name the records at which the program has been for so long."""
 FIRST_INTERVAL_MS = 3000
 FIRST_SESSION_MS = 10_000
 
@@ -52,13 +60,14 @@ class Claim:
 
     Attributes:
         where: The partition.
-        epoch: Of the ownership.
+        epoch: The epoch of the ownership.
         begins: The offset as the coordinator said it; below 0 for none.
-        leader_epoch: Of the commit; -1 for unknown.
+        leader_epoch: The leader epoch of the commit; -1 for unknown.
         stage: How far it is.
-        progress: What is finished of it.
+        progress: The partition's finished records.
         working: How many of its records, or runs of them, the program is at.
         moved_s: When the first of these was begun, or one was finished, last.
+        taken_from: The first offset of the records that the program took last.
     """
 
     __slots__ = (
@@ -68,6 +77,7 @@ class Claim:
         "moved_s",
         "progress",
         "stage",
+        "taken_from",
         "where",
         "working",
     )
@@ -81,6 +91,7 @@ class Claim:
         finished = tuple((start, stop) for start, stop in told.finished)
         self.progress = Progress(max(told.offset, UNKNOWN), finished)
         self.working = 0
+        self.taken_from = UNKNOWN
         self.moved_s = now
 
     def begun(self, now: float) -> None:
@@ -101,19 +112,20 @@ class Membership:
     Args:
         group: Its name.
         name: A fixed name of this member, or None.
-        client_id: For people who look at the group.
-        rack: Where the program stands, or None.
+        client_id: The client's name, shown in descriptions of the group.
+        rack: The consumer's rack, or None.
         draw_id: Gives random text, another one each time.
         handler_timeout_s: How long the program may be at one record.
 
     Attributes:
-        topics: What it reads: names, and patterns with ``*``.
-        claims: What belongs to it, by partition.
-        changes: Counts what the reader has to look at: gained, asked back, lost.
-        lost: What others may read by now; the reader removes what it has seen.
+        topics: The subscription: names, and patterns with ``*``.
+        claims: The member's claims, by partition.
+        changes: Counts gained, revoked and lost claims, so that the reader notices changes.
+        lost: Claims that other members may own by now; the reader removes them once handled.
         problem: Why it cannot take part at the moment; None if it does.
         unmatched: Topics and patterns that stand for nothing.
-        committing: Whether a commit is under way.
+        matched: Topics and patterns that have stood for a topic at some time.
+        committing: Whether a commit is in progress.
         parallel: Whether several records of a partition are worked at, each for itself.
     """
 
@@ -134,10 +146,12 @@ class Membership:
         self.changes = 0
         self.problem: str | None = "it has not joined yet"
         self.unmatched: tuple[str, ...] = ()
+        self.matched: set[str] = set()
         self.committing = False
         self.parallel = False
         self.session_s = FIRST_SESSION_MS / 1000
         self._client_id = client_id
+        self._stalled_at: tuple[BusyRange, ...] = ()  # outlasts the claims that a stall has cost
         self._rack = rack
         self._draw_id = draw_id
         self._handler_timeout_s = handler_timeout_s
@@ -160,7 +174,10 @@ class Membership:
     # --- Heartbeats -------------------------------------------------------------------------------
 
     def request(self, now: float, *, leaving: bool = False) -> GroupHeartbeatRequest:
-        """The next heartbeat. What the program has been at for too long is given back with it."""
+        """The next heartbeat.
+
+        It releases partitions on which the program has been stuck for too long.
+        """
         self._give_up_stalled(now)
         self._sequence += 1
         stages: dict[Stage, list[int]] = {stage: [] for stage in Stage}
@@ -188,6 +205,7 @@ class Membership:
             takes_more=not self.stalled(now),
             busy_ms=int(self.busy_s(now) * 1000),
             wait_max_ms=wait_ms,
+            busy_at=self._busy_at() if self.busy_s(now) >= BUSY_REPORTED_S else (),
         )
 
     def answered(
@@ -203,6 +221,7 @@ class Membership:
         self._reads_until = sent + self.session_s
         self._returned.difference_update(request.returned)
         self._note_unmatched(answer.unmatched, sent)
+        self.matched.update(topic for topic in request.topics if topic not in answer.unmatched)
         known = {claim.epoch: claim for claim in self.claims.values()}
         for epoch in answer.taken:
             if epoch in known:
@@ -238,7 +257,7 @@ class Membership:
             self.changes += 1
 
     def excluded(self, request: GroupHeartbeatRequest) -> None:
-        """The coordinator knows this member no more: everything is lost, and it joins anew."""
+        """The coordinator no longer knows this member: drop all claims, and rejoin."""
         if request.member_id != self.member_id:
             return
         for claim in list(self.claims.values()):
@@ -250,7 +269,7 @@ class Membership:
         self._begin()
 
     def leaves(self) -> None:
-        """It gives everything up, and hands out nothing more, whatever is answered yet."""
+        """Give up all claims, and deliver nothing more, regardless of late answers."""
         self._leaves = True
         self._reads_until = -math.inf
 
@@ -259,7 +278,7 @@ class Membership:
         self.problem = problem
         self._hurries = True
         self._reads_until = min(self._reads_until, now + BROKEN_S)
-        if not self.joined:  # whoever joined unheard must not be taken for this one later
+        if not self.joined:  # an unanswered join must not be mistaken for this member later
             self._begin()
 
     def _lose(self, claim: Claim) -> None:
@@ -270,7 +289,7 @@ class Membership:
     # --- The program ------------------------------------------------------------------------------
 
     def may_read(self, now: float) -> bool:
-        """Whether what it has still is its own, for sure."""
+        """Whether the member certainly still owns its claims."""
         return now < self._reads_until
 
     def reads(self, where: TopicPartition) -> Claim | None:
@@ -291,33 +310,53 @@ class Membership:
         ]
 
     def gave_back(self, claim: Claim) -> None:
-        """Nothing of this partition is in hand, and what is finished is committed."""
+        """Release a partition that has no record in hand and no uncommitted progress."""
         if self.claims.get(claim.where) is claim:
             self._returned.add(claim.epoch)
             self.changes += 1
             del self.claims[claim.where]
 
     def gave_up(self, claim: Claim) -> None:
-        """It gives a partition back as it is; the coordinator says who goes on, and where."""
+        """Release a partition as it is; the coordinator decides its next owner and offset."""
         if self.claims.get(claim.where) is claim:
             self._lose(claim)
             self._returned.add(claim.epoch)
             self._hurries = True
 
+    def topic_recreated(self, topic: str) -> None:
+        """Give up the claims on a deleted topic; the coordinator assigns its successor."""
+        for claim in list(self.claims.values()):
+            if claim.where.topic == topic and claim.stage is not Stage.GAINED:
+                self.gave_up(claim)
+
     def asks(self, now: float) -> None:
         """The program asks for records, or has finished one: it is not stalled."""
         if self.stalled(now):
             self._hurries = True
+            self._stalled_at = ()
         self._asked_s = now
 
     # --- Slow programs ----------------------------------------------------------------------------
 
     def busy_s(self, now: float) -> float:
-        """How long the program has finished nothing of what it has in hand; 0 for nothing there."""
+        """How long the program has finished no record in hand; 0 if it holds none."""
         working = [claim.moved_s for claim in self.claims.values() if claim.working]
         if not working:
-            return 0.0
+            return now - self._asked_s if self._stalled_at else 0.0
         return max(now - (min(working) if self.parallel else self._asked_s), 0.0)
+
+    def _busy_at(self) -> tuple[BusyRange, ...]:
+        """The records in the program's hand; with workers, the oldest of them."""
+        working = [claim for claim in self.claims.values() if claim.working]
+        if not working:
+            return self._stalled_at
+        if self.parallel:
+            slowest = min(working, key=lambda claim: claim.moved_s)
+            offset = slowest.progress.done_to
+            return (BusyRange(*slowest.where, offset, offset + 1),)
+        return tuple(
+            BusyRange(*claim.where, claim.taken_from, claim.progress.handed_to) for claim in working
+        )
 
     def stalled(self, now: float) -> bool:
         """Whether the program has asked for nothing for longer than a handler may take."""
@@ -325,6 +364,8 @@ class Membership:
 
     def _give_up_stalled(self, now: float) -> None:
         stalled, timeout_s = self.stalled(now), self._handler_timeout_s
+        if stalled:
+            self._stalled_at = self._busy_at()
         for claim in list(self.claims.values()):
             stuck = self.parallel and claim.working and now - claim.moved_s >= timeout_s
             if stuck or stalled:
@@ -334,13 +375,13 @@ class Membership:
     # --- Commits ----------------------------------------------------------------------------------
 
     def commits(self, only: Iterable[Claim] | None = None) -> list[tuple[Claim, Committable]]:
-        """What is finished and not committed yet, of these claims or of all."""
+        """The uncommitted progress of these claims, or of all claims."""
         claims = self.claims.values() if only is None else only
         found = [(claim, claim.progress.committable()) for claim in claims]
         return [(claim, ready) for claim, ready in found if ready is not None]
 
 
 def claim_offset(claim: Claim, ready: Committable, leader_epoch: int) -> ClaimOffset:
-    """How a commit says it."""
+    """The claim's progress in the form of a commit."""
     finished = tuple(OffsetRange(start, stop) for start, stop in ready.finished)
     return ClaimOffset(claim.epoch, ready.offset, leader_epoch, finished, claim.progress.rewound)

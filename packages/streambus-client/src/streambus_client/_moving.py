@@ -1,6 +1,6 @@
-"""Records whose partition is gone, because their topic was made again with fewer, go to others.
+"""Reroute records whose partition is gone, because the topic was re-created with fewer.
 
-A record with a key goes where its key belongs now, one without wherever there is room. One for
+A record with a key goes where its key belongs now, one without wherever there is room. A record for
 which the caller chose the partition is refused: only the caller knows what that choice meant.
 """
 
@@ -68,7 +68,7 @@ def _move_one(
     accumulator: Accumulator,
     where: TopicPartition,
 ) -> tuple[Outcome, int]:
-    """Add one record anew; gives the outcome of its batch, and its index there."""
+    """Add one record again; gives the outcome of its batch, and its index there."""
     key = batch.keys[index] if batch.keys is not None else None
     value = batch.values[index]
     headers = batch.headers[index] if batch.headers is not None else None

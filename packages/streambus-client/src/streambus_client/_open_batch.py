@@ -20,7 +20,7 @@ class OpenBatch:
     """A decoded batch and how far it was handed out.
 
     Attributes:
-        index: of the next record.
+        index: the index of the next record.
         view: the batch's bytes.
     """
 

@@ -1,6 +1,6 @@
-"""What a client does that takes several requests, as generators without I/O.
+"""Client operations that take several requests, as generators without I/O.
 
-An operation yields ``Call`` and ``Pause``; a shell, blocking or async, carries each out and sends
+An operation yields ``Call`` and ``Pause``. A shell, blocking or async, carries each out and sends
 the answer back in, or throws the ``ClientError`` that it met. So retries, deadlines and the search
 for a leader are written once, and tested without sockets.
 """
@@ -13,6 +13,7 @@ from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, TypeVar
 
+from streambus_client._arguments import check_topic
 from streambus_client._backoff import FAILOVER_S, Backoff
 from streambus_client._circuit import Circuits
 from streambus_client._cluster import OUTDATED_CODES, ClusterView
@@ -21,6 +22,7 @@ from streambus_client._types import ClientHealth
 from streambus_client._waits import Waits
 from streambus_client.errors import (
     BrokerUnreachableError,
+    CertificateRefusedError,
     ClientError,
     ConnectionLostError,
     NotLeaderError,
@@ -43,15 +45,15 @@ if TYPE_CHECKING:
 
 
 ANSWER_S = 1.0
-"""A broker that has not answered within this what it answers at once may be paused or cut off:
-others are asked, and it is given twice as long the next time."""
+"""A broker that takes longer for a quick request may be paused or cut off. The client asks other
+brokers, and doubles this limit the next time."""
 OVERDUE_S = 0.3
 """An answer that is late by this is overdue: the broker may have a successor, and others are asked
-for it. A look costs one request for metadata; giving up costs the same request once more, to a
-broker that may only be slow, and follows a look alone."""
+for it. A look costs one metadata request. Giving up costs a resend to a broker that may only be
+slow, so it always follows a look."""
 LOOK_PAUSE_S = 0.25
 NO_ANSWER = (ConnectionLostError, RequestTimedOutError)
-"""What says nothing of the request, and something of the broker."""
+"""Errors that concern the broker, not the request."""
 _LAST_LOOK_S = 0.05
 """An attempt that had less time than this says less than the one before it."""
 _QUICK_CONNECTS = 4
@@ -61,8 +63,8 @@ _CONNECT_S = FAILOVER_S / _QUICK_CONNECTS
 def connect_patience_s(failures: int) -> float:
     """How long connecting to a leader may take after so many failures, in seconds.
 
-    A leader that is paused has a successor within a failover: the first attempts are short, those
-    after it give a slow network twice as long each time.
+    A leader that is paused has a successor within a failover. So the first attempts are short.
+    Later attempts double the time, for slow networks.
     """
     patience_s: float = _CONNECT_S * 2 ** min(max(failures - _QUICK_CONNECTS + 1, 0), 10)
     return patience_s
@@ -71,9 +73,9 @@ def connect_patience_s(failures: int) -> float:
 def answer_timeout_s(options: ClientOptions, failures: int, *, repeatable: bool) -> float:
     """How long a leader may owe an answer after so many failures, in seconds.
 
-    No longer than the client's option; and less at first if the request may be put twice without
-    harm: within the first time a leader that is paused, or cut off, has a successor, and one that
-    is only slow gets twice as long each time.
+    The timeout never exceeds the client's option. It starts shorter if the request is safe to
+    repeat, because a silent leader is soon replaced. It doubles with each attempt, for a leader
+    that is only slow.
     """
     timeout_s: float = options.request_timeout_s
     return min(timeout_s, FAILOVER_S * 2 ** min(failures, 10)) if repeatable else timeout_s
@@ -82,8 +84,8 @@ def answer_timeout_s(options: ClientOptions, failures: int, *, repeatable: bool)
 class Looks:
     """When to look for the successor of a broker that owes an answer, while it is waited for.
 
-    Often for as long as a failover lasts. A broker that is silent for longer, and still leads, may
-    only be slow, and so may those that are asked: then less often.
+    Often for as long as a failover lasts. Later looks are rarer: a silent broker that still leads
+    may only be slow, and so may the other brokers.
 
     Args:
         overdue_at: seconds; when the first look is due.
@@ -107,8 +109,9 @@ class Call(NamedTuple):
     or what the broker answered to the request as a whole. Without ``answered`` nothing is waited
     for and None is given back (a produce request with ``acks=0``). Where there is no connection
     yet, connecting may take ``connect_s`` at most, and never longer than the client's option.
-    While the answer is overdue, ``look`` is carried out as often as ``Looks`` says; where it gives
-    True, the answer is waited for no longer, and the connection is closed. It is overdue a moment
+
+    While the answer is overdue, the shell runs ``look`` on the schedule of ``Looks``. If that
+    returns True, the shell stops waiting and closes the connection. The answer is overdue a moment
     after ``holds_s``, for which the broker may hold the request.
     """
 
@@ -136,12 +139,12 @@ Look: TypeAlias = Callable[[], Operation[bool]]
 class Patience:
     """The pauses between the attempts of one operation, until its deadline.
 
-    While it is entered, the session tells what is waited for, and why.
+    While it is entered, the session tells the object of the wait, and why.
 
     Args:
-        session: of the client.
-        what: is waited for, in words.
-        deadline: seconds.
+        session: the client's session.
+        what: a description of the thing that is awaited.
+        deadline: when to give up, in seconds of the session's clock.
     """
 
     __slots__ = ("_backoff", "_began", "_deadline", "_session", "_what")
@@ -176,19 +179,21 @@ class Patience:
 
 
 class Session:
-    """What the operations of one client share.
+    """The state that the operations of one client share.
 
     Args:
-        options: of the client.
+        options: the client's options.
         clock: seconds, monotonic.
-        warn: takes what the user should know, a sentence at a time.
+        warn: called with each warning for the user.
 
     Attributes:
-        cluster: what is known of brokers and topics.
-        waits: what the client waits for, longer than it should.
+        cluster: the cached metadata of brokers and topics.
+        waits: the client's overdue waits.
         circuits: which brokers are left alone for a moment.
         endpoints: which addresses of a name do not answer.
         committed: whether logs end for this client where the first open transaction begins.
+        creates: whether a topic that the client asks about may be made for it, on brokers that do.
+        attempt_s: seconds that connecting and one answer may need; doubles while no broker answers.
     """
 
     def __init__(
@@ -205,6 +210,8 @@ class Session:
         self.circuits = Circuits(self.backoff)
         self.endpoints = Endpoints()
         self.committed = False
+        self.creates = False
+        self.attempt_s = FAILOVER_S
 
     def health(self, buffered_bytes: int = 0) -> ClientHealth:
         """How the client stands to its brokers."""
@@ -215,29 +222,37 @@ class Session:
         return Backoff(self.options.random, self.options.backoff)
 
     def patient_backoff(self) -> Backoff:
-        """As `backoff`, for what need not come back within a failover."""
+        """Like `backoff`, for failures that may outlast a failover."""
         return Backoff(self.options.random, self.options.backoff, quick_for_s=0.0)
 
 
-def ask_any(session: Session, request: tuple[Any, ...], deadline: float) -> Operation[Any]:
+def ask_any(
+    session: Session, request: tuple[Any, ...], deadline: float, attempt_s_min: float = 0.0
+) -> Operation[Any]:
     """Put a request to any broker, one after the other, until one answers.
+
+    An attempt that has begun gets ``attempt_s_min`` seconds at least, also beyond the deadline.
 
     Returns:
         The answer and the address that gave it.
 
     Raises:
-        BrokerUnreachableError: none answered before the deadline; every address was tried once at
-            least.
+        BrokerUnreachableError: none answered before the deadline. A client that has never reached
+            its cluster has tried every address then.
+        CertificateRefusedError: certificates are refused by, or of, every broker that answers.
         ClientError: a broker refused the request for a reason that another would repeat.
     """
     reasons: dict[str, str] = {}
     patience_s = ANSWER_S
     with Patience(session, "a broker", deadline) as patience:
         while True:
-            candidates = session.cluster.candidates()
-            for address in candidates:
-                left_s = max(deadline - session.clock(), 0.001)
-                timeout_s = min(session.options.request_timeout_s, left_s, patience_s)
+            refusals: dict[str, str] = {}
+            for address in session.cluster.candidates():
+                left_s = deadline - session.clock()
+                if left_s <= 0 and reasons and session.cluster.cluster_id is not None:
+                    break  # a hopeless attempt closes a good connection, or costs a TLS handshake
+                attempt_s = max(min(left_s, patience_s), attempt_s_min, 0.001)
+                timeout_s = min(session.options.request_timeout_s, attempt_s)
                 try:
                     answer = yield Call(address, request, timeout_s)
                 except ClientError as error:
@@ -245,21 +260,28 @@ def ask_any(session: Session, request: tuple[Any, ...], deadline: float) -> Oper
                         raise
                     session.cluster.note_answer(address, came=False)
                     reason = getattr(error, "reason", str(error)).removeprefix(f"{address} ")
+                    if getattr(error, "is_refused", False):
+                        refusals[str(address)] = reason
                     if left_s > _LAST_LOOK_S or str(address) not in reasons:
                         reasons[str(address)] = reason
                     continue
                 session.cluster.note_answer(address, came=True)
+                session.attempt_s = ANSWER_S
                 return answer, address
+            if refusals:
+                raise CertificateRefusedError(refusals)
             patience_s *= 2
+            session.attempt_s = min(2 * session.attempt_s, FAILOVER_S)
             yield patience.pause(BrokerUnreachableError(reasons))
 
 
 def refresh(
-    session: Session, topics: Iterable[str] | None, deadline: float
+    session: Session, topics: Iterable[str] | None, deadline: float, attempt_s_min: float = 0.0
 ) -> Operation[MetadataResponse]:
-    """Ask for metadata and take it in; ``None`` asks for all topics."""
+    """Ask for metadata and take it in, as `ask_any` does; ``None`` asks for all topics."""
     asked = None if topics is None else tuple(topics)
-    answer, address = yield from ask_any(session, MetadataRequest(asked), deadline)
+    request = MetadataRequest(asked, session.creates)
+    answer, address = yield from ask_any(session, request, deadline, attempt_s_min)
     session.cluster.apply(answer, asked, address, session.clock())
     return answer  # type: ignore[no-any-return]  # ask_any carries every type of answer
 
@@ -279,7 +301,7 @@ def find_successor(
 ) -> Operation[bool]:
     """Whether a broker that owes an answer leads some of these partitions no more.
 
-    Many may wait for the same broker: what one of them has found out just now is not asked again.
+    Many callers may wait for the same broker. They share a recent result instead of asking again.
     """
     cluster = session.cluster
     partitions = tuple(partitions)
@@ -301,7 +323,7 @@ def look_for(
     *,
     repeatable: bool,
 ) -> Look:
-    """How to find out, after so many failures, whether an overdue answer is to be waited for."""
+    """Build the check that decides whether to keep waiting for an overdue answer."""
     if repeatable:
         return partial(find_successor, session, address, partitions)
     lost_at = session.clock() + FAILOVER_S * 2 ** min(failures, 10)
@@ -311,8 +333,9 @@ def look_for(
 class _FindLost:
     """Whether an answer will not come, to a request that would be written twice.
 
-    A broker that is paused, or slow, answers on no connection: its answer is waited for. One that
-    answers elsewhere had the time until the next look to answer here too: this connection is dead.
+    A broker that is paused, or slow, answers on no connection: its answer is waited for. A broker
+    that answers on another connection had the time until the next look to answer here too: this
+    connection is dead.
     """
 
     __slots__ = ("_address", "_answers", "_lost_at", "_partitions", "_session")
@@ -343,11 +366,12 @@ class _FindLost:
 
 
 def partition_count(session: Session, topic: str, deadline: float) -> Operation[int]:
-    """How many partitions a topic has, from what is known or by asking.
+    """How many partitions a topic has, from the cache or from a broker.
 
     Raises:
         TopicNotFoundError: the brokers do not know it.
     """
+    check_topic(topic)
     count = session.cluster.partition_count(topic)
     if count is not None:
         return count
@@ -398,11 +422,11 @@ def at_leader(
     """Put a request to a partition's leader, following it where it moves, until the deadline.
 
     Args:
-        session: of the client.
+        session: the client's session.
         where: the partition.
-        request: the same for every attempt.
+        request: the request, sent unchanged in every attempt.
         code_of: finds the error code and detail of the partition in the answer.
-        deadline: seconds.
+        deadline: when to give up, in seconds of the session's clock.
         retries_max: attempts after the first; None is without limit.
         answered: False for a request without an answer.
         repeatable: whether it may be put twice without harm: then the first attempts are short.
@@ -413,8 +437,8 @@ def at_leader(
 
     Raises:
         TopicNotFoundError, PartitionNotFoundError: there is no such topic or partition.
-        ClientError: what the leader answered, if it is not retriable; else the last failure once
-            the deadline or the retries are used up.
+        ClientError: the leader's error, if it is not retriable; else the last failure once the
+            deadline or the retries are used up.
     """
     attempts = 0
     with Patience(session, str(where), deadline) as patience:

@@ -1,4 +1,4 @@
-"""What a client can be told, checked once, at construction: every wrong value has its own message.
+"""Client options, validated at construction: every wrong value has its own message.
 
 Durations are milliseconds in the options, because people write them, and seconds everywhere below.
 """
@@ -10,19 +10,16 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 from streambus_client._addresses import Address, parse_addresses
-from streambus_client._arguments import INT_32_MAX, INT_64_MAX, duration, whole_number
+from streambus_client._arguments import INT_32_MAX, INT_64_MAX, duration, flag_of, whole_number
 from streambus_client._backoff import BackoffPolicy
-from streambus_client._security import Security
+from streambus_client._security import Security, TlsFiles
 from streambus_client._types import Timestamp
 from streambus_client.errors import InvalidArgumentError
 from streambus_protocol import ACKS_ALL, ACKS_LEADER, ACKS_NONE, FRAME_BYTES_MAX, Codec
 from streambus_protocol.errors import UnsupportedCodecError
-
-if TYPE_CHECKING:
-    import ssl
 
 Acks: TypeAlias = Literal[0, 1, "all"]
 """When a send is answered: not at all, written by the leader, or durable on the in-sync set."""
@@ -39,13 +36,15 @@ OutOfRange: TypeAlias = Literal["error", "earliest", "latest"]
 
 _ACKS: dict[object, int] = {0: ACKS_NONE, 1: ACKS_LEADER, "all": ACKS_ALL, -1: ACKS_ALL}
 
+EXIT_S = 10.0
+"""How long a program that ends waits for its submitted records."""
 REQUEST_OVERHEAD_BYTES = 4096
 """Kept free in a request for its header and names."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClientOptions:
-    """What all clients have in common.
+    """The options that all clients share.
 
     Attributes:
         addresses: bootstrap servers, in the order given.
@@ -54,9 +53,9 @@ class ClientOptions:
         request_timeout_s: for one request on a connection.
         backoff: the waits between attempts.
         metadata_age_s_max: metadata older than this is asked for again.
-        random: the dice of jitter, sticky partitions and the choice of a broker.
-        tls: what the client trusts, and shows; None speaks without TLS.
-        login: how it logs in on each connection; None where it need not.
+        random: the randomness for jitter, sticky partitions and the choice of a broker.
+        tls: the client's TLS context; None connects without TLS.
+        security: the source of that context, and the login credentials.
     """
 
     addresses: tuple[Address, ...]
@@ -66,8 +65,13 @@ class ClientOptions:
     backoff: BackoffPolicy
     metadata_age_s_max: float
     random: Random
-    tls: ssl.SSLContext | None
-    login: Security | None
+    tls: TlsFiles | None
+    security: Security | None
+
+    @property
+    def login(self) -> Security | None:
+        """How to log in on each connection; None where the client need not."""
+        return self.security if self.security is not None and self.security.logs_in else None
 
     @classmethod
     def make(
@@ -75,13 +79,13 @@ class ClientOptions:
         brokers: str | Sequence[str],
         *,
         client_id: str,
-        connect_timeout_ms: float,
         request_timeout_ms: float,
-        retry_backoff_ms: float,
-        retry_backoff_ms_max: float,
-        metadata_age_ms_max: float,
         random: Random | None,
         security: Security | None = None,
+        connect_timeout_ms: float = 10_000,
+        retry_backoff_ms: float = 50,
+        retry_backoff_ms_max: float = 1_000,
+        metadata_age_ms_max: float = 300_000,
     ) -> ClientOptions:
         """Check and convert.
 
@@ -97,9 +101,12 @@ class ClientOptions:
             raise InvalidArgumentError("retry_backoff_ms_max", "is below retry_backoff_ms")
         if type(client_id) is not str:
             raise InvalidArgumentError("client_id", f"is {client_id!r}, not a name")
+        if random is not None and not isinstance(random, Random):
+            raise InvalidArgumentError("random", f"is {random!r}; use random.Random(1)")
         if security is not None and not isinstance(security, Security):
+            kind = type(security).__name__  # its value may hold a password
             raise InvalidArgumentError(
-                "security", f"is {security!r}; use Security(...) or Security.from_profile()"
+                "security", f"is a {kind}; use Security(...) or Security.from_profile()"
             )
         return cls(
             addresses=parse_addresses(brokers),
@@ -111,14 +118,14 @@ class ClientOptions:
             ),
             metadata_age_s_max=metadata_age_ms_max / 1000,
             random=random or Random(),  # noqa: S311 - jitter and spread, not secrets
-            tls=None if security is None else security.context(),
-            login=security if security is not None and security.logs_in else None,
+            tls=None if security is None else TlsFiles(security),
+            security=security,
         )
 
 
 @dataclass(frozen=True, slots=True)
 class ProducerOptions:
-    """What a producer can be told beside ``ClientOptions``.
+    """A producer's options beside ``ClientOptions``.
 
     Attributes:
         acks: the number of the wire.
@@ -130,6 +137,8 @@ class ProducerOptions:
         delivery_timeout_s: from submit to failure, retries included.
         retries_max: attempts after the first; None is without limit until the deadline.
         idempotent: whether batches are numbered, so that retries neither double nor reorder.
+        tracing: whether to open spans.
+        now_ms: the clock of default timestamps.
     """
 
     acks: int
@@ -141,6 +150,8 @@ class ProducerOptions:
     delivery_timeout_s: float
     retries_max: int | None
     idempotent: bool
+    tracing: bool
+    now_ms: Callable[[], int]
 
     @property
     def repeatable(self) -> bool:
@@ -152,7 +163,7 @@ class ProducerOptions:
         cls,
         *,
         acks: Acks,
-        compression: str,
+        compression: str | None,
         partitioner: PartitionerChoice,
         linger_ms: float,
         batch_bytes_max: int,
@@ -160,6 +171,8 @@ class ProducerOptions:
         delivery_timeout_ms: float,
         retries_max: int | None,
         idempotent: bool | None,
+        tracing: bool = False,
+        now_ms: Callable[[], int] | None = None,
     ) -> ProducerOptions:
         """Check and convert.
 
@@ -170,7 +183,7 @@ class ProducerOptions:
         if type(given) not in (int, str) or given not in _ACKS:
             raise InvalidArgumentError("acks", f'is {acks!r}; use 0, 1 or "all"')
         try:
-            codec = Codec.parse(compression)
+            codec = Codec.parse("none" if compression is None else compression)
         except UnsupportedCodecError as error:
             raise InvalidArgumentError("compression", str(error)) from error
         linger_ms = duration("linger_ms", linger_ms, zero=True)
@@ -182,6 +195,9 @@ class ProducerOptions:
             raise InvalidArgumentError("buffer_bytes_max", "is below batch_bytes_max")
         if retries_max is not None:
             retries_max = whole_number("retries_max", retries_max, 0, INT_64_MAX, "or None")
+        if now_ms is not None and not callable(now_ms):
+            raise InvalidArgumentError("now_ms", f"is {now_ms!r}; use a function")
+        idempotent = acks == "all" if idempotent is None else flag_of("idempotent", idempotent)
         if idempotent and acks != "all":
             raise InvalidArgumentError(
                 "idempotent",
@@ -196,23 +212,25 @@ class ProducerOptions:
             buffer_bytes_max=buffer_bytes_max,
             delivery_timeout_s=delivery_timeout_ms / 1000,
             retries_max=retries_max,
-            idempotent=acks == "all" if idempotent is None else idempotent,
+            idempotent=idempotent,
+            tracing=flag_of("tracing", tracing),
+            now_ms=now_ms or wall_clock_ms,
         )
 
 
 @dataclass(frozen=True, slots=True)
 class ConsumerOptions:
-    """What a consumer can be told beside ``ClientOptions``.
+    """A consumer's options beside ``ClientOptions``.
 
     Attributes:
         start: where a partition begins that has no position yet; an offset, or a ListOffsets time.
-        out_of_range: what to do at an offset that the log no longer, or not yet, has.
+        out_of_range: the policy for an offset outside the log.
         fetch_wait_ms: how long a broker may wait for ``fetch_bytes_min``.
         fetch_bytes_min: bytes.
-        fetch_bytes_max: of one answer.
-        partition_bytes_max: of one partition in it.
+        fetch_bytes_max: the size limit of one fetch answer.
+        partition_bytes_max: the size limit of one partition within an answer.
         prefetch_bytes_max: fetched and not yet handed out; 0 asks only when the caller does.
-        client_rack: where the program stands; None for nowhere in particular.
+        client_rack: the consumer's rack, or None.
         committed: whether records are left out whose transaction is open, or was aborted.
     """
 
@@ -288,8 +306,8 @@ def time_of_record(now_ms: Callable[[], int]) -> tuple[int, float]:
         now_ms: the producer's clock.
 
     Returns:
-        The time, in milliseconds since 1970-01-01 UTC; and until when ``time.monotonic`` may go
-        for it to be right for further records, in seconds: 0 where the clock is the caller's own.
+        The time, in milliseconds since 1970-01-01 UTC. Also the ``time.monotonic`` value up to
+        which further records may reuse it; 0 if the caller supplies the clock.
     """
     if now_ms is not wall_clock_ms:
         return now_ms(), 0.0
@@ -299,7 +317,7 @@ def time_of_record(now_ms: Callable[[], int]) -> tuple[int, float]:
 
 
 def check_start(start: Start) -> None:
-    """Refuse what is no place to start.
+    """Refuse an invalid start position.
 
     Raises:
         InvalidArgumentError: not an end, an offset of 0 or more, a Timestamp, or an aware datetime.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from streambus_client._types import RecordMetadata, RecordRange
 
@@ -17,7 +17,7 @@ class Part(NamedTuple):
     """Where a run of records went that left their batch.
 
     Attributes:
-        outcome: of the batch that has them now.
+        outcome: the outcome of the batch that has them now.
         start: the index of the first one there.
         length: how many there are, at least 1.
     """
@@ -30,13 +30,14 @@ class Part(NamedTuple):
 class Outcome:
     """How a batch ended, shared by the futures of its records.
 
-    A batch that a broker found too large is divided (KIP-126); one whose partition is gone is
+    A batch that a broker found too large is divided (KIP-126). A batch whose partition is gone is
     spread over others. It has ended when its parts have, and each record has the place, or the
     error, of its part.
 
     Attributes:
         done: whether it has ended.
-        base_offset: of the first record; -1 before the end, with ``acks=0``, and where divided.
+        base_offset: the offset of the first record; -1 before the end, with ``acks=0``, and where
+            divided.
         partition: where records went that moved here from another partition; None for no such.
         error: why it failed, or why the first part that failed did; None otherwise.
         observed: whether a future of it was asked how it ended; a failure that nobody asked
@@ -64,7 +65,7 @@ class Outcome:
         self._callbacks: list[Callable[[], None]] = []
         self._wholes: tuple[Outcome, ...] = ()
         self._parts: tuple[Part, ...] = ()
-        self._firsts: list[int] = []  # of each part, the index in this batch
+        self._firsts: list[int] = []  # each part's first index in this batch
 
     def when_done(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` at the end; at once if that has come."""
@@ -102,7 +103,7 @@ class Outcome:
             outcome._wholes += (self,)
 
     def spans(self, index: int, count: int = 1) -> Iterator[tuple[Outcome, int, int]]:
-        """For a run of records the outcomes that tell of them, with first index and count there."""
+        """The outcomes that cover a run of records, each with its first index and count."""
         if not self._parts:
             yield self, index, count
             return
@@ -124,13 +125,13 @@ class Outcome:
             partition: for which it was submitted.
 
         Returns:
-            The offset is -1 where nobody knows it.
+            The offset is -1 if it is unknown.
         """
         [(part, start, _)] = self.spans(index)
         return part._partition(partition), part._offset(start)
 
     def error_of(self, index: int, count: int = 1) -> Exception | None:
-        """Why the first record of a run that was not written was not, after the end."""
+        """The error of the first failed record in a run, once the batch has ended."""
         errors = (part.error for part, _, _ in self.spans(index, count) if part.error is not None)
         return next(errors, None)
 
@@ -157,8 +158,8 @@ def ranges_of(runs: Iterable[tuple[Outcome, int, TopicPartition, int]]) -> list[
     """The places of runs of records, after the end: ranges of consecutive offsets, in order.
 
     Args:
-        runs: of each its outcome, its first index there, for what partition it was submitted, and
-            how many records it has.
+        runs: for each run, its outcome, its first index there, its original partition, and its
+            record count.
     """
     return [
         RecordRange(where.topic, part._partition(where.partition), part._offset(start), length)
@@ -167,27 +168,39 @@ def ranges_of(runs: Iterable[tuple[Outcome, int, TopicPartition, int]]) -> list[
     ]
 
 
-class Submitted:
-    """What both kinds of future know of their record.
+Origin = tuple[Outcome, "TopicPartition", int, Any]
+"""A batch's outcome, its partition, a timestamp in ms, and the signal of ended batches."""
 
-    Args:
-        outcome: of its batch.
-        index: its place there; right from the moment when the batch is sent.
-        where: for what partition it was submitted.
-        timestamp_ms: its own.
-        ended: the signal that tells when batches have ended.
+
+class Submitted:
+    """The state that both kinds of future keep about their record.
+
+    Most futures are never looked at. So they are cheap to make: there is no ``__init__``, and all
+    futures of a burst share one origin.
+
+    Attributes:
+        _origin: see `Origin`.
+        _index: the record's place in its batch; right from the moment when the batch is sent.
     """
 
-    __slots__ = ("_ended", "_index", "_outcome", "_timestamp_ms", "_where")
+    __slots__ = ("_index", "_origin")
 
-    def __init__(
-        self, outcome: Outcome, index: int, where: TopicPartition, timestamp_ms: int, ended: Any
-    ) -> None:
-        self._outcome = outcome
-        self._index = index
-        self._where = where
-        self._timestamp_ms = timestamp_ms
-        self._ended = ended
+    _index: int
+    _origin: Origin
+
+    @classmethod
+    def _at(cls, index: int, origin: Origin) -> Self:
+        future = cls()
+        future._index, future._origin = index, origin
+        return future
+
+    @property
+    def _outcome(self) -> Outcome:
+        return self._origin[0]
+
+    @property
+    def _ended(self) -> Any:
+        return self._origin[3]
 
     def done(self) -> bool:
         """Whether the record is acknowledged or has failed."""
@@ -195,5 +208,6 @@ class Submitted:
 
     def _metadata(self) -> RecordMetadata:
         """Where the record is, after a good end."""
-        partition, offset = self._outcome.place_of(self._index, self._where.partition)
-        return RecordMetadata(self._where.topic, partition, offset, self._timestamp_ms)
+        outcome, where, timestamp_ms, _ = self._origin
+        partition, offset = outcome.place_of(self._index, where.partition)
+        return RecordMetadata(where.topic, partition, offset, timestamp_ms)

@@ -1,4 +1,4 @@
-"""One partition that a consumer reads: where it is, and what waits to be taken. Pure."""
+"""One partition that a consumer reads: its position and its prefetched batches. Pure."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ class PartitionReader:
     Attributes:
         start: where to begin; None once there is a position.
         position: offset of the next record for the caller.
-        fetch_offset: where the next request goes on.
+        fetch_offset: the offset at which the next request starts.
         generation: see rule 3 of ``_fetcher``.
         paused: not asked for, not handed out.
         high_watermark: offset behind the last readable record, as last heard; -1 before.
         blocked_until: seconds; not asked for before, after a failure.
         place: where it is read.
-        topic_id: of the topic that the position belongs to; empty while it is not known.
-        doubted: an offset that was out of range, before it was seen whether the topic is another.
+        topic_id: the id of the topic that the position belongs to; empty while it is not known.
+        doubted: an out-of-range offset, kept while metadata shows whether the topic was re-created.
     """
 
     __slots__ = (
@@ -66,7 +66,7 @@ class PartitionReader:
         self.doubted = -1
 
     def begin(self, offset: int) -> None:
-        """Read on from ``offset``; what was fetched is dropped."""
+        """Read on from ``offset``; prefetched batches are dropped."""
         self._drop()
         self.start = None
         self.position = self.fetch_offset = offset
@@ -79,7 +79,7 @@ class PartitionReader:
     def passed(self, offset: int) -> None:
         """Everything before an offset was taken, or holds no records for the caller.
 
-        Behind the last batch there may be what the broker has left out.
+        The broker may have omitted records after the last batch.
         """
         self.position = offset if self.batches else self.fetch_offset
 

@@ -2,13 +2,13 @@
 
 Rules:
     1. A partitioner is a function of (topic, key, partition count) and of its own small state; all
-       dice come from an injected ``random.Random``.
+       randomness comes from an injected ``random.Random``.
     2. An explicit partition given by the caller is never overruled: it does not come here at all.
     3. ``None`` and ``b""`` are different keys, except where the imitated client says otherwise.
     4. The result is always in ``range(partition_count)``.
 
-Keyed records of the three hashing partitioners agree, byte for byte, with the clients that they
-are named after, so that producers of both kinds can feed one topic during a migration.
+The three hashing partitioners place keys exactly as the clients that they are named after. So
+producers of both kinds can feed one topic during a migration.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ if TYPE_CHECKING:
 
 
 class Partitioner(Protocol):
-    """What a producer asks for each record without an explicit partition."""
+    """Chooses the partition of each record that has no explicit partition."""
 
     def partition(self, topic: str, key: bytes | None, partition_count: int, /) -> int:
         """Choose a partition in ``range(partition_count)``; ``partition_count`` is at least 1."""
         ...
 
     def batch_closed(self, topic: str, partition: int, /) -> None:
-        """Take note that a batch for this partition is full or due: a sticky choice moves on."""
+        """Record that a batch for this partition is full or due: a sticky choice moves on."""
         ...
 
 
@@ -144,7 +144,7 @@ class Crc32Partitioner:
         return zlib.crc32(key) % partition_count
 
     def batch_closed(self, topic: str, partition: int, /) -> None:
-        """Nothing to note: every record without a key is thrown anew."""
+        """Nothing to note: every record without a key gets its own random partition."""
 
 
 class RoundRobinPartitioner:
@@ -226,8 +226,8 @@ def chosen_alone(
 
     Args:
         choice: the partitioner, as for ``make_partitioner``.
-        key: of the record.
-        partition_count: of its topic.
+        key: the record's key.
+        partition_count: the number of partitions in its topic.
     """
     if callable(choice):
         return False  # a caller's function is asked once for each record, by one thread at a time
@@ -244,7 +244,7 @@ def make_partitioner(
     Args:
         choice: a name of ``PARTITIONERS``, or a function (topic, key, partition count) to a
             partition.
-        random: the dice of the sticky and random choices.
+        random: the randomness for the sticky and random choices.
 
     Raises:
         InvalidArgumentError: the name is not known.

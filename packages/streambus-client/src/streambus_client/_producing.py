@@ -1,4 +1,4 @@
-"""What both producers decide in the same way: places, sizes, batches, and failures nobody saw.
+"""The decisions that both producers share: partitions, sizes, batches, unreported failures.
 
 Pure, and not thread-safe: the shells hold their lock around every call.
 """
@@ -34,6 +34,7 @@ from streambus_client._sender import Sender
 from streambus_client._types import Headers, TopicPartition
 from streambus_client.errors import (
     BrokerError,
+    ClientClosedError,
     ClientError,
     InvalidArgumentError,
     OtherProcessError,
@@ -86,8 +87,8 @@ class ProducerCore:
     """Partitioner, accumulator and sender of one producer.
 
     Args:
-        session: of the client.
-        options: of the producer.
+        session: the client's session.
+        options: the producer's options.
 
     Attributes:
         bursts: the short way into open batches, by topic; see ``_burst``.
@@ -96,6 +97,7 @@ class ProducerCore:
 
     def __init__(self, session: Session, options: ProducerOptions) -> None:
         self.session = session
+        session.creates = True
         self.options = options
         self.partitioner = make_partitioner(options.partitioner, session.options.random)
         self.accumulator = Accumulator(
@@ -111,7 +113,7 @@ class ProducerCore:
         self.bursts: dict[str, Burst[Any] | Bursts[Any]] = {}
         self._unseen: list[PendingBatch] = []
         self.ack_timeout_ms = int(session.options.request_timeout_s * 1000)
-        self.new_sequencer: Callable[[float], Operation[Sequencer]] = partial(
+        self.new_sequencer: Callable[[float, float], Operation[Sequencer]] = partial(
             new_sequencer, session
         )
 
@@ -159,16 +161,16 @@ class ProducerCore:
         clock: Callable[[], float],
         lock: AbstractContextManager[Any],
     ) -> None:
-        """Let records follow the one that was just added the short way, if they come so fast.
+        """Open the fast path for the next records, if they arrive quickly enough.
 
         Args:
             batch: where it is.
             first: its future.
-            item_bytes: of its value, or its key if that is longer.
+            item_bytes: the size of its value, or its key if that is longer.
             key: its key.
             until: when its millisecond is over, in seconds of the clock.
             clock: monotonic, in seconds.
-            lock: of the client.
+            lock: the client's lock.
         """
         topic = batch.topic
         count = self.session.cluster.partition_count(topic) or 0
@@ -278,10 +280,23 @@ class ProducerCore:
         callbacks: list[Callable[[], None]] = []
         for batch in self.accumulator.drain():
             callbacks += batch.outcome.fail(error)
+        self.sender.abandoned()
         return callbacks
 
+    def close(self) -> list[Callable[[], None]]:
+        """Abandon the pending records of a closed producer, and log it. Returns callbacks."""
+        left = sum(batch.count for batch in self.accumulator.pending())
+        if left:
+            self.session.warn(
+                f"the producer was closed before {left} submitted record(s) were acknowledged; "
+                "they may be lost"
+            )
+        return self.abandon(
+            ClientClosedError("the producer was closed before the record was acknowledged")
+        )
+
     def leave_to_parent(self) -> None:
-        """End, in a forked child, the futures of what the parent will send. Nobody is called."""
+        """End, in a forked child, the futures of what the parent will send. No callback runs."""
         for batch in self.accumulator.drain():
             if not batch.outcome.done:
                 batch.outcome.fail(
@@ -373,9 +388,9 @@ class OneRecord(NamedTuple):
         encode: makes its batch; of an idempotent producer, under the number given.
         acks: as on the wire.
         timeout_ms: for the acknowledgement.
-        deadline: seconds.
+        deadline: when to give up, in seconds of the session's clock.
         retries_max: attempts after the first; None is without limit.
-        topic_id: of the topic as it was known when the record was first sent.
+        topic_id: the topic's id as known when the record was first sent.
     """
 
     where: TopicPartition
@@ -402,10 +417,10 @@ def send_numbered(
     """Send a record to its leader until the deadline, so that it is written once.
 
     Args:
-        session: of the client.
-        record: to be sent.
-        sequencer: nobody else uses it meanwhile. Whoever gives up restarts it.
-        stamp: under which it was sent already, with what end is not known; None for a new one.
+        session: the client's session.
+        record: the record to send.
+        sequencer: for this send alone. A caller that gives the record up must restart it.
+        stamp: the stamp of an earlier attempt with an unknown outcome; None for a first attempt.
 
     Returns:
         Its offset; -1 where it is written and the brokers do not remember its offset.
@@ -428,7 +443,7 @@ def send_numbered(
                 if error.code not in SEQUENCE_CODES:
                     raise
                 if session.cluster.topic_id(record.where.topic) != record.topic_id:
-                    uncertain = False  # what may be written is in a topic that was deleted since
+                    uncertain = False  # any earlier write went to a topic that is now deleted
                 verdict = judge(error.code, uncertain=uncertain)
                 if verdict is Verdict.WRITTEN:
                     return -1
@@ -465,8 +480,10 @@ def _send_batch(
     return answer.partitions[0].base_offset
 
 
-def new_sequencer(session: Session, deadline: float) -> Operation[Sequencer]:
-    """Have the cluster give a producer id.
+def new_sequencer(
+    session: Session, deadline: float, attempt_s_min: float = 0.0
+) -> Operation[Sequencer]:
+    """Request a producer id from the cluster; the timeouts are as in `ask_any`.
 
     Raises:
         ClientError: no broker gave one before the deadline, or it was refused for good.
@@ -474,7 +491,7 @@ def new_sequencer(session: Session, deadline: float) -> Operation[Sequencer]:
     request = InitProducerIdRequest(NO_PRODUCER.producer_id, NO_PRODUCER.producer_epoch)
     with Patience(session, "a producer id", deadline) as patience:
         while True:
-            answer, _ = yield from ask_any(session, request, deadline)
+            answer, _ = yield from ask_any(session, request, deadline, attempt_s_min)
             if not answer.error:
                 return Sequencer(answer.producer_id, answer.producer_epoch)
             failure = error_for(answer.error, "a producer id", answer.detail or "")

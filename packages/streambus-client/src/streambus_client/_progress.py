@@ -1,8 +1,8 @@
-"""What of a partition is finished, and so what can be committed. Pure.
+"""Which records of a partition are finished, and so can be committed. Pure.
 
-Records are handed out in the order of their offsets and finished in any order. What can be
-committed is the first offset that is not finished, and the ranges beyond it that are: whoever goes
-on there does not get those again.
+Records are handed out in the order of their offsets and finished in any order. A commit holds the
+first unfinished offset, and the finished ranges beyond it. The partition's next owner skips those
+ranges.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 UNKNOWN = -1
 """The position before the start of a partition was resolved to an offset."""
 RANGES_MAX = 500
-"""So many ranges are committed at most; what lies behind them would come again."""
+"""The most ranges in one commit; records in further ranges would be delivered again."""
 
 
 class Committable(NamedTuple):
@@ -53,7 +53,7 @@ class Progress:
         return bool(self._finished)
 
     def begin(self, offset: int) -> None:
-        """Go on elsewhere, maybe at an `UNKNOWN` place yet; what came before is forgotten."""
+        """Restart at another offset, which may be `UNKNOWN`; earlier progress is forgotten."""
         self.rewound = UNKNOWN < offset < self._committed.offset
         self.done_to = self.handed_to = offset
         self._finished = []
@@ -68,14 +68,14 @@ class Progress:
         self.handed_to = max(self.handed_to, stop)
 
     def after(self, spans: Iterable[tuple[int, int]]) -> Committable:
-        """What could be committed if these records were finished, too; nothing changes."""
+        """The commit that finishing these records would allow; changes nothing."""
         ahead = Progress(self.done_to, tuple(self._finished))
         for start, stop in spans:
             ahead.done(start, stop)
         return Committable(ahead.done_to, tuple(ahead._finished[:RANGES_MAX]))
 
     def go_back(self) -> int:
-        """What is not finished will be handed out again; return where that begins."""
+        """Rewind to the first unfinished record, and return its offset."""
         self.handed_to = self.done_to
         return self.done_to
 
@@ -110,7 +110,7 @@ class Progress:
             self.handed_to = max(self.handed_to, self.done_to)
 
     def committable(self) -> Committable | None:
-        """What to commit now; None where that is committed, or nothing is known yet."""
+        """The progress to commit; None if it is committed already or still unknown."""
         if self.done_to == UNKNOWN:
             return None
         now = Committable(self.done_to, tuple(self._finished[:RANGES_MAX]))

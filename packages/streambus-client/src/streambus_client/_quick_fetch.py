@@ -1,7 +1,7 @@
 """The fetch of one partition in as few steps as there are: its frame, prepared but for the offset.
 
-Whoever asks for one record at a time waits for every step, so these are measured against a bare TCP
-echo.
+A consumer that asks for one record at a time waits for every step, so these are measured against a
+bare TCP echo.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
 """Where one partition is read: at its leader, or at the replica that the leader preferred. Pure.
 
 Rules (KIP-392):
-    1. A consumer that says where it stands asks the leader first. What the leader prefers is read
-       from until the time is over, the partition has another leader epoch, or that replica fails or
-       refuses; then the leader is asked again.
-    2. After a failure the leader is asked for a while without saying where the consumer stands, so
-       that it serves by itself: else it would send the consumer back at once.
+    1. A consumer that names its rack asks the leader first. It reads from the preferred replica
+       until the time is over, the partition has another leader epoch, or that replica fails or
+       refuses. Then the leader is asked again.
+    2. After a failure the leader is asked for a while without the consumer's rack. Otherwise the
+       leader would send the consumer back at once.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class ReadPlace:
-    """See the module.
+    """The choice between one partition's leader and its preferred read replica.
 
     Args:
         backoff: how long the leader serves after a failure.

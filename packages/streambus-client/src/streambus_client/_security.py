@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import secrets
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from streambus_client.errors import InvalidArgumentError
+from streambus_client._arguments import check_function, text_of
+from streambus_client.errors import ConnectionLostError, InvalidArgumentError
 from streambus_protocol import AuthenticateRequest
 
 if TYPE_CHECKING:
@@ -19,16 +21,19 @@ if TYPE_CHECKING:
 
 PROFILE_VARIABLE = "STREAMBUS_PROFILE"
 DEFAULT_PROFILE = "default"
+_OFF = "off"
 AUTHORITY, CERTIFICATE, KEY = "ca.crt", "client.crt", "client.key"
 USER, PASSWORD, TOKEN = "username", "password", "token"
 _NONCE_BYTES = 24
+_log = logging.getLogger("streambus_client")
 
 
 @dataclass(frozen=True, slots=True)
 class Security:
-    """What a client needs for an encrypted cluster: whom it trusts, and how it proves who it is.
+    """The settings for an encrypted cluster: the trusted authority, and the client's credentials.
 
     It proves that by a certificate with its key, by a user's name and password, or by a token.
+    A running client takes renewed files over with its next connection.
 
     Attributes:
         authority: The file with the certificate of the cluster's authority, in PEM; brokers without
@@ -36,9 +41,11 @@ class Security:
         certificate: The file with the client's own certificate, in PEM.
         key: The file with its key.
         user: The name to log in with.
-        password: Of the user; a ``Path`` names a file that holds it, read anew for each login.
-        token: That somebody has signed whom the brokers believe (OAuth); a ``Path`` names a file as
-            for ``password``, and a function is called for each login.
+        password: The user's password; a ``Path`` names a file that holds it, read again for each
+            login.
+        token: An OAuth token from an issuer that the brokers trust. A ``Path`` names a file as for
+            ``password``, and a function is called for each login. If the function raises, the
+            connection fails, and the client retries it.
     """
 
     authority: str | os.PathLike[str] | None = None
@@ -49,6 +56,16 @@ class Security:
     token: str | os.PathLike[str] | Callable[[], str] = field(default="", repr=False)
 
     def __post_init__(self) -> None:
+        text_of("user", self.user)
+        for name in ("authority", "certificate", "key", "password", "token"):
+            value, is_secret = getattr(self, name), name in ("password", "token")
+            if isinstance(value, os.PathLike) or (isinstance(value, str) and not is_secret):
+                # Files are read again later, perhaps after the program has changed its directory.
+                object.__setattr__(self, name, Path(value).absolute())
+            elif name == "token" and callable(value):
+                check_function(name, value)
+            elif value is not None and not isinstance(value, str):
+                raise InvalidArgumentError(name, f"is {type(value).__name__}; use a str or a Path")
         if (self.certificate is None) != (self.key is None):
             raise InvalidArgumentError("security", "names a certificate without its key, or a key")
         if bool(self.user) != bool(self.password):
@@ -61,9 +78,9 @@ class Security:
         """Take the files that ``streambus security`` or ``streambus user`` has written.
 
         Args:
-            name: Of the profile, or the path of a folder with ``ca.crt`` and either ``client.crt``
-                and ``client.key``, or ``username`` and ``password``, or ``token``. Empty means
-                STREAMBUS_PROFILE, and ``default`` without that.
+            name: The profile's name, or the path of a folder with ``ca.crt`` and either
+                ``client.crt`` and ``client.key``, or ``username`` and ``password``, or ``token``.
+                Empty means STREAMBUS_PROFILE, and ``default`` without that.
 
         Raises:
             InvalidArgumentError: There is no such profile, or it cannot be read.
@@ -82,9 +99,23 @@ class Security:
             return cls(authority, token=folder / TOKEN)
         return cls(authority, folder / CERTIFICATE, folder / KEY)
 
+    @classmethod
+    def chosen(cls) -> Security | None:
+        """The profile that commands use: STREAMBUS_PROFILE, or ``default`` if it exists.
+
+        None connects without TLS; so does the name ``off``.
+
+        Raises:
+            InvalidArgumentError: The named profile does not exist.
+        """
+        name = os.environ.get(PROFILE_VARIABLE, "")
+        if name == _OFF or (not name and not cls.folder_of(DEFAULT_PROFILE).is_dir()):
+            return None
+        return cls.from_profile(name)
+
     @staticmethod
     def folder_of(name: str) -> Path:
-        """Where a profile is: below XDG_CONFIG_HOME, or ~/.config; a path stays what it is."""
+        """A profile's folder, below XDG_CONFIG_HOME or ~/.config; a path is returned unchanged."""
         if os.sep in name:
             return Path(name)
         home = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
@@ -96,11 +127,11 @@ class Security:
         Raises:
             InvalidArgumentError: One cannot be used.
         """
-        import ssl  # paid for by those who want it
+        import ssl  # only clients with TLS pay for this import
 
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        context.set_ecdh_curve("prime256v1")  # the one that brokers take: it spares a round trip
+        context.set_ecdh_curve("prime256v1")  # the brokers' curve: it saves a round trip
         try:
             if self.authority is None:
                 context.load_default_certs()
@@ -136,11 +167,12 @@ class Security:
         Raises:
             SaslError: The broker does not prove that it knows the user.
             InvalidArgumentError: The file of the password or of the token cannot be read.
+            ConnectionLostError: The token's function has raised.
         """
         if self.token:
             from streambus_protocol.sasl import OAUTHBEARER, write_bearer
 
-            token = self.token() if callable(self.token) else _value(self.token)
+            token = _fetch(self.token) if callable(self.token) else _value(self.token)
             answer = yield AuthenticateRequest(OAUTHBEARER, write_bearer(token))
             return answer.session_ms
         from streambus_protocol.sasl import PLUS, SCRAM_SHA_256, SaslError, ScramClient
@@ -158,6 +190,47 @@ class Security:
         answer = yield AuthenticateRequest(mechanism, client.final(answer.data))
         client.check(answer.data)
         return answer.session_ms
+
+
+class TlsFiles:
+    """The TLS context of one client, rebuilt when its files are renewed.
+
+    Raises:
+        InvalidArgumentError: A file cannot be used.
+    """
+
+    def __init__(self, security: Security) -> None:
+        self._security = security
+        self._loaded = self._stamps(), security.context()  # one attribute: threads share it
+
+    def context(self) -> ssl.SSLContext:
+        """The context for a new connection; the former one while the files do not fit together."""
+        stamps = self._stamps()
+        if stamps != self._loaded[0]:
+            try:
+                self._loaded = stamps, self._security.context()
+            except InvalidArgumentError as error:
+                _log.warning("the former certificates stay in use: %s", error)
+        return self._loaded[1]
+
+    def _stamps(self) -> list[tuple[int, int, int]]:
+        paths = (self._security.authority, self._security.certificate, self._security.key)
+        try:
+            found = [os.stat(path) for path in paths if path is not None]
+        except OSError:
+            return []
+        return [(each.st_ino, each.st_size, each.st_mtime_ns) for each in found]
+
+
+def _fetch(function: Callable[[], object]) -> str:
+    """Call the program's function for a token; its identity provider may be away for a moment."""
+    try:
+        token = function()
+    except Exception as error:
+        raise ConnectionLostError("the broker", f"the token function raised {error!r}") from error
+    if not isinstance(token, str):
+        raise InvalidArgumentError("token", f"returned {type(token).__name__}; return a str")
+    return token
 
 
 def _value(secret: str | os.PathLike[str]) -> str:

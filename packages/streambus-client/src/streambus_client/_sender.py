@@ -1,15 +1,15 @@
-"""What the background of a producer does: which batches leave now, and what an answer means.
+"""A producer's background decisions: which batches to send, and how to handle answers.
 
 Rules:
     1. Pure, and not thread-safe: the shell calls it under its lock, and calls the returned
        callbacks without it.
-    2. One request per broker is under way at a time; it carries a batch of every partition that is
+    2. One request per broker is in flight at a time; it carries a batch of every partition that is
        due and led there.
     3. A batch that was given out comes back exactly once, by ``succeeded`` or ``failed``.
     4. A batch ends with its offset, with the first error that is not retriable, or with
-       ``DeliveryTimedOutError`` at its deadline; nothing else ends it, so no future is lost.
-    5. A batch that is too large for its topic is divided and sent again (KIP-126): one record alone
-       is refused, and takes no other with it.
+       ``DeliveryTimedOutError`` at its deadline. Nothing else ends it, so no future is lost.
+    5. A batch that is too large for its topic is divided and sent again (KIP-126). A single
+       oversized record fails alone.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 
 Callbacks = list[Callable[[], None]]
 
-_LOOK_AROUND_S_MIN, _LOOK_AROUND_S_MAX = 0.1, 5.0
+_LOOK_AROUND_S = 0.1
 _PAUSE_S_MIN = 0.001
 _OVERDUE_PAUSE_S = 0.02
 _PER_PARTITION_BYTES = 300
@@ -91,8 +91,8 @@ class Sender:
 
     Args:
         session: for the cluster, the backoff and the options.
-        accumulator: of the same producer.
-        options: of the producer.
+        accumulator: the producer's accumulator.
+        options: the producer's options.
         choose: gives the partition for a topic, a key and the number of partitions.
 
     Attributes:
@@ -130,7 +130,7 @@ class Sender:
         return self.sequencer is not None and not self.sequencer.exhausted
 
     def nodes_due(self, now: float) -> set[int]:
-        """Brokers that have something to be sent and nothing under way."""
+        """Brokers with batches to send and no request in flight."""
         if not self._can_number:
             return set()
         nodes = {self._cluster.leader(where) for where in self._accumulator.sendable(now)}
@@ -148,10 +148,10 @@ class Sender:
         )
 
     def pause_s(self, now: float) -> float | None:
-        """How long whoever finds nothing to do now may wait, unless woken; None: until woken.
+        """How long an idle loop may sleep unless it is woken; None for no limit.
 
-        What is due and was not taken waits for a leader, a number or another answer, whose coming
-        wakes everybody; a leader that came to be known by another request is seen soon.
+        A due batch that was not taken waits for a leader, a producer id or an answer. Each of these
+        wakes all loops. A leader that another request has found is noticed soon.
         """
         due = self._accumulator.next_due(after=now)
         pause_s = None if due is None else max(due - now, _PAUSE_S_MIN)
@@ -159,14 +159,17 @@ class Sender:
             return _OVERDUE_PAUSE_S if pause_s is None else min(pause_s, _OVERDUE_PAUSE_S)
         return pause_s
 
-    def look_around_until(self, now: float) -> float:
-        """The deadline of a request for leaders or for a producer id: the next thing may be due."""
-        until = now + min(self._session.options.request_timeout_s, _LOOK_AROUND_S_MAX)
-        due = self._accumulator.next_due()
-        return until if due is None else min(until, max(due, now + _LOOK_AROUND_S_MIN))
+    def time_to_look(self, now: float) -> tuple[float, float]:
+        """The deadline of a request for leaders or a producer id, and the seconds of one attempt.
+
+        Retries end soon, because other batches may be due. An attempt that has begun lasts long
+        enough for a broker far away, unless a batch expires before.
+        """
+        attempt_s = min(self._session.attempt_s, self._accumulator.next_expiry() - now)
+        return now + _LOOK_AROUND_S, max(attempt_s, _LOOK_AROUND_S)
 
     def take(self, node_id: int, now: float) -> ProduceCall | None:
-        """Give out the next request for a broker; None if it has none now or one under way."""
+        """Give out the next request for a broker; None if it has none now or one in flight."""
         if node_id in self._busy or not self._can_number:
             return None
         if self._resting_until.get(node_id, 0.0) > now:
@@ -207,7 +210,7 @@ class Sender:
     def look(self, call: ProduceCall) -> Look | None:
         """How to find out, while the answer is overdue, whether it need not be waited for.
 
-        None where only the answer tells what became of the batches.
+        None if only the answer can reveal the batches' outcome.
         """
         address = self._cluster.brokers.get(call.node_id)
         if address is None or self._options.retries_max == 0:
@@ -230,6 +233,10 @@ class Sender:
         """A batch of a call that was not sent yet cannot be encoded: it ends here."""
         call.batches.remove(batch)
         return self._give_up(batch, error)
+
+    def abandoned(self) -> None:
+        """Every batch has ended: no broker has to answer before it is sent another."""
+        self._busy.clear()
 
     def given_back(self, call: ProduceCall) -> None:
         """A call that became empty before it was sent is over."""
@@ -271,6 +278,11 @@ class Sender:
             elif result.error == ErrorCode.MESSAGE_TOO_LARGE and batch.count > 1:
                 self._restart(batch)
                 self._accumulator.divide(batch)
+            elif result.error == ErrorCode.MISSING_KEY and batch.keys_differ:
+                self._restart(batch)
+                keyed, keyless = batch.without_keyless()
+                self._accumulator.replace(batch, keyed)
+                callbacks += keyless.fail(error)
             elif result.error in SEQUENCE_CODES and batch.stamp is not None:
                 callbacks += self._refused_for_its_number(batch, result.error, error, now)
             else:
@@ -298,7 +310,7 @@ class Sender:
         """Metadata of these topics was asked for; what still has no leader waits, or ends.
 
         Args:
-            topics: those that were asked about.
+            topics: the topics whose metadata was requested.
             failure: why there was no answer; None if there was one.
             now: seconds.
         """
@@ -328,6 +340,7 @@ class Sender:
             batch = self._accumulator.withdraw(where)
             self._restart(batch)
             callbacks += move(batch, self._accumulator, choose, gone)
+        self._accumulator.close_all()  # the records have lingered already, and a flush may wait
         return callbacks
 
     def _why_leaderless(self, where: TopicPartition) -> ClientError:
@@ -389,10 +402,14 @@ class Sender:
         self, batch: PendingBatch, code: int, error: ClientError, now: float
     ) -> Callbacks:
         if self._cluster.topic_id(batch.topic) != batch.topic_id:
-            batch.uncertain = False  # what may be written is in a topic that was deleted since
+            batch.uncertain = False  # any earlier write went to a topic that is now deleted
         verdict = judge(code, uncertain=batch.uncertain)
         if verdict is Verdict.WRITTEN:
             return self._accumulator.acknowledge(batch, -1)
+        if batch.flags:
+            lost = "the partition lacks earlier records of this transaction; was it re-created?"
+            where = f"{batch.topic}[{batch.partition}]"
+            return self._give_up(batch, error_for(ErrorCode.TRANSACTION_ENDED, where, lost))
         if verdict is Verdict.UNKNOWN:
             return self._give_up(batch, error)
         self._restart(batch, code)
@@ -404,11 +421,13 @@ class Sender:
         return self._accumulator.fail(batch, error)
 
     def _restart(self, batch: PendingBatch, code: int = ErrorCode.NONE) -> None:
-        """Number a partition anew from this batch on; those behind it may have numbers already."""
+        """Renumber a partition from this batch on; later batches may have numbers already."""
         if batch.stamp is None or self.sequencer is None:
             return
         where = TopicPartition(batch.topic, batch.partition)
-        if batch.stamp.producer_id == self.sequencer.producer_id:
+        if self.sequencer.flags:
+            self.sequencer.rewind(where, batch.stamp)
+        elif batch.stamp.producer_id == self.sequencer.producer_id:
             self.sequencer.refused(where, code)
         else:  # the refusal says nothing of the id that came after it
             self.sequencer.restart(where)

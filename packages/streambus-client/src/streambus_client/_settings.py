@@ -19,11 +19,13 @@ def config_text(config: Mapping[str, object] | None) -> dict[str, str]:
     return {name: setting_text(value) for name, value in settings_of(config).items()}
 
 
-def alteration_text(config: Mapping[str, object | None] | None) -> dict[str, str | None]:
+def alteration_text(
+    config: Mapping[str, object | None] | None, argument: str = "config"
+) -> dict[str, str | None]:
     """As ``config_text``; None stays, and means the default."""
     return {
         name: None if value is None else setting_text(value)
-        for name, value in settings_of(config).items()
+        for name, value in settings_of(config, argument).items()
     }
 
 

@@ -1,7 +1,7 @@
 """Socket options of both shells: a dead connection ends soon, and by itself.
 
-A firewall, a NAT or a load balancer forgets idle connections without a word. Probes keep them
-known, and end those that are not. Bytes that nobody acknowledges end a connection after
+A firewall, a NAT or a load balancer forgets idle connections without a word. Keepalive probes
+prevent that, and detect dead connections. Bytes that nobody acknowledges end a connection after
 `UNACKNOWLEDGED_S`.
 """
 
@@ -14,11 +14,31 @@ import socket
 IDLE_S, INTERVAL_S, PROBES = 30, 10, 3
 UNACKNOWLEDGED_S = 10
 
+_ALERTS = {
+    "CERTIFICATE_EXPIRED": "it has ended; `streambus security renew`, where ca.key is, makes a new"
+    " one of an administrator, and `issue` one of another user",
+    "UNKNOWN_CA": "another authority has signed it; `streambus security issue`, on the machine with"
+    " this cluster's ca.key, issues a valid one",
+}
+"""A broker's TLS alerts about a client's certificate (RFC 8446, 6.2)."""
+_OTHER_AUTHORITY = "; the ca.crt that the client has is old, or another cluster's"
+_OTHER_NAME = (
+    "; use a name or an address that it has, or have `streambus security issue NUMBER@NAME` make"
+    " one for this name"
+)
+_CURES = {
+    9: "; is a clock wrong?",
+    10: "; `streambus security renew` on the broker's machine makes a new one",
+    **dict.fromkeys((18, 19, 20, 21), _OTHER_AUTHORITY),
+    **dict.fromkeys((62, 64), _OTHER_NAME),
+}
+"""Remedies, by OpenSSL's X509_V_ERR_... numbers."""
+
 NO_TLS = "the broker closed it during the TLS handshake: it may speak without TLS, or be full"
 
 
 def prepare(connected: socket.socket) -> None:
-    """Set what this system knows of these options."""
+    """Set the socket options that this system supports."""
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in (
@@ -45,8 +65,37 @@ def reason_of(error: OSError) -> str:
 
 def tls_reason(error: OSError) -> str:
     """Why TLS failed; takes an ``ssl.SSLError``."""
-    refused = getattr(error, "verify_message", "")
-    if refused:
-        return f"the broker's certificate is refused: {refused}"
     reason = str(getattr(error, "reason", "") or error)
-    return f"TLS failed: {reason.lower().replace('_', ' ')}"
+    return _refusal(error) or f"TLS failed: {reason.lower().replace('_', ' ')}"
+
+
+def refusal_in(error: BaseException | None) -> str:
+    """Why a certificate was refused, and what helps; empty where none was.
+
+    Args:
+        error: the connection's error; its causes are checked, too.
+    """
+    while error is not None:
+        refused = _refusal(error)
+        if refused:
+            return refused
+        error = error.__cause__ or error.__context__
+    return ""
+
+
+def _refusal(error: BaseException) -> str:
+    """As `refusal_in`, of one error; without importing ssl, which takes its time."""
+    problem = getattr(error, "verify_message", "")
+    if problem:
+        cure = _CURES.get(error.verify_code, "")  # type: ignore[attr-defined]  # of a SSLCertVerificationError
+        return f"the broker's certificate is refused: {problem}{cure}"
+    reason = str(getattr(error, "reason", ""))
+    if not hasattr(error, "library") or "_ALERT_" not in reason:
+        return ""
+    alert = reason.partition("_ALERT_")[2]
+    if alert in _ALERTS:
+        return f"the broker refuses the client's certificate: {_ALERTS[alert]}"
+    if "CERTIFICATE" in alert:
+        problem = alert.lower().replace("_", " ")
+        return f"the broker refuses the client's certificate: {problem}"
+    return ""

@@ -1,4 +1,4 @@
-"""Hands out what was fetched: a batch, some records, or one, the partitions in turns. Pure.
+"""Hands out fetched records: a batch, some records, or one, the partitions in turns. Pure.
 
 A batch is opened, and its checksum verified, when its records are taken. Control batches hold none:
 the position moves on behind them, so that it reaches the end of the log.
@@ -28,10 +28,10 @@ class _Run(NamedTuple):
     """Records that a caller goes through without a call for each.
 
     Attributes:
-        reader: of their partition.
+        reader: the reader of their partition.
         batch: where they are from.
         first: index of the first one there.
-        records: all of them; those that are cut off the end are not handed out.
+        records: the run's records; records cut off the end are not delivered.
         iterator: over ``records``: knows how many are left.
     """
 
@@ -43,11 +43,12 @@ class _Run(NamedTuple):
 
 
 class Taking:
-    """What callers take from the readers of one consumer; `Fetcher` fills them.
+    """Delivers records from one consumer's readers, which `Fetcher` fills.
 
     Attributes:
-        undo: readers with their positions before the present call: what a call has taken that is
-            cut off by an exception will be taken again.
+        undo: readers with their positions before the present call. If an exception interrupts the
+            call, its records are taken again.
+        run: records that are being handed out one by one; None for none.
     """
 
     def __init__(self) -> None:
@@ -55,7 +56,7 @@ class Taking:
         self._turn: deque[PartitionReader] = deque()
         self._open: tuple[PartitionReader, int, OpenBatch] | None = None
         self._failure: ClientError | None = None
-        self._run: _Run | None = None
+        self.run: _Run | None = None
         self.undo: list[tuple[PartitionReader, int]] = []
 
     @property
@@ -64,7 +65,7 @@ class Taking:
         return self._readers
 
     def raise_failure(self) -> None:
-        """Raise, once, what reading cannot go on from without the caller's decision."""
+        """Raise, once, an error that needs the caller's decision before reading can continue."""
         failure, self._failure = self._failure, None
         if failure is not None:
             raise failure
@@ -76,7 +77,7 @@ class Taking:
         return any(reader.batches and not reader.paused for reader in self._turn)
 
     def take_columns(self) -> RecordColumns | None:
-        """The next batch, or what is left of one; None if nothing is there.
+        """The next batch, or the rest of one; None if nothing is there.
 
         Raises:
             ProtocolViolationError: a batch is damaged; its partition stays where it is.
@@ -121,15 +122,15 @@ class Taking:
         reader, batch = opened
         records = batch.ahead(reader.where)
         iterator = iter(records)
-        self._run = _Run(reader, batch, batch.index, records, iterator)
+        self.run = _Run(reader, batch, batch.index, records, iterator)
         return iterator
 
     def end_run(self) -> None:
-        """Have the run under way hand out no further record, and note where the caller is.
+        """Stop the current run's deliveries, and record the caller's position.
 
         Every call of the caller begins with it. It can be repeated where it was cut off.
         """
-        run = self._run
+        run = self.run
         if run is None:
             return
         reader, batch, first, records, iterator = run
@@ -138,7 +139,7 @@ class Taking:
         if self._open is not None and self._open[2] is batch:
             batch.index = first + seen
             self._settle(reader, batch)
-        self._run = None
+        self.run = None
 
     def _settle(self, reader: PartitionReader, batch: OpenBatch) -> None:
         """Note where the caller is after a part of the open batch."""

@@ -1,7 +1,7 @@
 """OpenTelemetry: a span around each send, its context in the frame and in the record's headers.
 
-Only where ``tracing=True`` asks for it. The frame tells the broker, the record header
-``traceparent`` (W3C Trace Context) tells whoever reads the record, at whatever time.
+Only where ``tracing=True`` asks for it. The frame carries the context to the broker. The record
+header ``traceparent`` (W3C Trace Context) carries it to consumers.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
     from streambus_client._types import Headers
 
 frame_context: ContextVar[bytes] = ContextVar("streambus_frame_context", default=b"")
-"""What precedes the body of the requests that are sent now: a trace context, or nothing."""
+"""The trace context that precedes the body of current requests; may be empty."""
 
 
 class Tracing:
-    """What a producer with ``tracing=True`` does beside its work.
+    """The spans and trace contexts of a producer with ``tracing=True``.
 
     Raises:
         InvalidArgumentError: opentelemetry-api is not installed.

@@ -31,8 +31,8 @@ class TransactionInfo:
         client: the address that its first records came from.
         began_ms: when it wrote first, milliseconds since 1970-01-01 UTC.
         expires_ms: how long until it is aborted, in ms; None once it has ended.
-        partitions: those that it has written to; of one that has ended, those that have not been
-            told yet.
+        partitions: the partitions that it has written to; after its end, the partitions that still
+            lack the marker.
     """
 
     transaction_id: int
@@ -57,7 +57,7 @@ def list_transactions(session: Session, deadline: float) -> Operation[list[Trans
 def describe_transaction(
     session: Session, number: int, deadline: float
 ) -> Operation[TransactionInfo]:
-    """One transaction, also one that has ended within the last hour.
+    """Describe a transaction that is open, or that ended within the last hour.
 
     Raises:
         TransactionNotFoundError: its coordinator knows of none with this number.

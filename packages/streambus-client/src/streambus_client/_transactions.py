@@ -2,11 +2,11 @@
 
 Rules:
     1. Records are gathered, and leave when a batch is full or the transaction ends. So a short
-       transaction is open at the brokers for a moment only, and one that is abandoned early costs
-       nothing there.
-    2. A transaction has an id of its own, which all its batches carry. What comes late cannot get
-       into another one.
-    3. It is committed only when every record is acknowledged by all replicas. One that is not
+       transaction is open at the brokers for a moment only. A transaction that is abandoned early
+       costs nothing there.
+    2. A transaction has an id of its own, which all its batches carry. A late batch cannot end up
+       in another transaction.
+    3. It is committed only when every record is acknowledged by all replicas. A record that fails
        aborts it.
     4. Offsets of a group are committed with it, by the coordinator of both. While a transaction is
        open, nothing that its consumer hands out is committed in another way.
@@ -25,6 +25,7 @@ from streambus_client._types import TopicPartition
 from streambus_client.errors import (
     BrokerError,
     BrokerUnreachableError,
+    CertificateRefusedError,
     ClientError,
     PartitionLostError,
     TransactionAbortedError,
@@ -59,7 +60,7 @@ class Consumed(NamedTuple):
 
     Attributes:
         group: its name; empty without one.
-        member_id: of the member.
+        member_id: the member's id.
         claims: an offset for each partition.
     """
 
@@ -84,11 +85,13 @@ def transactional(options: ProducerOptions) -> ProducerOptions:
 
 
 class TransactionCore:
-    """See the module. Not thread-safe: the shells hold a lock.
+    """The state of one producer's consecutive transactions.
+
+    Not thread-safe: the shells hold a lock.
 
     Args:
-        session: of the client that sends the records.
-        core: of the same client.
+        session: the session of the client that sends the records.
+        core: that client's producer core.
         delivery_timeout_s: from the end of a transaction to its failure, retries included.
 
     Attributes:
@@ -104,6 +107,7 @@ class TransactionCore:
         self._coordinator = self._home
         self._producer_id: int | None = None
         self._count = 0
+        self._commit_sent = False
         self._sequencer: Sequencer | None = None
         core.new_sequencer = self._new_sequencer
 
@@ -120,7 +124,7 @@ class TransactionCore:
             raise TransactionStateError(
                 "this producer has an open transaction: end it first, or open another producer"
             )
-        self.is_open = True
+        self.is_open, self._commit_sent = True, False
         self._coordinator = coordination_partition(group) if group else self._home
         self._sequencer = self._core.sender.sequencer = None
         where = TopicPartition(COORDINATION_TOPIC, self._coordinator)
@@ -137,23 +141,21 @@ class TransactionCore:
         self._sequencer = self._core.sender.sequencer = Sequencer(number, flags=_TRANSACTIONAL)
         return self._sequencer
 
-    def _new_sequencer(self, deadline: float) -> Operation[Sequencer]:
+    def _new_sequencer(self, deadline: float, attempt_s_min: float = 0.0) -> Operation[Sequencer]:
         """Get the numbers of this transaction.
 
         Raises:
-            TransactionAbortedError: it has some, and they cannot go on.
-            ClientError: nobody has given an id, or the coordinator is not known.
+            ClientError: no broker has assigned an id, or the coordinator is not known.
         """
         if self._sequencer is not None:
-            if not self._sequencer.exhausted:
-                return self._sequencer
-            raise ClientError("the numbers of this transaction cannot go on")
+            return self._sequencer
         if not self._has_id():
-            known = yield from new_sequencer(self._session, deadline)
+            known = yield from new_sequencer(self._session, deadline, attempt_s_min)
             self._producer_id, self._count = known.producer_id, 0
         # Asking has the coordinators' log made, without which no record is taken.
         where = TopicPartition(COORDINATION_TOPIC, self._coordinator)
-        yield from leader(self._session, where, deadline)
+        until = max(deadline, self._session.clock() + attempt_s_min)
+        yield from leader(self._session, where, until)
         return self._take_id()
 
     def deadline(self) -> float:
@@ -169,26 +171,34 @@ class TransactionCore:
         Raises:
             TransactionAbortedError: it was aborted meanwhile.
             PartitionLostError: others read a partition that it has read from.
-            TransactionUncertainError: nobody has answered.
+            TransactionUncertainError: the coordinator has not answered.
             ClientError: it was refused. In all cases but the last but one it is not committed.
         """
         if not self._has_written and not consumed.claims:
             return
         if self._sequencer is None:
             yield from self._new_sequencer(deadline)
+        self._commit_sent = True
         try:
             yield from self._end(consumed, deadline, commit=True)
         except NO_ANSWER as error:
-            raise _uncertain(error) from error
-        except BrokerUnreachableError as error:
-            raise _uncertain(error) from error
+            raise uncertain(error) from error
+        except (BrokerUnreachableError, CertificateRefusedError) as error:
+            raise uncertain(error) from error
         except BrokerError as error:
             if error.retriable:  # an earlier attempt may have been carried out
-                raise _uncertain(error) from error
+                raise uncertain(error) from error
             raise
 
+    def may_be_committed(self, error: BaseException | None) -> bool:
+        """Whether the coordinator may have committed, although the block ended with this error."""
+        refused = isinstance(error, ClientError) and not isinstance(
+            error, TransactionUncertainError
+        )
+        return self._commit_sent and not refused
+
     def abort(self) -> Operation[None]:
-        """Abort; where nobody can be told, the coordinator does it later."""
+        """Abort; if the coordinator is unreachable, it aborts the transaction later by itself."""
         if self._has_written:
             with suppress(ClientError):
                 yield from self._end(NOTHING, self._session.clock() + ABORT_S, commit=False)
@@ -214,17 +224,11 @@ class TransactionCore:
         )  # fmt: skip
 
 
-def _uncertain(error: ClientError) -> TransactionUncertainError:
+def uncertain(error: ClientError) -> TransactionUncertainError:
+    """The error for a commit that was sent and not answered."""
     return TransactionUncertainError(
         f"whether the transaction is committed is not known, as nobody has answered: {error}"
     )
-
-
-def is_uncertain(error: BaseException | None) -> bool:
-    """Whether a transaction may be committed though committing it failed so, or was cut off."""
-    if error is None:
-        return False
-    return isinstance(error, TransactionUncertainError) or not isinstance(error, Exception)
 
 
 def repeats(error: BaseException) -> bool:

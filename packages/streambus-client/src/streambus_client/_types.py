@@ -26,12 +26,12 @@ class TopicPartition(NamedTuple):
 
 
 class RecordMetadata(NamedTuple):
-    """Where an acknowledged record is.
+    """The position of an acknowledged record.
 
     Attributes:
         topic: the topic it was sent to.
         partition: the partition that was chosen.
-        offset: its offset; -1 with ``acks=0``, where nobody answers.
+        offset: its offset; -1 with ``acks=0``, which gets no answer.
         timestamp_ms: its timestamp, milliseconds since 1970-01-01 UTC.
     """
 
@@ -42,12 +42,12 @@ class RecordMetadata(NamedTuple):
 
 
 class RecordRange(NamedTuple):
-    """Where a run of records that were submitted together is.
+    """The position of a run of records that were submitted together.
 
     Attributes:
         topic: the topic.
         partition: the partition.
-        first_offset: of the first of them; -1 with ``acks=0``.
+        first_offset: the offset of the first record; -1 with ``acks=0``.
         record_count: how many, at consecutive offsets.
     """
 
@@ -61,8 +61,8 @@ class Record(NamedTuple):
     """One consumed record.
 
     Attributes:
-        topic: where it came from.
-        partition: the same.
+        topic: the topic that it was read from.
+        partition: the partition that it was read from.
         offset: its position in the partition.
         timestamp_ms: milliseconds since 1970-01-01 UTC.
         key: None is no key, which differs from an empty one.
@@ -83,13 +83,13 @@ class RecordColumns(NamedTuple):
     """A batch of consumed records, a column each; all columns have the same length.
 
     Attributes:
-        topic: where they came from.
-        partition: the same.
+        topic: the topic that they were read from.
+        partition: the partition that they were read from.
         offsets: ascending; a range where they are consecutive.
         timestamps_ms: milliseconds since 1970-01-01 UTC.
-        keys: as in ``Record``.
-        values: as in ``Record``.
-        headers: as in ``Record``, or None where no record has any.
+        keys: each record's key, as in ``Record``.
+        values: each record's value, as in ``Record``.
+        headers: each record's headers, as in ``Record``, or None where no record has any.
     """
 
     topic: str
@@ -131,7 +131,7 @@ class BrokerInfo:
 
 @dataclass(frozen=True, slots=True)
 class ComponentStatus:
-    """How one part of a broker is: ``ok``, ``degraded`` or ``failed``, and why."""
+    """The health of one part of a broker: ``ok``, ``degraded`` or ``failed``, and why."""
 
     name: str
     status: str
@@ -140,16 +140,17 @@ class ComponentStatus:
 
 @dataclass(frozen=True, slots=True)
 class BrokerHealth:
-    """How one broker is, in its own words.
+    """The health that one broker reports.
 
     Attributes:
-        node_id: which broker.
-        live: it answers.
-        ready: it serves.
-        uptime_ms: since it started.
+        node_id: the broker's id.
+        live: whether it answers.
+        ready: whether it is ready to serve clients.
+        uptime_ms: the time since it started.
         components: its parts.
-        circuit: how this client stands to it: ``closed`` (requests go there), ``open`` (it kept
-            failing, and is left alone for a moment) or ``half_open`` (one request is tried).
+        circuit: this client's circuit breaker for it: ``closed`` (requests go there), ``open`` (it
+            kept failing, and is left alone for a moment) or ``half_open`` (one request is tried).
+        release: the version that it runs; empty where it does not say.
     """
 
     node_id: int
@@ -158,16 +159,17 @@ class BrokerHealth:
     uptime_ms: int
     components: tuple[ComponentStatus, ...]
     circuit: CircuitState = "closed"
+    release: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class ClientHealth:
-    """How a client stands to its brokers, as it knows without asking them.
+    """A client's own view of its brokers; no request is sent for it.
 
     Attributes:
-        brokers: those that it has trouble with, and how it goes on with each.
-        waiting: what it waits for longer than it should, and why; the longest first.
-        buffered_bytes: of a producer: submitted, and not acknowledged yet.
+        brokers: the circuit breakers of the brokers that are failing.
+        waiting: the client's overdue waits with their reasons, the longest first.
+        buffered_bytes: bytes that a producer has submitted and that are not acknowledged yet.
     """
 
     brokers: tuple[BrokerCircuit, ...]
@@ -187,9 +189,9 @@ class ClusterInfo:
     Attributes:
         cluster_id: which cluster this is.
         controller: node id of the controller; -1 where none is known.
-        brokers: those that are alive, by node id.
+        brokers: the live brokers, by node id.
         topic_count: how many topics there are.
-        partition_count: partitions of all of them.
+        partition_count: the number of partitions in all topics.
         offline: partitions without a leader: neither written nor read at the moment.
         under_replicated: partitions with fewer replicas in sync than assigned.
     """
@@ -217,7 +219,7 @@ class PartitionInfo:
         leader: node id of the leader; -1 where there is none at the moment.
         leader_epoch: grows with every change of leader.
         replicas: node ids that hold it.
-        in_sync: those of them that have everything.
+        in_sync: node ids of the in-sync replicas.
         earliest: offset of the first record kept.
         latest: offset that the next record will get.
     """
@@ -237,7 +239,7 @@ class TopicDescription:
 
     Attributes:
         name: its name.
-        partitions: by number.
+        partitions: its partitions, ordered by number.
         config: the settings that apply, as text.
         config_sources: for each of them ``topic``, ``broker`` or ``default``.
         replication_factor: replicas of each partition.
@@ -267,7 +269,7 @@ class PartitionOffsets:
         partition: its number.
         earliest: offset of the first record kept.
         latest: offset that the next record will get.
-        at_time: offset of the first record at or after the time asked for; None where no time was
+        at_time: offset of the first record at or after the time asked for. None if no time was
             asked for, ``latest`` where there is no such record.
     """
 

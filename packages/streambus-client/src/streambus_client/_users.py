@@ -1,11 +1,13 @@
-"""Who may log in with a password: operations of the administrator, as in `_operations`."""
+"""Users and their passwords: operations of the administrator, as in `_operations`."""
 
 from __future__ import annotations
 
 import secrets
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_client._admin_operations import at_controller
+from streambus_client._arguments import INT_64_MAX, duration, node_of, text_of
 from streambus_client.errors import InvalidArgumentError
 from streambus_protocol import AlterUserRequest, NewTokenRequest, PasswordKeys
 
@@ -17,12 +19,12 @@ _SALT_BYTES = 16
 
 
 class User(NamedTuple):
-    """Somebody who can log in, or was granted something.
+    """A user who has a password or grants.
 
     Attributes:
         name: The name.
         has_password: Whether there is a password; else the user shows a certificate.
-        grants: What the user may do, as in ``write orders.*``.
+        grants: The user's grants, such as ``write orders.*``.
     """
 
     name: str
@@ -40,8 +42,9 @@ def alter_user(
 ) -> Operation[list[User]]:
     """Change a user, and give all of them.
 
-    The password stays here: brokers get what checks it. To make that takes some milliseconds.
+    The password stays here: brokers get its SCRAM keys. Deriving them takes some milliseconds.
     """
+    user = text_of("user", user)
     keys = () if password is None else _keys_of(password)
     request = AlterUserRequest(action, user, keys)
     answer = yield from at_controller(session, request, "users", _code, deadline)
@@ -49,10 +52,14 @@ def alter_user(
 
 
 def new_join_token(
-    session: Session, brokers: tuple[int, ...], lasts_s: float, deadline: float
+    session: Session, brokers: Iterable[int], lasts_s: float, deadline: float
 ) -> Operation[str]:
     """Make a token for new brokers."""
-    request = NewTokenRequest(brokers, int(lasts_s * 1000))
+    if not isinstance(brokers, Iterable):
+        raise InvalidArgumentError("brokers", f"is {brokers!r}; use a list of node ids")
+    numbers = tuple(map(node_of, brokers))
+    lasts_ms = min(duration("lasts_s", lasts_s) * 1000, INT_64_MAX)
+    request = NewTokenRequest(numbers, int(lasts_ms))
     answer = yield from at_controller(session, request, "token", _code, deadline)
     return str(answer.token)
 

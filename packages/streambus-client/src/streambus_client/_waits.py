@@ -1,4 +1,4 @@
-"""What a client waits for longer than it should, and why: for the log and for ``health``. Pure."""
+"""A client's overdue waits and their reasons, for the log and for ``health``. Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
 SAY_AFTER_S = 1.0
 _REPEAT_FACTOR = 5.0
-"""What lasts is told of again after 5 s, 25 s, and so on."""
+"""A wait that lasts is logged again after 5 s, 25 s, and so on."""
 
 
 class Waiting(NamedTuple):
@@ -36,7 +36,7 @@ class _Wait:
 
 
 class Waits:
-    """See the module.
+    """Tracks and logs a client's long waits.
 
     Args:
         clock: seconds, monotonic.
@@ -53,10 +53,10 @@ class Waits:
         return bool(self._waits)
 
     def note(self, what: str, reason: object, began: float | None = None) -> None:
-        """An attempt failed, or something is overdue, and the client goes on waiting.
+        """Record a failed attempt or an overdue answer for which the client keeps waiting.
 
         Args:
-            what: see ``Waiting``; what is noted again under the same words is one wait.
+            what: see ``Waiting``; calls with the same text are one wait.
             reason: the failure.
             began: when the first attempt did; now by default.
         """

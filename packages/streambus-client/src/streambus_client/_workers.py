@@ -3,7 +3,8 @@
 Rules:
     1. Records of one *lane* are handled one after the other, in their order. A lane is a key of a
        partition, or a whole partition, or a single record.
-    2. A record that is to be tried again keeps its lane: what is behind it waits, others go on.
+    2. A record that awaits a retry keeps its lane: later records of that lane wait, other lanes
+       continue.
 
 Whatever becomes ready is returned, and the shell gives it to its workers. They skip records whose
 partition has gone meanwhile: others get those.
@@ -13,7 +14,10 @@ from __future__ import annotations
 
 import heapq
 from collections import deque
+from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_client.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterable
@@ -31,8 +35,8 @@ class Task:
 
     Attributes:
         record: The record.
-        claim: Its partition's.
-        lane: What it is in order with.
+        claim: The claim on its partition.
+        lane: The key of its lane: records of one lane are handled in order.
         failures: How often its handler has raised.
     """
 
@@ -46,7 +50,7 @@ class Task:
 
 
 class _Later(NamedTuple):
-    """A task that is to be tried again at this time; ``number`` tells equal times apart."""
+    """A task scheduled for a retry; ``number`` orders equal times."""
 
     at: float
     number: int
@@ -57,8 +61,8 @@ class Workers:
     """The records that were taken and are not finished.
 
     Args:
-        count: Workers.
-        order: What waits for each other.
+        count: The number of workers.
+        order: Which records wait for each other.
         retry: How often, and after how long, a record is tried again; None for never.
 
     Attributes:
@@ -80,7 +84,7 @@ class Workers:
         return max(self._window - self.open_count, 0)
 
     def add(self, records: Iterable[tuple[Record, Claim]]) -> list[Task]:
-        """Take records, in their order; give those that nothing is before."""
+        """Queue records in order; return the records that are first in their lanes."""
         ready = []
         for record, claim in records:
             task = Task(record, claim, self._lane(record, claim))
@@ -121,15 +125,36 @@ class Workers:
         return True
 
     def due(self, now: float) -> list[Task]:
-        """The records that are to be tried again by now."""
+        """The records whose retry is due."""
         found = []
         while self._later and self._later[0].at <= now:
             found.append(heapq.heappop(self._later).task)
         return found
 
     def next_due(self) -> float | None:
-        """When a record is to be tried again first, in seconds."""
+        """The time of the next retry, in seconds."""
         return self._later[0].at if self._later else None
+
+
+def busy_running() -> InvalidArgumentError:
+    """The error for a call that would take the consumer's records or connections from ``run``."""
+    return InvalidArgumentError("run", "is under way: stop it first, or use another consumer")
+
+
+def check_start(topics: Iterable[str], dead_letters: str | None, *, running: bool) -> None:
+    """Refuse a ``run`` beside another one, or one that would read its own dead letters.
+
+    Raises:
+        InvalidArgumentError: in both cases.
+    """
+    if running:
+        raise busy_running()
+    if dead_letters is not None and any(fnmatchcase(dead_letters, each) for each in topics):
+        raise InvalidArgumentError(
+            "dead_letters",
+            f"is {dead_letters!r}, which this consumer reads: a failing record would circle for "
+            "ever; use another topic",
+        )
 
 
 def dead_letter_headers(task: Task, error: BaseException) -> list[tuple[str, bytes | None]]:
@@ -142,4 +167,7 @@ def dead_letter_headers(task: Task, error: BaseException) -> list[tuple[str, byt
         "streambus.attempts": str(task.failures),
         "streambus.error": f"{type(error).__name__}: {error}"[:1000],
     }
-    return [*record.headers, *((name, text.encode()) for name, text in why.items())]
+    return [
+        *record.headers,
+        *((name, text.encode(errors="backslashreplace")) for name, text in why.items()),
+    ]

@@ -1,14 +1,14 @@
 """Every error that this package raises, below one root.
 
-What a broker answers travels as an ``ErrorCode``; ``error_for`` turns it into the typed error whose
-name says what happened. ``retriable`` tells whether the same call may succeed later without
-anybody changing anything: the clients try those again by themselves until their deadline, so a
-retriable error reaches a caller only when time ran out.
+A broker answers with an ``ErrorCode``, which ``error_for`` turns into a typed error. ``retriable``
+tells whether the same call may succeed later without intervention. Clients retry such errors until
+their deadline, so a retriable error reaches a caller only when time ran out.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import copyreg
+from typing import TYPE_CHECKING, Any
 
 from streambus_protocol import ErrorCode
 
@@ -19,15 +19,19 @@ if TYPE_CHECKING:
 
 
 class ClientError(Exception):
-    """The root.
+    """The base class of all client errors.
 
     Attributes:
-        code: what the broker answered, or None where the error arose on this side.
+        code: the broker's error code, or None if the error arose in the client.
         retriable: whether the same call may succeed later as it is.
     """
 
     code: ErrorCode | None = None
     retriable: bool = False
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle the message and the attributes, so that the error can cross processes."""
+        return copyreg.__newobj__, (type(self), *self.args), self.__dict__  # type: ignore[attr-defined]  # its stubs miss it
 
 
 class InvalidArgumentError(ClientError, ValueError):
@@ -47,10 +51,11 @@ class ClientClosedError(ClientError):
 
 
 class OtherProcessError(ClientError):
-    """What was asked for belongs to the process that forked this one; ask there.
+    """The result belongs to the process that forked this one; ask for it there.
 
     Blocking clients that were made before a fork work in the child too. Only the futures of records
-    that were submitted before it end with this error there: the parent sends those.
+    that were submitted before it end with this error there: the parent sends those. An async
+    client that was used before the fork refuses every call in the child: open another one there.
     """
 
 
@@ -73,18 +78,35 @@ class BrokerUnreachableError(ClientError):
 
 
 class ConnectionLostError(ClientError):
-    """A connection ended while a request was under way; whether it took effect is not known.
+    """A connection ended while a request was in flight; whether it took effect is not known.
 
     Attributes:
-        address: of the broker.
+        address: the broker's address.
+        reason: why it ended.
+        is_refused: whether one side refuses the other's certificate, and will again.
     """
 
     retriable = True
 
-    def __init__(self, address: str, reason: str) -> None:
+    def __init__(self, address: str, reason: str, *, is_refused: bool = False) -> None:
         super().__init__(f"the connection to {address} was lost: {reason}")
         self.address = address
         self.reason = reason
+        self.is_refused = is_refused
+
+
+class CertificateRefusedError(ClientError):
+    """The brokers reject the client's certificate, or the client rejects theirs.
+
+    The message gives the reason and a remedy. A retry does not help.
+
+    Attributes:
+        reasons: for each address that was tried, why it failed last.
+    """
+
+    def __init__(self, reasons: Mapping[str, str]) -> None:
+        super().__init__("; ".join(f"{address}: {reason}" for address, reason in reasons.items()))
+        self.reasons = dict(reasons)
 
 
 class RequestTimedOutError(ClientError):
@@ -104,8 +126,8 @@ class DeliveryTimedOutError(ClientError):
     It may or may not have been written. The last failure is the ``__cause__``.
 
     Attributes:
-        topic: where it was to go.
-        partition: the same.
+        topic: the record's topic.
+        partition: the record's partition.
         attempts: how often it was sent.
     """
 
@@ -136,8 +158,8 @@ class BrokerError(ClientError):
     """A broker refused a request, or a part of it; subclasses name the common reasons.
 
     Attributes:
-        code: what it answered.
-        subject: what it concerns, such as ``"topic orders"``; may be empty.
+        code: the broker's error code.
+        subject: the affected resource, such as ``"topic orders"``; may be empty.
         detail: the broker's own words; may be empty.
     """
 
@@ -182,7 +204,7 @@ class MissingKeyError(BrokerError):
 
 
 class OffsetOutOfRangeError(BrokerError):
-    """An offset is before the first record kept, or behind the last; seek to another."""
+    """An offset is before the first record kept, or after the last; seek to another."""
 
 
 class NotLeaderError(BrokerError):
@@ -205,11 +227,15 @@ class WrongClusterError(BrokerError):
     """The broker belongs to another cluster: check the addresses."""
 
 
-class ImportConflictError(BrokerError):
-    """An import does not go on where the log ends, or the log holds other records there.
+class LinkNotFoundError(BrokerError):
+    """This cluster has no such link: a link belongs to the cluster that copies."""
 
-    ``import_position`` tells where the log ends. Another importer may be at work, or the topic was
-    deleted and created again.
+
+class ImportConflictError(BrokerError):
+    """An import does not continue where the log ends, or the log holds other records there.
+
+    ``Importer.position`` tells where the log ends. Another importer may be at work, or the topic
+    was deleted and created again.
     """
 
 
@@ -221,8 +247,31 @@ class NotAllowedError(BrokerError):
     """The broker does not know the caller, or the caller may not do this."""
 
 
+class SchemaRegistryError(ClientError):
+    """The schema registry refused a request.
+
+    Attributes:
+        error_code: Confluent's error code, such as 409 for a schema that does not fit the earlier
+            ones.
+        detail: the registry's own words.
+    """
+
+    def __init__(self, error_code: int, detail: str) -> None:
+        self.error_code = error_code
+        self.detail = detail
+        super().__init__(detail)
+
+
+class SchemaNotFoundError(SchemaRegistryError):
+    """There is no such schema, subject or version."""
+
+
+class IncompatibleSchemaError(SchemaRegistryError):
+    """The schema does not fit the earlier versions of its subject; the message says why."""
+
+
 class GroupError(BrokerError):
-    """The root of what a coordinator refuses."""
+    """The base class of a group coordinator's refusals."""
 
 
 class GroupNotFoundError(GroupError):
@@ -230,11 +279,11 @@ class GroupNotFoundError(GroupError):
 
 
 class GroupNotEmptyError(GroupError):
-    """The group has members, and what was asked for needs one without: stop them first."""
+    """The operation needs an empty group, and this group has members: stop them first."""
 
 
 class MemberExistsError(GroupError):
-    """Another living member of the group has this ``member_name``: give each its own."""
+    """Another live member of the group has this ``member_name``: give each its own."""
 
 
 class PartitionLostError(GroupError):
@@ -258,12 +307,12 @@ class TransactionNotFoundError(BrokerError):
 class TransactionStateError(ClientError):
     """A transaction is used after its end, from another thread, or beside another one.
 
-    Nothing was sent, and the open transaction goes on.
+    Nothing was sent, and the open transaction continues.
     """
 
 
 class TransactionUncertainError(ClientError):
-    """Nobody has answered whether the transaction is committed: it may be, or not.
+    """The outcome of the commit is unknown: the transaction may be committed or not.
 
     All of it counts, or nothing. The last failure is the ``__cause__``.
     """
@@ -301,6 +350,7 @@ _TYPES: dict[ErrorCode, type[BrokerError]] = {
     ErrorCode.TOPIC_IS_IMPORTING: TopicIsImportingError,
     ErrorCode.NOT_AUTHENTICATED: NotAllowedError,
     ErrorCode.NOT_ALLOWED: NotAllowedError,
+    ErrorCode.UNKNOWN_LINK: LinkNotFoundError,
     ErrorCode.UNKNOWN_GROUP: GroupNotFoundError,
     ErrorCode.UNKNOWN_MEMBER: PartitionLostError,
     ErrorCode.DUPLICATE_MEMBER: MemberExistsError,
@@ -316,7 +366,7 @@ def error_for(code: int, subject: str = "", detail: str = "") -> ClientError:
     Args:
         code: not ``ErrorCode.NONE``; a number that this version does not know becomes
             ``BrokerError`` with ``ErrorCode.INTERNAL``, not retriable.
-        subject: what it concerns, for the message.
+        subject: the affected resource, for the message.
         detail: the broker's own words, for the message.
     """
     try:

@@ -1,6 +1,6 @@
 """Which APIs there are, in which versions, and how two sides agree on one.
 
-A change to a message that old receivers cannot read gets a new version; the ranges of both sides
+A change to a message that old receivers cannot read gets a new version. The ranges of both sides
 overlap for as long as a rolling upgrade needs.
 """
 
@@ -9,8 +9,10 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from streambus_protocol import _backup_messages as bm
 from streambus_protocol import _cluster_messages as cm
 from streambus_protocol import _group_messages as gm
+from streambus_protocol import _link_messages as km
 from streambus_protocol import _login_messages as lm
 from streambus_protocol import _messages as m
 from streambus_protocol import _operation_messages as om
@@ -59,16 +61,29 @@ class ApiKey(IntEnum):
     DESCRIBE_TRANSACTIONS = 41
     ABORT_TRANSACTION = 42
     IMPORT = 50
+    BACKUP = 51
+    RESTORE = 52
     AUTHENTICATE = 60
     ALTER_USER = 61
     NEW_TOKEN = 62
     ENROL = 63
+    SCHEMAS = 70
+    ALTER_LINK = 80
+    DESCRIBE_LINKS = 81
+    LINK_TOPICS = 82
+    LINK_FETCH = 83
+    LINK_GROUPS = 84
     REPLICA_FETCH = 100
     REPLICA_PROGRESS = 101
     BROKER_HEARTBEAT = 102
     RAFT_MESSAGES = 103
     ENLIST = 110
     WRITE_MARKERS = 111
+    BACKUP_ENDS = 120
+    BACKUP_SAVE = 121
+    BACKUP_CHECK = 122
+    LINK_PROGRESS = 130
+    LINK_OFFSETS = 131
 
 
 class Api(NamedTuple):
@@ -93,7 +108,7 @@ APIS: dict[int, Api] = {
     api.key: api
     for api in (
         Api(ApiKey.HANDSHAKE, 0, 0, m.HandshakeRequest, m.HandshakeResponse),
-        Api(ApiKey.METADATA, 0, 0, m.MetadataRequest, m.MetadataResponse),
+        Api(ApiKey.METADATA, 0, 1, m.MetadataRequest, m.MetadataResponse),
         Api(ApiKey.PRODUCE, 0, 0, m.ProduceRequest, m.ProduceResponse),
         Api(ApiKey.FETCH, 0, 2, m.FetchRequest, m.FetchResponse),
         Api(ApiKey.LIST_OFFSETS, 0, 1, m.ListOffsetsRequest, m.ListOffsetsResponse),
@@ -101,7 +116,7 @@ APIS: dict[int, Api] = {
         Api(ApiKey.DELETE_TOPICS, 0, 1, m.DeleteTopicsRequest, m.DeleteTopicsResponse),
         Api(ApiKey.ALTER_TOPICS, 0, 0, m.AlterTopicsRequest, m.AlterTopicsResponse),
         Api(ApiKey.DESCRIBE_TOPICS, 0, 1, m.DescribeTopicsRequest, m.DescribeTopicsResponse),
-        Api(ApiKey.HEALTH, 0, 0, m.HealthRequest, m.HealthResponse),
+        Api(ApiKey.HEALTH, 0, 1, m.HealthRequest, m.HealthResponse),
         Api(ApiKey.INIT_PRODUCER_ID, 0, 0, cm.InitProducerIdRequest, cm.InitProducerIdResponse),
         Api(
             ApiKey.OFFSET_FOR_LEADER_EPOCH,
@@ -110,7 +125,7 @@ APIS: dict[int, Api] = {
             cm.OffsetForLeaderEpochRequest,
             cm.OffsetForLeaderEpochResponse,
         ),
-        Api(ApiKey.DESCRIBE_CLUSTER, 0, 1, cm.DescribeClusterRequest, cm.DescribeClusterResponse),
+        Api(ApiKey.DESCRIBE_CLUSTER, 0, 2, cm.DescribeClusterRequest, cm.DescribeClusterResponse),
         Api(ApiKey.ALTER_MEMBER, 0, 0, cm.AlterMemberRequest, cm.AlterMemberResponse),
         Api(ApiKey.REASSIGN, 0, 0, cm.ReassignRequest, cm.ReassignResponse),
         Api(
@@ -145,9 +160,9 @@ APIS: dict[int, Api] = {
         ),
         Api(ApiKey.ALTER_QUOTA, 0, 0, om.AlterQuotaRequest, om.AlterQuotaResponse),
         Api(ApiKey.READ_AUDIT, 0, 0, om.ReadAuditRequest, om.ReadAuditResponse),
-        Api(ApiKey.GROUP_HEARTBEAT, 0, 0, gm.GroupHeartbeatRequest, gm.GroupHeartbeatResponse),
+        Api(ApiKey.GROUP_HEARTBEAT, 0, 1, gm.GroupHeartbeatRequest, gm.GroupHeartbeatResponse),
         Api(ApiKey.COMMIT_OFFSETS, 0, 0, gm.CommitOffsetsRequest, gm.CommitOffsetsResponse),
-        Api(ApiKey.DESCRIBE_GROUPS, 0, 0, gm.DescribeGroupsRequest, gm.DescribeGroupsResponse),
+        Api(ApiKey.DESCRIBE_GROUPS, 0, 1, gm.DescribeGroupsRequest, gm.DescribeGroupsResponse),
         Api(ApiKey.ALTER_GROUP, 0, 0, gm.AlterGroupRequest, gm.AlterGroupResponse),
         Api(ApiKey.END_TRANSACTION, 0, 0, tm.EndTransactionRequest, tm.EndTransactionResponse),
         Api(
@@ -160,17 +175,30 @@ APIS: dict[int, Api] = {
         Api(
             ApiKey.ABORT_TRANSACTION, 0, 0, tm.AbortTransactionRequest, tm.AbortTransactionResponse
         ),
-        Api(ApiKey.IMPORT, 0, 0, om.ImportRequest, om.ImportResponse),
+        Api(ApiKey.IMPORT, 0, 1, om.ImportRequest, om.ImportResponse),
+        Api(ApiKey.BACKUP, 0, 0, bm.BackupRequest, bm.BackupResponse),
+        Api(ApiKey.RESTORE, 0, 0, bm.RestoreRequest, bm.RestoreResponse),
         Api(ApiKey.AUTHENTICATE, 0, 0, lm.AuthenticateRequest, lm.AuthenticateResponse),
         Api(ApiKey.ALTER_USER, 0, 0, lm.AlterUserRequest, lm.AlterUserResponse),
         Api(ApiKey.NEW_TOKEN, 0, 0, lm.NewTokenRequest, lm.NewTokenResponse),
         Api(ApiKey.ENROL, 0, 0, lm.EnrolRequest, lm.EnrolResponse),
+        Api(ApiKey.SCHEMAS, 0, 0, om.SchemasRequest, om.SchemasResponse),
+        Api(ApiKey.ALTER_LINK, 0, 0, km.AlterLinkRequest, km.LinkResponse),
+        Api(ApiKey.DESCRIBE_LINKS, 0, 0, km.DescribeLinksRequest, km.DescribeLinksResponse),
+        Api(ApiKey.LINK_TOPICS, 0, 0, km.LinkTopicsRequest, km.LinkTopicsResponse),
+        Api(ApiKey.LINK_FETCH, 0, 0, km.LinkFetchRequest, km.LinkFetchResponse),
+        Api(ApiKey.LINK_GROUPS, 0, 0, km.LinkGroupsRequest, km.LinkGroupsResponse),
         Api(ApiKey.REPLICA_FETCH, 0, 0, cm.ReplicaFetchRequest, cm.ReplicaFetchResponse),
-        Api(ApiKey.REPLICA_PROGRESS, 0, 0, cm.ReplicaProgressRequest, cm.NoResponse),
+        Api(ApiKey.REPLICA_PROGRESS, 0, 1, cm.ReplicaProgressRequest, cm.NoResponse),
         Api(ApiKey.BROKER_HEARTBEAT, 0, 2, cm.BrokerHeartbeatRequest, cm.BrokerHeartbeatResponse),
         Api(ApiKey.RAFT_MESSAGES, 0, 0, cm.RaftMessagesRequest, cm.NoResponse),
-        Api(ApiKey.ENLIST, 0, 0, tm.EnlistRequest, tm.EnlistResponse),
+        Api(ApiKey.ENLIST, 0, 1, tm.EnlistRequest, tm.EnlistResponse),
         Api(ApiKey.WRITE_MARKERS, 0, 0, tm.WriteMarkersRequest, tm.WriteMarkersResponse),
+        Api(ApiKey.BACKUP_ENDS, 0, 0, bm.BackupEndsRequest, bm.BackupEndsResponse),
+        Api(ApiKey.BACKUP_SAVE, 0, 0, bm.BackupSaveRequest, bm.BackupSaveResponse),
+        Api(ApiKey.BACKUP_CHECK, 0, 0, bm.BackupCheckRequest, bm.BackupCheckResponse),
+        Api(ApiKey.LINK_PROGRESS, 0, 0, km.LinkProgressRequest, km.LinkProgressResponse),
+        Api(ApiKey.LINK_OFFSETS, 0, 0, km.LinkOffsetsRequest, km.LinkResponse),
     )
 }
 
@@ -183,7 +211,7 @@ def api_of(request_type: type[tuple[Any, ...]]) -> Api:
 
 
 def find_api(key: int, version: int) -> Api:
-    """Find what a received frame speaks of.
+    """Find the API of a received frame.
 
     Raises:
         UnsupportedApiError: the number is unknown.
@@ -200,7 +228,7 @@ def find_api(key: int, version: int) -> Api:
 
 
 def supported_ranges() -> tuple[m.ApiRange, ...]:
-    """What this release speaks, as a handshake says it."""
+    """The API versions of this release, in the form of a handshake."""
     return tuple(m.ApiRange(api.key, api.version_min, api.version_max) for api in APIS.values())
 
 

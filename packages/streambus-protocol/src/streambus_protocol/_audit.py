@@ -4,8 +4,8 @@ A line ends with ``,"hash":"H"}``. H is the SHA-256, in hex, of the hash before 
 line up to that comma. The first line of each file also has ``"follows"``, the hash before it, so
 that a file can be checked alone. docs/formats/audit.md has an example.
 
-Whoever can write all lines can seal them anew. So the cluster remembers the newest hash of each
-broker, and `AuditReader` is asked whether the lines lead there.
+An attacker who can write all lines can reseal them. So the cluster remembers the newest hash of
+each broker, and `AuditReader` is asked whether the lines lead there.
 """
 
 from __future__ import annotations
@@ -40,12 +40,12 @@ def seal_entry(entry: Mapping[str, Any], before: str) -> tuple[bytes, str]:
 
 
 class AuditReader:
-    """Reads the lines of one broker in order, and says what does not fit.
+    """Reads the lines of one broker in order, and reports inconsistencies.
 
     Attributes:
-        number: Of the last entry.
+        number: The number of the last entry.
         seal: Its hash.
-        problems: Sentences about what is missing, changed or out of order.
+        problems: Sentences about entries that are missing, changed or out of order.
     """
 
     def __init__(self) -> None:
@@ -58,7 +58,7 @@ class AuditReader:
         self._heads: dict[int, str] = {}
 
     def expect(self, head: AuditHead) -> None:
-        """Have `finish` say whether the lines hold this entry."""
+        """Make `finish` check that the lines hold this entry."""
         self._heads[head.number] = head.seal
 
     def read(self, lines: bytes) -> Iterator[dict[str, Any]]:
@@ -103,7 +103,7 @@ class AuditReader:
             self.problems.append(f"entries {self.number + 1} to {number - 1} are missing")
 
     def finish(self) -> list[str]:
-        """Say everything that is wrong, once all lines were read."""
+        """Return all problems, once all lines were read."""
         problems = list(self.problems)
         if self._first > self._kept_from:
             problems.append(f"entries {self._kept_from} to {self._first - 1} are missing")

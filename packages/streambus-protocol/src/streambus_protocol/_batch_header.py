@@ -1,7 +1,7 @@
-"""The fixed header of a record batch, and what a broker does with a batch: check it, stamp it.
+"""The fixed header of a record batch, and how a broker validates and stamps it.
 
 A broker never opens the columns. It reads this header, verifies the checksum, and writes the base
-offset and the leader epoch into the first 12 bytes, which is why the checksum leaves them out
+offset and the leader epoch into the first 12 bytes. That is why the checksum leaves them out
 (``docs/formats/batch.md``). Everything is big-endian::
 
      0  i64 base_offset          28  u32 record_count         56  i64 producer_id
@@ -47,7 +47,7 @@ KAFKA_MAGIC = 2
 """The records are Kafka's, as a client of the Kafka listener sent them; see ``kafka/_stored``."""
 KAFKA_BATCH_BYTES_MIN = HEADER.size + 6
 _COPY_BYTES_MAX = 4096
-_EXPANSION_MAX = 4  # a consumer takes memory for what a batch expands to: no bombs in the log
+_EXPANSION_MAX = 4  # a consumer allocates the decompressed size: no bombs in the log
 RECORDS_MAX = 1_000_000
 """The most records that one batch may hold."""
 NO_PRODUCER_ID = -1
@@ -56,7 +56,7 @@ _CODEC_MAX = int(max(Codec))
 
 
 class BatchFlags(IntFlag):
-    """What the header's flags say; the other bits are reserved and must be 0."""
+    """The header's flags; the other bits are reserved and must be 0."""
 
     TRANSACTIONAL = 1
     CONTROL = 2
@@ -191,8 +191,8 @@ def check_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> Batc
     Raises:
         BatchTooLargeError: it is over the limit, or expands to more than 4 times the limit.
         CorruptBatchError: checksum, layout, or more bytes than the one batch.
-        UnsupportedBatchError: a control batch (only brokers write those), one that compaction has
-            thinned, one of a transaction without its id, or as for the header.
+        UnsupportedBatchError: a control batch (only brokers write those), a compacted batch, a
+            transactional batch without its id, or an unsupported header.
     """
     size = len(data)
     if BATCH_HEADER_BYTES < size <= batch_bytes_max:
@@ -222,7 +222,7 @@ def check_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> Batc
 
 
 def _judge_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> BatchHeader:
-    """Find out what is wrong with a batch that is not as it should be."""
+    """Find the exact fault of an invalid batch."""
     if len(data) > batch_bytes_max:
         raise BatchTooLargeError("a batch", len(data), batch_bytes_max)
     header = check_batch(data)
@@ -277,27 +277,24 @@ def set_producer(data: bytes, producer_id: int, producer_epoch: int, base_sequen
     return _with_header(changed, data[BATCH_HEADER_BYTES:])
 
 
-def detach_batch(data: bytes) -> bytes:
+def detach_batch(data: bytes | memoryview) -> bytes:
     """Give a batch of one cluster's log as another cluster imports it, with a new checksum.
 
-    Offsets, timestamps and records stay. The producer goes, because its id means somebody else in
-    the other cluster, and with it the flag *transactional*: only what is committed is imported. The
-    leader epoch is kept as ``BatchHeader.source_epoch``.
+    Offsets, timestamps and records stay. The producer id is removed, because it names another
+    producer in the other cluster. So is the flag *transactional*: only committed records are
+    imported. The leader epoch is kept as ``BatchHeader.source_epoch``.
 
     Cost: a copy of the batch and its checksum; the columns are not opened.
     """
-    header = BatchHeader._make(HEADER.unpack_from(data))
-    changed = header._replace(
-        flags=header.flags & ~TRANSACTIONAL,
-        producer_id=NO_PRODUCER_ID,
-        base_sequence=header.leader_epoch,
-        producer_epoch=-1,
-    )
+    fields = list(HEADER.unpack_from(data))  # `_replace` would take longer than the checksum
+    fields[6] &= ~TRANSACTIONAL
+    fields[12:15] = NO_PRODUCER_ID, fields[1], -1  # producer id, base sequence, producer epoch
+    changed: BatchHeader = _new_tuple(BatchHeader, fields)
     return _with_header(changed, data[BATCH_HEADER_BYTES:])
 
 
-def _with_header(header: BatchHeader, payload: bytes) -> bytes:
-    """Put a changed header before what it had behind it, and compute the checksums anew."""
+def _with_header(header: BatchHeader, payload: bytes | memoryview) -> bytes:
+    """Put a changed header before its payload, and recompute the checksums."""
     if header.magic == KAFKA_MAGIC:
         from streambus_protocol.kafka._stored import seal_again
 
@@ -307,7 +304,7 @@ def _with_header(header: BatchHeader, payload: bytes) -> bytes:
 
 
 def iterate_batches(data: bytes | memoryview) -> Iterator[tuple[BatchHeader, memoryview]]:
-    """Walk over whole batches that lie one behind the other, as a fetch returns them.
+    """Iterate over consecutive whole batches, as a fetch returns them.
 
     Yields:
         Each header with a view of its batch; checksums are left to who opens the columns.

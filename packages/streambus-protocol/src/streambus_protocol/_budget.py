@@ -1,10 +1,10 @@
-"""How much a decoder may build from what it was sent: memory is judged before it is taken.
+"""A decoder's memory budget, which is checked before allocating.
 
 One byte of msgpack can become a list of 72 bytes, so a frame of 16 MiB could become a gigabyte of
-objects. A small body is harmless whatever it says. A large message is walked over first: nearly all
-of it are batches, which are one object each, so the walk is short or ends early. A large batch has
-too many objects for that; its records are bytes, and every list or map beyond its columns is
-refused while it is decoded.
+objects. A small body is always harmless. A large message is scanned first. It consists mostly of
+batches, which are one object each, so the scan is short or ends early. A large batch has too many
+objects for that. Its records are bytes, and every list or map beyond its columns is refused while
+it is decoded.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ def check_budget(body: bytes, elements_max: int = ELEMENTS_IN_ALL_MAX) -> None:
 
     Raises:
         OverBudgetError: it holds more than ``elements_max`` objects, or a type that no message has.
-            Where it is cut short nothing is raised: the decoder will say so.
-    Cost: about 0.2 µs an object, however large the strings and batches are.
+            A truncated body raises nothing here: the decoder reports it. Cost: about 0.2 µs an
+            object, however large the strings and batches are.
     """
     position, end, left, seen = 0, len(body), 1, 0
     while left and position < end:
@@ -76,7 +76,7 @@ class ListBudget:
         self._left = lists_max
 
     def __call__(self, entries: list[Any]) -> list[Any]:
-        """Take note of one list."""
+        """Count one list."""
         self._left -= 1
         if self._left < 0:
             raise OverBudgetError("more lists than the batch has columns and records")

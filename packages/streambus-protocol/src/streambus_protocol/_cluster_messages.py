@@ -1,7 +1,7 @@
 """The messages of a cluster: brokers among themselves, its operation, and idempotent producers.
 
 Requests between brokers name the sender with the epoch of its session and its incarnation (random
-bytes that only brokers know), so that a stranger cannot pretend to be a replica.
+bytes that only brokers know). So a client cannot pretend to be a replica.
 """
 
 from typing import Annotated, NamedTuple
@@ -65,15 +65,16 @@ class OffsetForLeaderEpochResponse(NamedTuple):
 
 
 class DescribeClusterRequest(NamedTuple):
-    """Ask for members, the metadata group and the partitions that need attention."""
+    """Ask for members, the metadata quorum and the partitions that need attention."""
 
 
 class ClusterMember(NamedTuple):
     """A broker. ``state``: ``alive``, ``fenced``, ``leaving``, ``maintenance`` or ``read_only``.
 
-    ``role`` in the metadata group: ``voter``, ``learner`` or ``none``. ``metadata_lag``: entries of
-    the metadata that it has not yet, -1 where the answering broker does not know. ``pending``: what
-    is to become of its role, and what that waits for. ``replaced_by``: who takes over from it.
+    ``role`` in the metadata quorum: ``voter``, ``learner`` or ``none``. ``metadata_lag``: entries
+    of the metadata that it lacks, -1 where the answering broker does not know. ``pending``: a
+    pending change of its role, and what that waits for. ``replaced_by``: the broker that takes over
+    from it. ``level_min`` and ``level_max``: the levels of metadata that its release takes part in.
     """
 
     broker_id: Int32
@@ -88,6 +89,8 @@ class ClusterMember(NamedTuple):
     metadata_lag: Annotated[Int64, Since(1)] = -1
     pending: Annotated[str | None, Since(1)] = None
     replaced_by: Annotated[Int32, Since(1)] = -1
+    level_min: Annotated[Int32, Since(2)] = -1
+    level_max: Annotated[Int32, Since(2)] = -1
 
 
 class PartitionTrouble(NamedTuple):
@@ -109,7 +112,8 @@ class PartitionTrouble(NamedTuple):
 class DescribeClusterResponse(NamedTuple):
     """The cluster as this broker knows it; ``controller`` is -1 while it knows none.
 
-    ``raft_group`` names the metadata group; a broker that joins has to know it.
+    ``raft_group`` names the metadata quorum; a broker that joins has to know it. ``level`` is the
+    cluster's level.
     """
 
     error: UInt16
@@ -122,14 +126,19 @@ class DescribeClusterResponse(NamedTuple):
     members: tuple[ClusterMember, ...]
     partitions: Int32
     trouble: tuple[PartitionTrouble, ...]
+    level: Annotated[Int32, Since(2)] = -1
 
 
 class AlterMemberRequest(NamedTuple):
     """Change a member.
 
-    ``action``: ``add`` (to the metadata group, as a learner at ``host`` and ``port``), ``promote``
-    (to voter, as soon as it has caught up), ``demote``, ``remove``, ``maintenance_on``,
-    ``maintenance_off``, ``transfer`` (make it the controller).
+    ``action`` is one of:
+
+    - ``add``: add the broker to the metadata quorum, as a learner at ``host`` and ``port``.
+    - ``promote``: make it a voter as soon as it has caught up.
+    - ``transfer``: make it the controller.
+    - ``restart``: restart its process cleanly.
+    - ``demote``, ``remove``, ``maintenance_on``, ``maintenance_off``.
     """
 
     action: str
@@ -139,14 +148,14 @@ class AlterMemberRequest(NamedTuple):
 
 
 class AlterMemberResponse(NamedTuple):
-    """What became of it."""
+    """The outcome of the change."""
 
     error: UInt16
     detail: str | None
 
 
 class PartitionMove(NamedTuple):
-    """The brokers that are to hold a partition; None cancels what is under way."""
+    """A partition's target replicas; None cancels a move in progress."""
 
     topic: str
     partition: Int32
@@ -160,7 +169,7 @@ class ReassignRequest(NamedTuple):
 
 
 class ReassignResponse(NamedTuple):
-    """Whether it has begun."""
+    """Whether the reassignment has begun."""
 
     error: UInt16
     detail: str | None
@@ -174,7 +183,7 @@ class SetReplicationFactorRequest(NamedTuple):
 
 
 class SetReplicationFactorResponse(NamedTuple):
-    """Whether it has begun."""
+    """Whether the change has begun."""
 
     error: UInt16
     detail: str | None
@@ -188,14 +197,14 @@ class TopicPartition(NamedTuple):
 
 
 class ElectLeadersRequest(NamedTuple):
-    """Elect preferred leaders; with ``unclean`` anybody alive, which may lose records."""
+    """Elect preferred leaders; with ``unclean`` any live replica, which may lose records."""
 
     partitions: tuple[TopicPartition, ...] | None
     unclean: bool
 
 
 class ElectLeadersResponse(NamedTuple):
-    """How many partitions have another leader now, and what an operator must know."""
+    """How many partitions have another leader now, and warnings for the operator."""
 
     error: UInt16
     detail: str | None
@@ -221,7 +230,7 @@ class ReplicaPosition(NamedTuple):
 
 
 class ReplicaFetchRequest(NamedTuple):
-    """Follow partitions: those whose position changed, those that are followed no more.
+    """A follower's fetch: the partitions with a new position, and the dropped partitions.
 
     The others of the session (one for each connection) stay as they are. Waits until there is
     something, at most ``wait_max_ms``.
@@ -237,10 +246,10 @@ class ReplicaFetchRequest(NamedTuple):
 
 
 class ReplicaData(NamedTuple):
-    """What is new in one partition.
+    """The new records and the watermarks of one partition.
 
-    ``diverging_end`` 0 or more: the logs differ; there the leader's part of ``diverging_epoch``
-    ends, and nothing else is said.
+    A ``diverging_end`` of 0 or more means that the logs differ. It is the leader's end offset of
+    ``diverging_epoch``, and the answer then holds nothing else.
     """
 
     partition_id: Int64
@@ -262,15 +271,20 @@ class ReplicaFetchResponse(NamedTuple):
 
 
 class ReplicaDurable(NamedTuple):
-    """A follower has synced a partition up to there."""
+    """A follower has synced a partition up to there.
+
+    ``log_start_offset``: the leader's log start, once the follower has applied it durably; -1 if
+    not reported.
+    """
 
     partition_id: Int64
     leader_epoch: Int32
     durable: Int64
+    log_start_offset: Annotated[Int64, Since(1)] = -1
 
 
 class ReplicaProgressRequest(NamedTuple):
-    """What a follower has synced since its last fetch; on that fetch's connection, not answered."""
+    """A follower's newly synced offsets; sent on the fetch connection, and not answered."""
 
     partitions: tuple[ReplicaDurable, ...]
 
@@ -278,7 +292,7 @@ class ReplicaProgressRequest(NamedTuple):
 class BrokerHeartbeatRequest(NamedTuple):
     """A broker lives; to the controller.
 
-    ``time_ms``: what it takes for the time, milliseconds since 1970; -1 where it does not say.
+    ``time_ms``: the broker's time, in milliseconds since 1970; -1 if not reported.
     """
 
     broker_id: Int32
@@ -289,11 +303,11 @@ class BrokerHeartbeatRequest(NamedTuple):
 
 
 class BrokerHeartbeatResponse(NamedTuple):
-    """Heard; or why the session is over.
+    """The heartbeat's acknowledgement, or the reason why the session is over.
 
-    ``lease_ms``: for how long after it sent the request the broker may act as a leader; -1 where
-    the controller does not say, which means its whole session. ``time_ms``: what most brokers take
-    for the time; -1 where that is not known.
+    ``lease_ms``: for how long after it sent the request the broker may act as a leader. The value
+    -1 means its whole session. ``time_ms``: the time according to a majority of brokers; -1 where
+    that is not known.
     """
 
     error: UInt16
@@ -303,7 +317,7 @@ class BrokerHeartbeatResponse(NamedTuple):
 
 
 class RaftMessagesRequest(NamedTuple):
-    """Messages of the metadata group, each as its library encodes it; not answered."""
+    """Messages of the metadata quorum, each as its library encodes it; not answered."""
 
     sender: Int32
     messages: tuple[bytes, ...]

@@ -1,8 +1,8 @@
 """Compression of a batch's columns, and the one place where anything is decompressed.
 
 Decompression writes into a buffer of the size that the batch declares, which was checked against
-the cap before: a bomb cannot make it larger, whatever its own frame claims (``zstandard`` and the
-``output_len`` of cramjam do not hold such a cap).
+the cap before. So a decompression bomb cannot enlarge the output. Neither ``zstandard`` nor
+cramjam's ``output_len`` enforces such a cap.
 """
 
 from __future__ import annotations

@@ -68,7 +68,7 @@ class Columns(NamedTuple):
     Attributes:
         header: the batch's header.
         values: a record's bytes, or None.
-        keys: the same for keys; None where no record has one.
+        keys: each record's key, or None. The whole column is None if no record has a key.
         timestamp_deltas: milliseconds after base_timestamp_ms; None where all are 0.
         flat_headers: a record's headers as name, value, name, value ...; None where none has any.
         offset_deltas: ascending, counted from base_offset; None where they are 0, 1, 2 ...
@@ -112,16 +112,19 @@ def flatten_headers(headers: Iterable[tuple[str, bytes | None]]) -> list[str | b
     """Turn pairs into the stored flat form.
 
     Raises:
-        InvalidRecordError: a name is not a str, a value neither bytes nor None, or there are more
+        InvalidRecordError: a name is not text, a value neither bytes nor None, or there are more
             than HEADERS_MAX.
     """
     flat: list[str | bytes | None] = []
     for name, value in headers:
         if type(name) is not str or not (value is None or type(value) is bytes):
             raise InvalidRecordError(
-                f"header {name!r}: a name is a str, a value is bytes or None, "
-                f"not {type(value).__name__}"
+                f"header {name!r} has a value that is {type(value).__name__}, not bytes or None"
+                if type(name) is str
+                else f"header {name!r} has a name that is {type(name).__name__}, not str"
             )
+        if not name.isascii() and any("\ud800" <= each <= "\udfff" for each in name):
+            raise InvalidRecordError(f"header {name!r} has half a surrogate pair in its name")
         flat += (name, value)
     if len(flat) > 2 * HEADERS_MAX:
         raise InvalidRecordError(f"{len(flat) // 2} headers are over the limit of {HEADERS_MAX}")
@@ -154,8 +157,8 @@ def encode_batch(
         codec: a Codec number; a batch that it would make larger is sent uncompressed.
         flags: BatchFlags bits.
         producer: who sends it, for deduplication.
-        base_offset: for who writes a log itself; a leader overwrites it.
-        leader_epoch: the same.
+        base_offset: for a caller that writes a log itself; a leader overwrites it.
+        leader_epoch: the epoch of that log's writer; a leader overwrites it, too.
 
     Raises:
         InvalidRecordError: columns of different lengths, none or too many records, or a value,
@@ -218,7 +221,7 @@ def check_columns(count: int, keys: Sequence[bytes | None] | None, columns: list
 def _invalid_rest(
     deltas: Any, flat_headers: Any, offset_deltas: Any, *, thinned: bool = False
 ) -> str | None:
-    """Say what is wrong with the columns beside keys and values, or None."""
+    """Describe a fault in the columns other than keys and values; None if they are valid."""
     if deltas is not None and not _are_deltas(deltas):
         return "timestamp deltas are not integers within range"
     if offset_deltas is not None and not _is_ascending(offset_deltas, thinned=thinned):
@@ -237,9 +240,10 @@ def _is_ascending(numbers: Any, *, thinned: bool) -> bool:
 
 
 def _are_deltas(numbers: Any) -> bool:
-    return set(map(type, numbers)) == {int} and (
-        min(numbers) >= -_DELTA_MAX and max(numbers) <= _DELTA_MAX
-    )
+    if set(map(type, numbers)) != {int}:
+        return False
+    ordered = sorted(numbers)  # deltas mostly ascend: then this is faster than min and max
+    return bool(ordered[0] >= -_DELTA_MAX and ordered[-1] <= _DELTA_MAX)
 
 
 def _are_flat_headers(column: Any) -> bool:
@@ -262,7 +266,7 @@ def decode_columns(
     """Open a batch.
 
     Args:
-        batch: one whole batch; bytes behind it are ignored.
+        batch: one whole batch; bytes after it are ignored.
         decompressed_bytes_max: the most memory that its columns may take.
         verify: check the checksum; False only for bytes that were verified in this process.
 

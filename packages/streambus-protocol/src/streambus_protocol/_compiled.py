@@ -1,9 +1,9 @@
 """Decoders compiled from shapes: the path that every body takes.
 
 As dataclasses and NamedTuples do, a function is written as source and compiled once for each
-message and version: a body of a produce request is judged and built in half a microsecond, four
-times faster than by calling a closure for each field. A decoder only tells right from wrong;
-``_faults`` then finds out what is wrong. Nothing received ever becomes part of the source.
+message and version. A body of a produce request is validated and built in half a microsecond, four
+times faster than by calling a closure for each field. A decoder only detects that a body is
+invalid; ``_faults`` then locates the fault. Nothing received ever becomes part of the source.
 """
 
 from __future__ import annotations
@@ -96,9 +96,12 @@ def _expressions(
             return "", f"{name}({variable})"
 
 
-@cache
 def _element_decoder(shape: Shape, version: int) -> Callable[[Any], Any]:
-    """Compile the decoder of one entry of an array or a map."""
+    """Compile the decoder of one entry of an array or a map.
+
+    It is kept by the message that it belongs to. Shapes are no keys: "one or None" and "any number"
+    of the same are equal, because NamedTuples compare as tuples.
+    """
     if isinstance(shape, MessageShape):
         return compiled_decoder(shape.type, version)
     names: dict[str, Any] = {"mismatch": MismatchError}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import xxhash
 
 COORDINATION_TOPIC = "__coordination"
-"""The internal topic that holds what coordinators know."""
+"""The internal topic that holds the coordinators' state."""
 COORDINATION_PARTITIONS = 32
 """Its partitions, for good: a group keeps its partition for as long as it exists."""
 

@@ -1,8 +1,8 @@
 """The error codes of the wire, and which of them a client may try again.
 
 A code never changes its meaning and is never reused. ``retriable`` says that the same request may
-succeed later or at another broker without anybody changing anything; whether it is safe to send it
-again is the sender's decision (see the idempotent producer).
+succeed later or at another broker without intervention. Whether it is safe to send it again is the
+sender's decision (see the idempotent producer).
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from enum import IntEnum
 
 
 class ErrorCode(IntEnum):
-    """What went wrong with a request, or with one topic or partition of it."""
+    """The error of a request, or of one of its topics or partitions."""
 
     NONE = 0
     INTERNAL = 1
@@ -57,6 +57,7 @@ class ErrorCode(IntEnum):
     NO_QUORUM = 41
     DUPLICATE_SEQUENCE = 42
     MISSING_KEY = 43
+    UNKNOWN_SCHEMA = 44
     NOT_AUTHENTICATED = 50
     NOT_ALLOWED = 51
     UNKNOWN_GROUP = 60
@@ -68,6 +69,7 @@ class ErrorCode(IntEnum):
     TOPIC_IS_IMPORTING = 80
     TOPIC_NOT_IMPORTING = 81
     IMPORT_CONFLICT = 82
+    UNKNOWN_LINK = 83
 
     @property
     def retriable(self) -> bool:
@@ -76,7 +78,7 @@ class ErrorCode(IntEnum):
 
     @property
     def advice(self) -> str:
-        """One sentence for a person: what the code means and what to do."""
+        """One sentence for a person: the code's meaning and a remedy."""
         return _ADVICE[self]
 
 
@@ -137,7 +139,7 @@ _ADVICE: dict[ErrorCode, str] = {
     ErrorCode.UNKNOWN_PRODUCER_ID: "The producer id is not known here (any more); take a new one.",
     ErrorCode.OUT_OF_ORDER_SEQUENCE: "A batch before this one is missing; nothing was appended.",
     ErrorCode.INVALID_PRODUCER_EPOCH: "A newer producer has taken over this producer id.",
-    ErrorCode.STALE_BROKER_EPOCH: "The broker's session is over; it has to register anew.",
+    ErrorCode.STALE_BROKER_EPOCH: "The broker's session is over; it has to register again.",
     ErrorCode.STALE_PARTITION_EPOCH: "The partition has changed meanwhile; look again.",
     ErrorCode.DUPLICATE_BROKER: "Another broker has this node id; give each its own.",
     ErrorCode.UNKNOWN_BROKER: "There is no broker of this id; see the list of members.",
@@ -145,11 +147,12 @@ _ADVICE: dict[ErrorCode, str] = {
     ErrorCode.OFFSET_NOT_AVAILABLE: "This broker does not know the log so far yet; try again.",
     ErrorCode.DUPLICATE_SEQUENCE: "The batch is in the log already, its offset is not known.",
     ErrorCode.MISSING_KEY: "A compacted topic takes only records with a key; give each one.",
+    ErrorCode.UNKNOWN_SCHEMA: "The topic takes only records that name one of its schemas.",
     ErrorCode.NOT_AUTHENTICATED: "The broker does not know the caller; log in.",
     ErrorCode.NOT_ALLOWED: "The caller may not do this; ask an administrator.",
     ErrorCode.NO_QUORUM: "No majority of the voters can be reached; try again.",
     ErrorCode.UNKNOWN_GROUP: "There is no such group; see `streambus group list`.",
-    ErrorCode.UNKNOWN_MEMBER: "The member was silent for too long, or has left; join anew.",
+    ErrorCode.UNKNOWN_MEMBER: "The member was silent for too long, or has left; join again.",
     ErrorCode.DUPLICATE_MEMBER: "A living member of the group has this name; give each its own.",
     ErrorCode.CLAIM_LOST: "Another member reads this partition by now; its offset stays.",
     ErrorCode.GROUP_NOT_EMPTY: "The group has members; stop them first.",
@@ -157,4 +160,5 @@ _ADVICE: dict[ErrorCode, str] = {
     ErrorCode.TOPIC_IS_IMPORTING: "The topic takes imported records only; end its import first.",
     ErrorCode.TOPIC_NOT_IMPORTING: "The topic takes no imported records; set importing to true.",
     ErrorCode.IMPORT_CONFLICT: "The log ends elsewhere, or holds other records; ask where it is.",
+    ErrorCode.UNKNOWN_LINK: "There is no such link; see `streambus link list`.",
 }

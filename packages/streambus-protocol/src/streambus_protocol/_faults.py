@@ -1,4 +1,4 @@
-"""What is wrong with a body, and where: for the error message, after the fast decoder refused."""
+"""Locates the fault in a body that the fast decoder refused, for the error message."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def _first_fault(parts: Any, version: int) -> Fault | None:
 
 
 def _describe(value: Any) -> str:
-    """Say what a value is, in a few characters whatever its size."""
+    """Describe a value of any size in a few characters."""
     if isinstance(value, list | dict | bytes | str) and len(value) > _SHOWN_CHARACTERS_MAX // 3:
         return f"{type(value).__name__} of length {len(value)}"
     return repr(value)[:_SHOWN_CHARACTERS_MAX]

@@ -8,8 +8,8 @@ A frame is a fixed header of 12 bytes, big-endian, and a body (``docs/formats/fr
     u8  flags            see FrameFlags
     u32 correlation_id   a response repeats its request's
 
-Nothing is buffered for a frame whose declared length is over the limit, and a limit may change in
-the middle of a connection (it is small before the handshake).
+Nothing is buffered for a frame whose declared length is over the limit. A limit may change in the
+middle of a connection (it is small before the handshake).
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ _LENGTH_FIELD_BYTES = 4
 _LENGTH_MIN = HEADER_BYTES - _LENGTH_FIELD_BYTES
 
 FRAME_BYTES_MAX = 16 * 1024 * 1024
-"""What a receiver accepts by default: length field, header and body together stay below this."""
+"""A receiver's default limit: length field, header and body together stay below this."""
 
 HANDSHAKE_FRAME_BYTES_MAX = 64 * 1024
-"""What a broker accepts before a connection has shown that it speaks the protocol."""
+"""A broker's frame limit before the handshake."""
 
 
 class FrameFlags(IntFlag):
-    """What the header's flag byte says; the other bits are reserved and must be 0."""
+    """The bits of the header's flag byte; the other bits are reserved and must be 0."""
 
     RESPONSE = 1
     ERROR = 2
@@ -154,7 +154,7 @@ class FrameDecoder:
     def _needed(self, pending: bytearray) -> int:
         """Bytes until the first pending frame is whole; judges its length once it is known.
 
-        Of a long frame its header will do.
+        For a long frame, the header is enough.
         """
         if len(pending) < _LENGTH_FIELD_BYTES:
             return _LENGTH_FIELD_BYTES

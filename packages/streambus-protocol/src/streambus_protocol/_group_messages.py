@@ -4,9 +4,9 @@ A partition is given to a member as a *claim*. Its epoch is unique within the gr
 again, so a late message can only mean the claim that it names.
 """
 
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
-from streambus_protocol._shape import Int32, Int64, UInt16, UInt32
+from streambus_protocol._shape import Int32, Int64, Since, UInt16, UInt32
 
 NO_OFFSET = -1
 """The group has never committed an offset of this partition."""
@@ -23,12 +23,21 @@ class OffsetRange(NamedTuple):
     stop: Int64
 
 
+class BusyRange(NamedTuple):
+    """Records that a member's program is working on: from ``start`` up to, without, ``stop``."""
+
+    topic: str
+    partition: Int32
+    start: Int64
+    stop: Int64
+
+
 class GroupClaim(NamedTuple):
-    """A partition that a member is to read, and from where.
+    """A partition assigned to a member, with its start offset.
 
     ``offset`` is the next one to be read, or ``NO_OFFSET``, ``OFFSET_EXPIRED``, ``NEW_PARTITION``.
-    ``leader_epoch`` is that of the commit, -1 for unknown. ``finished``: beyond the offset, done
-    already.
+    ``leader_epoch`` is the commit's leader epoch, -1 for unknown. ``finished``: beyond the offset,
+    done already.
     """
 
     topic: str
@@ -40,17 +49,20 @@ class GroupClaim(NamedTuple):
 
 
 class GroupHeartbeatRequest(NamedTuple):
-    """A member says that it lives, what it wants, and what it holds.
+    """A member's heartbeat, with its subscription and its claims.
 
     It is answered when there is news for this member, or after ``wait_max_ms``.
 
     ``kind``: ``consumer``. ``member_id``: random text that the member draws each time it joins.
-    ``sequence`` rises with each heartbeat: one that was overtaken on the way counts no more.
-    ``member_name``: a fixed name; one living member may have it. ``topics``: names, and patterns
-    in which ``*`` stands for any characters. ``held``: the epochs of claims that are read;
-    ``returning``: of those that end as soon as the record in hand is finished; ``returned``: of
-    those that this member gives back. ``takes_more`` false: it keeps what it has and gets nothing.
-    ``busy_ms``: how long its program has been at one record.
+    ``sequence`` rises with each heartbeat: an overtaken heartbeat is ignored. ``member_name``: a
+    fixed name; only one live member may have it. ``topics``: names, and patterns in which ``*``
+    stands for any characters.
+
+    Three fields list claims by epoch. ``held``: claims that the member reads. ``returning``: claims
+    that end once the record in hand is finished. ``returned``: claims that the member releases.
+    ``takes_more`` false: the member keeps its claims and gets no new ones. ``busy_ms``: how long
+    its program has been at one record. ``busy_at``: the records that the program has taken and not
+    finished; empty during the first second.
     """
 
     group: str
@@ -69,14 +81,15 @@ class GroupHeartbeatRequest(NamedTuple):
     takes_more: bool
     busy_ms: Int64
     wait_max_ms: UInt32
+    busy_at: Annotated[tuple[BusyRange, ...], Since(1)] = ()
 
 
 class GroupHeartbeatResponse(NamedTuple):
-    """What has changed for the member.
+    """The changes of the member's assignment.
 
     The next heartbeat may wait for ``interval_ms``; after ``session_ms`` without one the member
     counts as dead. ``gained``: read these from now on. ``asked_back``: finish the record in hand,
-    commit, and give these back. ``taken``: these are somebody else's by now. ``unmatched``: topics
+    commit, and give these back. ``taken``: claims that the member has lost. ``unmatched``: topics
     and patterns that match nothing.
     """
 
@@ -112,7 +125,7 @@ class CommitOffsetsRequest(NamedTuple):
 
 
 class ClaimResult(NamedTuple):
-    """What became of one claim's offset."""
+    """The outcome of committing one claim's offset."""
 
     error: UInt16
     detail: str | None
@@ -137,7 +150,11 @@ class DescribeGroupsRequest(NamedTuple):
 
 
 class GroupMember(NamedTuple):
-    """A member as the coordinator knows it; ``silent_ms``: since it was heard of last."""
+    """A member as the coordinator knows it.
+
+    ``busy_ms`` and ``busy_at`` are as in its heartbeat; Kafka's clients report neither.
+    ``silent_ms``: since its last heartbeat; -1 for a member of one of Kafka's classic groups.
+    """
 
     member_id: str
     member_name: str | None
@@ -147,6 +164,7 @@ class GroupMember(NamedTuple):
     topics: tuple[str, ...]
     busy_ms: Int64
     silent_ms: Int64
+    busy_at: Annotated[tuple[BusyRange, ...], Since(1)] = ()
 
 
 class GroupPartition(NamedTuple):
@@ -191,7 +209,7 @@ class DescribeGroupsResponse(NamedTuple):
 
 
 class GroupOffset(NamedTuple):
-    """Where a group is to go on in a partition; ``NO_OFFSET`` forgets where it was."""
+    """A group's new offset in a partition; ``NO_OFFSET`` deletes the offset."""
 
     topic: str
     partition: Int32

@@ -24,7 +24,7 @@ class AuthenticateRequest(NamedTuple):
 class AuthenticateResponse(NamedTuple):
     """The answer of the mechanism.
 
-    ``session_ms``: -1 while the conversation goes on. After its end the time in which the client
+    ``session_ms``: -1 while the conversation continues. After its end the time in which the client
     has to log in again, 0 for never.
     """
 
@@ -38,7 +38,7 @@ class AuthenticateResponse(NamedTuple):
 
 
 class PasswordKeys(NamedTuple):
-    """What brokers keep of a password for one SCRAM mechanism (RFC 5802)."""
+    """The stored keys of a password for one SCRAM mechanism (RFC 5802)."""
 
     mechanism: str
     salt: bytes
@@ -90,7 +90,7 @@ class NewTokenRequest(NamedTuple):
 
 
 class NewTokenResponse(NamedTuple):
-    """The token, which nobody keeps: brokers know what checks it."""
+    """The new token; brokers store only enough to verify it."""
 
     error: UInt16
     detail: str | None

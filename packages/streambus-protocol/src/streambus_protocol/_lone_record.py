@@ -1,13 +1,13 @@
 """The batch of one plain record: read in as few steps as there are.
 
-Who asks for one record at a time waits for all of them, so the batch that a single ``send`` makes
-(docs/formats/batch.md) is read by one struct, and everything else by the general decoder.
+A consumer that asks for one record at a time waits for all of them. So the batch that a single
+``send`` makes (docs/formats/batch.md) is read by one struct, and everything else by the general
+decoder.
 """
 
 from __future__ import annotations
 
 import struct
-from typing import NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
@@ -20,24 +20,14 @@ _VALUES = b"\x95\x91\xc4"  # five columns; the first holds one value of up to 25
 _NOTHING_ELSE = b"\xc0\xc0\xc0\xc0"  # no key, times, headers or gaps
 _KEYS = b"\x91\xc4"
 _NOTHING_BEHIND_KEY = b"\xc0\xc0\xc0"
-_new_tuple = tuple.__new__
 
 
-class LoneRecord(NamedTuple):
-    """The one record of a batch; it has a value and no headers."""
-
-    offset: int
-    timestamp_ms: int
-    key: bytes | None
-    value: bytes
-
-
-def read_lone_record(batch: bytes) -> LoneRecord | None:
+def read_lone_record(batch: bytes) -> tuple[int, int, bytes | None, bytes] | None:
     """Read a batch of exactly one plain record, its checksum verified.
 
     Returns:
-        None where anything is out of the ordinary, damage included: ``decode_columns`` then judges
-        the same bytes.
+        The record's offset, timestamp in ms, key and value. None where anything is out of the
+        ordinary, damage included: ``decode_columns`` then judges the same bytes.
     """
     size = len(batch)
     if size < _VALUE_AT:
@@ -64,7 +54,7 @@ def read_lone_record(batch: bytes) -> LoneRecord | None:
     if behind == _NOTHING_ELSE:
         key = None
     else:
-        key_bytes = len(behind) - 6  # two marks, the length, and what stands behind the key
+        key_bytes = len(behind) - 6  # two marks, the length, and the bytes after the key
         if (
             key_bytes < 0
             or behind[:2] != _KEYS
@@ -73,7 +63,4 @@ def read_lone_record(batch: bytes) -> LoneRecord | None:
         ):
             return None
         key = behind[3:-3]
-    record: LoneRecord = _new_tuple(
-        LoneRecord, (base_offset, timestamp_ms, key, batch[_VALUE_AT:stop])
-    )
-    return record
+    return base_offset, timestamp_ms, key, batch[_VALUE_AT:stop]

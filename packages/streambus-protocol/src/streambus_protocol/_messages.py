@@ -38,7 +38,7 @@ class ApiRange(NamedTuple):
 
 
 class HandshakeRequest(NamedTuple):
-    """Who the client is. ``cluster_id`` None accepts any cluster."""
+    """The client's name and version. ``cluster_id`` None accepts any cluster."""
 
     client_name: str
     client_version: str
@@ -46,7 +46,7 @@ class HandshakeRequest(NamedTuple):
 
 
 class HandshakeResponse(NamedTuple):
-    """What the broker is and speaks. ``frame_bytes_max`` holds from here on."""
+    """The broker's identity and its API versions. ``frame_bytes_max`` holds from here on."""
 
     error: UInt16
     detail: str | None
@@ -70,7 +70,7 @@ class BrokerInfo(NamedTuple):
 
 
 class PartitionInfo(NamedTuple):
-    """Who serves a partition. ``leader`` is -1 while there is none."""
+    """A partition's leader and replicas. ``leader`` is -1 while there is none."""
 
     error: UInt16
     partition: Int32
@@ -90,9 +90,13 @@ class TopicInfo(NamedTuple):
 
 
 class MetadataRequest(NamedTuple):
-    """Ask about the topics named, or with None about all."""
+    """Ask about the topics named, or with None about all.
+
+    With ``create``, a broker that allows automatic creation creates the missing topics.
+    """
 
     topics: tuple[str, ...] | None
+    create: Annotated[bool, Since(1)] = True
 
 
 class MetadataResponse(NamedTuple):
@@ -127,7 +131,7 @@ class ProduceRequest(NamedTuple):
 
 
 class ProducedPartition(NamedTuple):
-    """What became of one batch: its first offset, or an error.
+    """The outcome for one batch: its first offset, or an error.
 
     ``append_time_ms`` is -1 unless the leader set the timestamps.
     """
@@ -159,8 +163,8 @@ class FetchPartition(NamedTuple):
 class FetchRequest(NamedTuple):
     """Read several partitions; wait until ``bytes_min`` are there, at most ``wait_max_ms``.
 
-    ``bytes_max`` bounds the whole answer, except that one batch always fits. Whoever names its
-    ``rack`` may be sent on to a replica there, and be served by a follower (KIP-392). With
+    ``bytes_max`` bounds the whole answer, except that one batch always fits. A consumer that names
+    its ``rack`` may be sent on to a replica there, and be served by a follower (KIP-392). With
     ``committed`` a reader gets no records of transactions that are open or were aborted.
     """
 
@@ -175,9 +179,9 @@ class FetchRequest(NamedTuple):
 class FetchedPartition(NamedTuple):
     """Whole batches, one behind the other; the first may begin before the offset asked for.
 
-    With a ``preferred_read_replica`` there are none: go on reading from that broker. -1: go on
-    here. ``next_offset``: where to go on, behind records that were left out; -1: behind the last
-    batch. ``high_watermark``: the end of what this reader may see.
+    With a ``preferred_read_replica`` there are none: read from that broker instead. With -1, keep
+    reading here. ``next_offset``: the next fetch offset, after records that were left out; -1 means
+    after the last batch. ``high_watermark``: the end of what this reader may see.
     """
 
     error: UInt16
@@ -236,8 +240,8 @@ class ListOffsetsResponse(NamedTuple):
 class NewTopic(NamedTuple):
     """A topic to create. ``replication_factor`` -1: the cluster's default.
 
-    ``topic_id``: 16 bytes that no other topic has; none: the broker draws them. Who asks again,
-    because it was not answered, says the same ones: if its topic was made by then, that is fine.
+    ``topic_id``: 16 bytes that no other topic has; none: the broker draws them. A client that
+    retries sends the same id, so the retry succeeds if the first attempt created the topic.
     """
 
     name: str
@@ -256,7 +260,7 @@ class CreateTopicsRequest(NamedTuple):
 
 
 class TopicResult(NamedTuple):
-    """What became of one topic."""
+    """The outcome for one topic."""
 
     error: UInt16
     detail: str | None
@@ -354,10 +358,11 @@ class ComponentHealth(NamedTuple):
 
 
 class HealthResponse(NamedTuple):
-    """How this broker is, part by part."""
+    """How this broker is, part by part; ``release`` is its version."""
 
     broker_id: Int32
     live: bool
     ready: bool
     uptime_ms: Int64
     components: tuple[ComponentHealth, ...]
+    release: Annotated[str, Since(1)] = ""

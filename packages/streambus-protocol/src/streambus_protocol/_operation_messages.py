@@ -1,15 +1,15 @@
 """The messages of operating a cluster at length: copies and their progress, plans, comparisons."""
 
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
 from streambus_protocol._cluster_messages import TopicPartition
-from streambus_protocol._shape import Int32, Int64, UInt16, UInt32
+from streambus_protocol._shape import Int32, Int64, Since, UInt16, UInt32
 
 # --- Replicas ------------------------------------------------------------------------------------
 
 
 class DescribeReplicasRequest(NamedTuple):
-    """Ask a broker about the replicas of what it leads.
+    """Ask a broker about the replicas of the partitions that it leads.
 
     ``partitions``: which; None for those with a replica that is not in sync, or that is moved.
     """
@@ -36,7 +36,7 @@ class ReplicaProgress(NamedTuple):
 class PartitionReplicas(NamedTuple):
     """The replicas of one partition, the leader's own included.
 
-    ``adding`` and ``removing``: by a reassignment that is under way.
+    ``adding`` and ``removing``: by a reassignment that is in progress.
     """
 
     topic: str
@@ -48,7 +48,7 @@ class PartitionReplicas(NamedTuple):
 
 
 class DescribeReplicasResponse(NamedTuple):
-    """What this broker leads of what was asked for; ``throttle_bytes_per_s`` is -1 for none."""
+    """The requested partitions that this broker leads; a throttle of -1 means none."""
 
     error: UInt16
     detail: str | None
@@ -127,7 +127,7 @@ class RebalanceResponse(NamedTuple):
 
 
 class ReplaceBrokerRequest(NamedTuple):
-    """Have another broker take everything over from one, which is removed at the end.
+    """Move all duties of one broker to another, then remove the old broker.
 
     ``action``: ``begin``, ``plan`` (only say how) or ``cancel`` (``new_id`` is not looked at).
     """
@@ -138,7 +138,7 @@ class ReplaceBrokerRequest(NamedTuple):
 
 
 class ReplaceBrokerResponse(NamedTuple):
-    """What is moved, or what was called off."""
+    """The moves that are planned, begun or cancelled."""
 
     error: UInt16
     detail: str | None
@@ -155,7 +155,7 @@ class AlterClusterRequest(NamedTuple):
 
 
 class ClusterSetting(NamedTuple):
-    """A setting in force. ``source``: ``cluster`` or ``broker`` (the one that answers)."""
+    """A setting in force. ``source``: ``cluster`` or ``broker`` (the answering broker)."""
 
     key: str
     value: str
@@ -218,7 +218,7 @@ class AlterQuotaResponse(NamedTuple):
 
 
 class RenewCertificateRequest(NamedTuple):
-    """Have a new key certified for the owner of the certificate that the caller has shown.
+    """Certify a new key for the owner of the caller's certificate.
 
     ``request``: a PKCS #10 signing request as PEM; empty to ask for the authorities alone.
     """
@@ -236,7 +236,7 @@ class RenewCertificateResponse(NamedTuple):
 
 
 class RevokeCertificatesRequest(NamedTuple):
-    """Refuse every certificate that somebody has by now. ``kind``: ``user`` or ``broker``."""
+    """Revoke all of an owner's current certificates. ``kind``: ``user`` or ``broker``."""
 
     kind: str
     name: str
@@ -268,7 +268,7 @@ class AuditHead(NamedTuple):
 
 
 class ReadAuditResponse(NamedTuple):
-    """Whole lines, the number of the entry behind them, and what the cluster remembers of all."""
+    """Whole lines, the next entry's number, and the cluster's record of all audit logs."""
 
     error: UInt16
     detail: str | None
@@ -278,17 +278,41 @@ class ReadAuditResponse(NamedTuple):
     heads: tuple[AuditHead, ...]
 
 
+# --- Schemas -------------------------------------------------------------------------------------
+
+
+class SchemasRequest(NamedTuple):
+    """Put a request to the schema registry.
+
+    ``method``, ``path`` (with the query string) and ``body``: as over HTTP.
+    """
+
+    method: str
+    path: str
+    body: bytes
+
+
+class SchemasResponse(NamedTuple):
+    """The schema registry's response. ``status`` and ``body``: as over HTTP; the body is JSON."""
+
+    error: UInt16
+    detail: str | None
+    status: UInt16
+    body: bytes
+
+
 # --- Imports -------------------------------------------------------------------------------------
 
 
 class ImportRequest(NamedTuple):
     """Append batches that have their offsets already, or ask how far an import is.
 
-    ``topic_id``: of the topic that is meant; empty for any of this name. ``start_offset``: where
-    the log has to end now; -1 only asks. ``end_offset``: where it ends afterwards, behind the last
-    batch or later. ``log_start_offset``: drop what lies before; -1 drops nothing. ``source_epoch``:
-    the leader epoch in the source before ``end_offset``; -1 for none. ``batches``: one behind the
-    other, each with its own ``base_offset`` and without a producer.
+    ``topic_id``: the topic's id; empty for any of this name. ``start_offset``: where the log has to
+    end now; -1 only asks. ``end_offset``: where it ends afterwards, behind the last batch or later.
+    ``log_start_offset``: drop the records before it; -1 drops nothing. ``source_epoch``: the leader
+    epoch in the source before ``end_offset``; -1 for none. ``batches``: concatenated, each with its
+    own ``base_offset`` and without a producer. ``verbatim``: the batches are those of a backup, and
+    keep producer, transaction and epoch.
     """
 
     topic: str
@@ -300,6 +324,7 @@ class ImportRequest(NamedTuple):
     source_epoch: Int32
     batches: bytes
     timeout_ms: UInt32
+    verbatim: Annotated[bool, Since(1)] = False
 
 
 class ImportResponse(NamedTuple):

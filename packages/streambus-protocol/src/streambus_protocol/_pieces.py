@@ -21,7 +21,7 @@ class Pieces:
         if len(data) >= _PIECE_BYTES_MIN:
             self.pieces.append(data)
         elif self.pieces and type(self.pieces[-1]) is bytearray:
-            self.pieces[-1] += data  # who sends byte by byte costs no object for each
+            self.pieces[-1] += data  # tiny reads do not cost one object each
         else:
             self.pieces.append(bytearray(data))
 

@@ -1,16 +1,15 @@
 """The usual answers in one step: one partition, and nothing out of the ordinary.
 
-Who produces or fetches one record at a time waits for every step between two sockets. So the answer
-that nearly all of them get is packed, and read, by one struct. The bytes are those of the general
-message in the same version, except that offsets always take eight bytes; either side may use the
-general codec instead, and a reader leaves to it whatever is not plain.
+A client that produces or fetches one record at a time waits for every step between two sockets. So
+the answer that nearly all of them get is packed, and read, by one struct. The bytes match the
+general message in the same version, except that offsets always take eight bytes. Either side may
+use the general codec instead, and a reader uses it for all other answers.
 """
 
 from __future__ import annotations
 
 import struct
 from functools import cache
-from typing import NamedTuple
 
 from streambus_protocol._apis import ApiKey
 from streambus_protocol._frame import FrameFlags
@@ -24,34 +23,31 @@ from streambus_protocol._schema import encode_message
 
 _PRODUCE, _FETCH = int(ApiKey.PRODUCE), int(ApiKey.FETCH)
 _RESPONSE = int(FrameFlags.RESPONSE)
-_UNCOUNTED_BYTES = 4  # of a frame: its length field
+_UNCOUNTED_BYTES = 4  # a frame's length field
 _UINT_64, _BIN_32 = b"\xcf", b"\xc6"
 _OFFSETS = (2**62 + 1, 2**62 + 2)  # nothing else in a message looks like these
 _BATCHES = b"\x00the batches' place\x00"
-_new_tuple = tuple.__new__
+_KIND = struct.Struct(">HBB")  # of a frame: API, version and flags
 
 
 class PlainProduced:
     """The answer to a produce request of one partition where all went well, in one version."""
 
-    __slots__ = ("_before_base", "_before_start", "_behind", "_length", "_struct", "_version")
+    __slots__ = ("_before_base", "_before_start", "_behind", "_head", "_struct")
 
     def __init__(self, version: int) -> None:
         base, start = _OFFSETS
         answer = ProduceResponse(0, (ProducedPartition(0, None, base, -1, start),))
         before, between, behind = _divided(encode_message(answer, version))
         self._before_base, self._before_start, self._behind = before, between, behind
-        self._struct = struct.Struct(f">IHBBI{len(before)}sq{len(between)}sq{len(behind)}s")
-        self._length = self._struct.size - _UNCOUNTED_BYTES
-        self._version = version
+        self._struct = struct.Struct(f">8sI{len(before)}sq{len(between)}sq{len(behind)}s")
+        length = self._struct.size - _UNCOUNTED_BYTES
+        self._head = length.to_bytes(4, "big") + _KIND.pack(_PRODUCE, version, _RESPONSE)
 
     def frame(self, correlation_id: int, base_offset: int, log_start_offset: int) -> bytes:
         """Put the whole frame together; offsets are 0 or more."""
         return self._struct.pack(
-            self._length,
-            _PRODUCE,
-            self._version,
-            _RESPONSE,
+            self._head,
             correlation_id,
             self._before_base,
             base_offset,
@@ -64,35 +60,24 @@ class PlainProduced:
         """Give the base offset; None where anything is out of the ordinary.
 
         Args:
-            frame: What one ``recv`` gave.
-            correlation_id: Of the request.
+            frame: The bytes of one ``recv``.
+            correlation_id: The request's correlation id.
         """
-        if len(frame) != self._struct.size:
+        try:
+            head, answered_id, before, offset, between, start, behind = self._struct.unpack(frame)
+        except struct.error:  # another length
             return None
-        length, api, version, flags, answered_id, before, base_offset, between, start, behind = (
-            self._struct.unpack(frame)
-        )
         if (
             answered_id == correlation_id
-            and flags == _RESPONSE
+            and head == self._head
             and before == self._before_base
             and between == self._before_start
             and behind == self._behind
-            and length == self._length
-            and api == _PRODUCE
-            and version == self._version
-            and base_offset >= 0 <= start
+            and offset >= 0 <= start
         ):
-            offset: int = base_offset
-            return offset
+            base_offset: int = offset
+            return base_offset
         return None
-
-
-class Fetched(NamedTuple):
-    """A plain answer to a fetch: the partition's high watermark, and whole batches."""
-
-    high_watermark: int
-    batches: bytes
 
 
 class PlainFetched:
@@ -104,9 +89,9 @@ class PlainFetched:
         "_before_watermark",
         "_behind",
         "_head_bytes",
+        "_kind",
         "_length",
         "_struct",
-        "_version",
     )
 
     def __init__(self, version: int) -> None:
@@ -120,11 +105,11 @@ class PlainFetched:
         self._before_watermark, self._before_start = before, between
         self._before_batches = head + _BIN_32
         self._struct = struct.Struct(
-            f">IHBBI{len(before)}sq{len(between)}sq{len(self._before_batches)}sI"
+            f">I4sI{len(before)}sq{len(between)}sq{len(self._before_batches)}sI"
         )
         self._head_bytes = self._struct.size
         self._length = self._head_bytes + len(self._behind) - _UNCOUNTED_BYTES
-        self._version = version
+        self._kind = _KIND.pack(_FETCH, version, _RESPONSE)
 
     def frame(
         self, correlation_id: int, high_watermark: int, log_start_offset: int, batches: bytes
@@ -133,9 +118,7 @@ class PlainFetched:
         size = len(batches)
         head = self._struct.pack(
             self._length + size,
-            _FETCH,
-            self._version,
-            _RESPONSE,
+            self._kind,
             correlation_id,
             self._before_watermark,
             high_watermark,
@@ -146,34 +129,30 @@ class PlainFetched:
         )
         return b"".join((head, batches, self._behind)) if self._behind else head + batches
 
-    def read(self, frame: bytes, correlation_id: int) -> Fetched | None:
-        """Give what was fetched; None where anything is out of the ordinary.
+    def read(self, frame: bytes, correlation_id: int) -> tuple[int, bytes] | None:
+        """Give the high watermark and the batches; None where anything is out of the ordinary.
 
         Args:
-            frame: What one ``recv`` gave.
-            correlation_id: Of the request.
+            frame: The bytes of one ``recv``.
+            correlation_id: The request's correlation id.
         """
-        head_bytes = self._head_bytes
-        if len(frame) < head_bytes:
+        try:
+            length, kind, answered_id, before, watermark, between, start, mark, size = (
+                self._struct.unpack_from(frame)
+            )
+        except struct.error:  # too short
             return None
-        (
-            length, api, version, flags, answered_id, before, watermark, between, start, mark, size,
-        ) = self._struct.unpack_from(frame)  # fmt: skip
         if (
             answered_id == correlation_id
-            and flags == _RESPONSE
+            and kind == self._kind
             and before == self._before_watermark
             and between == self._before_start
             and mark == self._before_batches
             and length == self._length + size == len(frame) - _UNCOUNTED_BYTES
-            and api == _FETCH
-            and version == self._version
             and watermark >= 0 <= start
+            and frame.endswith(self._behind)
         ):
-            stop = head_bytes + size
-            if frame[stop:] == self._behind:
-                fetched: Fetched = _new_tuple(Fetched, (watermark, frame[head_bytes:stop]))
-                return fetched
+            return watermark, frame[self._head_bytes : self._head_bytes + size]
         return None
 
 

@@ -2,7 +2,7 @@
 
 A message is a NamedTuple; its body is the msgpack array of its fields in their order, so that
 encoding is one C call. A field added in a later version stands at the end, has a default and is
-annotated with ``Since(version)``: a body of an earlier version ends before it, on the wire in both
+annotated with ``Since(version)``. A body of an earlier version ends before it, on the wire in both
 directions and at every depth.
 """
 
@@ -36,9 +36,9 @@ def decode_message(message_type: type[_MessageT], body: bytes, version: int) -> 
     """Decode and check a body.
 
     Raises:
-        MalformedMessageError: not msgpack, more objects than any message needs, too few or too
-            many fields for the version, or a field of a wrong type or out of its range; the error
-            names the field.
+        MalformedMessageError: the body is not msgpack, has too many objects, or has the wrong
+            number of fields for the version. Or a field has a wrong type or range; the error names
+            the field.
     """
     try:
         if len(body) > SMALL_BYTES:

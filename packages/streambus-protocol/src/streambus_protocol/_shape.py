@@ -1,14 +1,18 @@
 """The shape of a message: its NamedTuple declaration, read once into a small tree.
 
-Field types and what msgpack carries for them: ``Int8`` … ``UInt32`` an int within range, ``str``,
-``bytes`` and ``bool`` themselves, ``X | None`` X or nil, ``tuple[X, ...]`` an array, ``dict[K, V]``
-a map, another NamedTuple the array of its fields.
+Field types map to msgpack as follows:
+
+- ``Int8`` … ``UInt32``: an int within range.
+- ``str``, ``bytes`` and ``bool``: themselves.
+- ``X | None``: X or nil.
+- ``tuple[X, ...]``: an array.
+- ``dict[K, V]``: a map.
+- Another NamedTuple: the array of its fields.
 """
 
 from __future__ import annotations
 
 import types
-from dataclasses import dataclass
 from functools import cache
 from typing import (
     Annotated,
@@ -43,45 +47,39 @@ UInt16 = Annotated[int, Range(0, 2**16 - 1)]
 UInt32 = Annotated[int, Range(0, 2**32 - 1)]
 
 
-@dataclass(frozen=True, slots=True)
-class IntShape:
+class IntShape(NamedTuple):
     """An int from ``low`` to ``high``, both included."""
 
     low: int
     high: int
 
 
-@dataclass(frozen=True, slots=True)
-class ScalarShape:
+class ScalarShape(NamedTuple):
     """A str, bytes or bool."""
 
     type: type
 
 
-@dataclass(frozen=True, slots=True)
-class OptionalShape:
+class OptionalShape(NamedTuple):
     """The inner shape, or None."""
 
     inner: Shape
 
 
-@dataclass(frozen=True, slots=True)
-class ListShape:
+class ListShape(NamedTuple):
     """Any number of the inner shape; a tuple in the message, an array on the wire."""
 
     inner: Shape
 
 
-@dataclass(frozen=True, slots=True)
-class MapShape:
+class MapShape(NamedTuple):
     """A map."""
 
     key: Shape
     value: Shape
 
 
-@dataclass(frozen=True, slots=True)
-class Field:
+class Field(NamedTuple):
     """One field of a message: since which version, and its value in bodies from before."""
 
     name: str
@@ -90,8 +88,7 @@ class Field:
     default: Any
 
 
-@dataclass(frozen=True, slots=True)
-class MessageShape:
+class MessageShape(NamedTuple):
     """A NamedTuple; fields of later versions stand behind those of earlier ones."""
 
     type: type[tuple[Any, ...]]

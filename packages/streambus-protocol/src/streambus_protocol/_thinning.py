@@ -1,7 +1,7 @@
 """A batch without some of its records: what compaction leaves of it.
 
-The result depends on nothing but the batch as it was produced and the records that are left, be
-they removed at once or in several rounds. So replicas that cleaned at different times are equal.
+The result depends only on the original batch and the remaining records, not on the number of
+rounds. So replicas that cleaned at different times are equal.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
 
 
 def thin_batch(columns: Columns, kept: Sequence[bool]) -> bytes:
-    """Encode an opened batch anew without some of its records.
+    """Re-encode an opened batch without some of its records.
 
-    It covers the offsets and sequence numbers of those that are gone, and keeps its codec, even
+    It covers the offsets and sequence numbers of the removed records, and keeps its codec, even
     where that makes it larger.
 
     Args:
@@ -61,7 +61,7 @@ def thin_batch(columns: Columns, kept: Sequence[bool]) -> bytes:
     checked = (
         CHECKED_HEADER.pack(
             BATCH_HEADER_BYTES + len(payload),
-            MAGIC,  # also where the records were Kafka's: what is left of them are columns
+            MAGIC,  # also for Kafka's records: the remaining ones become columns
             header.codec,
             header.flags | THINNED,
             len(values),

@@ -16,7 +16,7 @@ TRACEPARENT_HEADER = "traceparent"
 
 
 class TraceContext(NamedTuple):
-    """Who is asking, for distributed tracing.
+    """The caller's span, for distributed tracing.
 
     Attributes:
         trace_id: 16 bytes, not all zero.

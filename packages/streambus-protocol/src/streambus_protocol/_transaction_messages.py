@@ -1,14 +1,14 @@
-"""The messages of transactions: how one ends, which partitions take part, and what they are told.
+"""The messages of transactions: ending them, adding partitions, and writing markers.
 
 A transaction has an id that is never used again; its records carry it as their producer id. The id
 names its coordinator, too: see `transaction_coordinator`.
 """
 
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
 from streambus_protocol._coordination import COORDINATION_PARTITIONS
 from streambus_protocol._group_messages import ClaimOffset
-from streambus_protocol._shape import Int16, Int32, Int64, UInt16
+from streambus_protocol._shape import Int16, Int32, Int64, Since, UInt16
 
 _SLOT_BITS = 32
 TRANSACTIONS_PER_PRODUCER = 2**26
@@ -21,7 +21,7 @@ def transaction_coordinator(transaction_id: int) -> int:
 
 
 def transaction_producer(transaction_id: int) -> int:
-    """What all transactions of one producer id have in common."""
+    """The part of the id that all transactions of one producer share."""
     return transaction_id >> _SLOT_BITS
 
 
@@ -34,13 +34,13 @@ def transaction_id(producer_id: int, number: int, coordinator: int) -> int:
         coordinator: The partition of the coordination log that it belongs to.
     """
     slots = 1 << _SLOT_BITS
-    first = producer_id % (slots // 2) // COORDINATION_PARTITIONS  # whoever guesses ids, guesses on
+    first = producer_id % (slots // 2) // COORDINATION_PARTITIONS  # keeps ids hard to guess
     slot = (first + number) * COORDINATION_PARTITIONS + coordinator
     return transaction_producer(producer_id) * slots + slot
 
 
 class EndTransactionRequest(NamedTuple):
-    """Commit a transaction or abort it. Who asks again gets the first answer.
+    """Commit a transaction or abort it. A retry gets the first answer.
 
     ``wrote``: whether it has written records. With a ``group``, ``claims`` say how far its member
     is; they are stored together with the commit, all of them or none.
@@ -77,9 +77,9 @@ class TransactionPartition(NamedTuple):
 class TransactionDescription(NamedTuple):
     """One transaction. ``state``: ``open``, ``committed`` or ``aborted``.
 
-    ``client``: the address that its first records came from. ``partitions``: those that it has
-    written to; of one that has ended, those that have not been told yet. ``expires_ms``: how long
-    until it is aborted, -1 for one that has ended.
+    ``client``: the address that its first records came from. ``partitions``: the partitions that it
+    has written to; after its end, the partitions that still lack the marker. ``expires_ms``: how
+    long until it is aborted, -1 once it has ended.
     """
 
     transaction_id: Int64
@@ -115,6 +115,7 @@ class Enlistment(NamedTuple):
     """A partition into which a transaction is about to write for the first time.
 
     ``reused``: the producer is a client of Kafka's, which has one id for all its transactions.
+    ``user``: whose grants the coordinator checks; empty where the writer needs none.
     """
 
     transaction_id: Int64
@@ -124,6 +125,7 @@ class Enlistment(NamedTuple):
     partition: Int32
     client: str
     reused: bool
+    user: Annotated[str, Since(1)] = ""
 
 
 class EnlistRequest(NamedTuple):
@@ -134,7 +136,7 @@ class EnlistRequest(NamedTuple):
 
 
 class PartitionAnswer(NamedTuple):
-    """What became of one partition's part of the request."""
+    """The outcome for one partition of the request."""
 
     error: UInt16
     detail: str | None

@@ -1,11 +1,14 @@
 """Every error that this package raises, below one root.
 
-An error says which side erred only by where it is raised: a broker that meets one while it decodes
-a request answers with ``error.code`` and goes on; a client that meets one in a response closes the
-connection, because it can no longer know what the following bytes mean.
+The place where an error is raised shows which side erred. A broker answers an undecodable request
+with ``error.code``, and continues. A client closes the connection after an undecodable response,
+because it cannot interpret the following bytes.
 """
 
 from __future__ import annotations
+
+import copyreg
+from typing import Any
 
 from streambus_protocol._error_code import ErrorCode
 
@@ -18,6 +21,10 @@ class ProtocolError(Exception):
     """
 
     code: ErrorCode = ErrorCode.MALFORMED_REQUEST
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Cross from one process to another whole: by the message and the facts."""
+        return copyreg.__newobj__, (type(self), *self.args), self.__dict__  # type: ignore[attr-defined]  # its stubs miss it
 
     @property
     def retriable(self) -> bool:
@@ -33,8 +40,8 @@ class FrameTooLargeError(ProtocolError):
     """A frame declares more bytes than the receiver accepts; nothing of it was buffered.
 
     Attributes:
-        length_bytes: what the frame declares.
-        limit_bytes: what the receiver accepts at this point of the connection.
+        length_bytes: the frame's declared length.
+        limit_bytes: the receiver's limit at this point of the connection.
     """
 
     code = ErrorCode.FRAME_TOO_LARGE
@@ -83,7 +90,7 @@ class UnsupportedVersionError(ProtocolError):
 
 
 class BatchError(ProtocolError):
-    """The root of what can be wrong with a record batch."""
+    """The root of errors in record batches."""
 
     code = ErrorCode.CORRUPT_BATCH
 

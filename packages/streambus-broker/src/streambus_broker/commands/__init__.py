@@ -1,4 +1,4 @@
-"""What the broker adds to the ``streambus`` command, registered under ``streambus.commands``.
+"""The broker's subcommands of ``streambus``, registered under ``streambus.commands``.
 
 These modules import nothing heavy at the top: ``streambus --help`` loads them.
 """

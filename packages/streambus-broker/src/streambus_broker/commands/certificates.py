@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import stat
+import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, NoReturn
 
@@ -18,7 +22,7 @@ EXIT_FAILED = 1
 SERVERS = "127.0.0.1:9092"
 
 DataDir = Annotated[
-    Path, typer.Option("--data-dir", metavar="FOLDER", help="Of the broker on this machine.")
+    Path, typer.Option("--data-dir", metavar="FOLDER", help="The local broker's directory.")
 ]
 Profile = Annotated[
     str, typer.Option("--profile", metavar="NAME", help="Where clients on this machine find it.")
@@ -74,11 +78,15 @@ def rotate(
     drop: Annotated[
         bool, typer.Option("--drop", help="Trust the old authorities no more.")
     ] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Drop them without asking the brokers.")
+    ] = False,
+    brokers: Brokers = SERVERS,
 ) -> None:
-    """Have a new authority sign from now on, without a restart and without cutting anybody off.
+    """Switch to a new certificate authority, without a restart or lost connections.
 
     The old one counts, too, until `--drop`. By then every user needs a new certificate. Brokers get
-    theirs by themselves within ten minutes.
+    theirs by themselves within ten minutes; `--drop` is refused while one of them has an old one.
     """
     from streambus_broker.security.authority import Authority, write_files
     from streambus_broker.security.renewal import renew_folder
@@ -87,12 +95,36 @@ def rotate(
     try:
         former = Authority.load(folder)
         authority = former.alone() if drop else former.succeeded()
+        if drop and not force:
+            _check_renewed(authority, brokers)
         write_files(folder, authority.files())
         renew_folder(authority, folder)
-    except (BrokerError, OSError) as exc:
+    except (BrokerError, ClientError, OSError) as exc:
         _fail(str(exc))
     what = "counts alone" if drop else "signs from now on; the old one counts, too"
     typer.echo(f"the new authority {what}")
+    if not drop:
+        typer.echo("renew all users before `rotate --drop`; brokers get theirs within ten minutes")
+
+
+def _check_renewed(authority: Authority, servers: str) -> None:
+    """See that every broker shows a certificate that this authority alone accepts.
+
+    Raises:
+        typer.Exit: One does not, and would be cut off.
+        ClientError: No broker can be asked.
+        OSError: One of them does not answer.
+    """
+    from streambus_broker.security.presented import is_accepted
+
+    with Admin(servers, security=Security.chosen()) as admin:
+        known = admin.cluster().brokers
+    late = [str(each.node_id) for each in known if not is_accepted(authority, each.host, each.port)]
+    if late:
+        _fail(
+            f"nothing was changed: broker {', '.join(late)} still has a certificate of the old"
+            " authority, and would be cut off; it gets another one within ten minutes"
+        )
 
 
 def token(
@@ -104,7 +136,8 @@ def token(
 ) -> None:
     """Make a token with which new brokers join: each gets a certificate for it, once.
 
-    Give it to them as a file: `streambus serve --join HOST:PORT --token FILE`.
+    Give it to them as a file: `streambus serve --join HOST:PORT --token FILE`. A file that the
+    output is redirected to becomes readable for its owner alone.
     """
     try:
         chosen = [int(each) for each in numbers.split(",")]
@@ -112,9 +145,13 @@ def token(
         raise typer.BadParameter(f"{numbers!r} is no list of numbers", param_hint="ID") from exc
     try:
         with Admin(brokers, security=Security.from_profile()) as admin:
-            typer.echo(admin.new_join_token(chosen, lasts_s=minutes * 60))
+            made = admin.new_join_token(chosen, lasts_s=minutes * 60)
     except ClientError as exc:
         _fail(str(exc))
+    with suppress(OSError):  # the output has no descriptor, or is another user's file
+        if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
+            os.chmod(sys.stdout.fileno(), 0o600)
+    typer.echo(made)
 
 
 def revoke(

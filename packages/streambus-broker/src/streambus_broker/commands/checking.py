@@ -1,4 +1,4 @@
-"""What is open in a running cluster: the other half of ``streambus security check``."""
+"""Security gaps of a running cluster: the other half of ``streambus security check``."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def check_cluster(servers: str, security: Security) -> Iterator[Checked]:
 
 
 def _is_open(address: str) -> bool:
-    """Whether a broker answers somebody who comes without TLS and without a name."""
+    """Whether a broker answers an anonymous client without TLS."""
     try:
         with Admin(address, request_timeout_ms=_ASK_MS) as nobody:
             nobody.list_topics()

@@ -20,7 +20,7 @@ def demo(
 ) -> None:
     """Stream files through a real broker, kill it with SIGKILL on the way, and lose nothing.
 
-    With --brokers 3 it is a cluster: the broker that leads most is killed, the others go on.
+    With --brokers 3 it is a cluster: the broker that leads most is killed, the others continue.
 
     Every line becomes a record whose key is its file; a second process consumes them. Then three
     workers count the lines in transactions, and one of them is killed. Without files, the source

@@ -22,27 +22,27 @@ class FlagParser(argparse.ArgumentParser):
 
     Args:
         command: As it is typed.
-        description: What it does.
+        description: The command's description in its help.
     """
 
     def __init__(self, command: str, description: str) -> None:
         super().__init__(
             prog=command,
-            usage="%(prog)s [OPTIONS]",  # all of them would bury what is said below
+            usage="%(prog)s [OPTIONS]",  # listing all options would bury the description
             description=description,
             allow_abbrev=False,
             add_help=False,
             formatter_class=_Layout,
         )
         self._optionals.title = "Options"
-        self.add_argument("-h", "--help", action="help", help="This.")
+        self.add_argument("-h", "--help", action="help", help="Show this help.")
 
     def format_help(self) -> str:
         """Write the help."""
         return super().format_help().replace("usage: ", "Usage: ", 1)
 
     def error(self, message: str) -> NoReturn:
-        """Say what is wrong in one line, and what may have been meant; ends with 2."""
+        """Print the error and a suggested correction in one line; exit with code 2."""
         unknown = message.removeprefix("unrecognized arguments: ")
         if unknown != message:
             import difflib

@@ -1,4 +1,4 @@
-"""``streambus security``: certificates for brokers and for those who call them."""
+"""``streambus security``: certificates for brokers and their clients."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ if TYPE_CHECKING:
 EXIT_FAILED, EXIT_USAGE, EXIT_EXISTS, EXIT_CHECK_FAILED = 1, 2, 6, 8
 _HERE = ("localhost", "127.0.0.1", "::1")
 
-app = typer.Typer(no_args_is_help=True, help="Encrypt, and know who calls: certificates.")
+app = typer.Typer(no_args_is_help=True, help="Manage TLS certificates.")
 
 DataDir = Annotated[
-    Path, typer.Option("--data-dir", metavar="FOLDER", help="Of the broker on this machine.")
+    Path, typer.Option("--data-dir", metavar="FOLDER", help="The local broker's directory.")
 ]
 Profile = Annotated[
     str, typer.Option("--profile", metavar="NAME", help="Where clients on this machine find it.")
@@ -91,13 +91,16 @@ def init(
     _write_broker(authority, folder, first, places[first][0])
     typer.echo(f"broker {first}: `streambus serve --data-dir {data_dir}` speaks TLS from now on")
     typer.echo(f"client profile {profile!r}: {home}; `streambus` uses it")
-    typer.echo(f"keep {folder}/ca.key safe: whoever has it can make certificates")
+    typer.echo(f"keep {folder}/ca.key safe: it can sign any certificate")
 
 
 @app.command()
 def issue(
     name: Annotated[
-        str, typer.Argument(metavar="USER|ID@HOST", help="A user, or a broker and its host.")
+        str,
+        typer.Argument(
+            metavar="USER|ID@HOST", help="A user, or a broker and its hosts, with commas."
+        ),
     ],
     data_dir: DataDir = DEFAULT_DATA_DIR,
     to: Annotated[
@@ -114,7 +117,7 @@ def issue(
     number, is_broker, host = name.partition("@")
     kind = BROKER if is_broker else USER
     if parse_uri(Principal("x", kind, number).uri) is None or (
-        is_broker and not (number.isdigit() and host)
+        is_broker and not (number.isdigit() and all(host.split(",")))
     ):
         _fail(f"{name!r} is neither a user's name (a-z A-Z 0-9 . _ -) nor ID@HOST", EXIT_USAGE)
     try:
@@ -138,10 +141,10 @@ def check(
     ] = "table",
     brokers: Brokers = SERVERS,
 ) -> None:
-    """Find what is open: on this machine, and in the cluster if it runs.
+    """Find security gaps: on this machine, and in the cluster if it runs.
 
-    Looks at certificates, keys and files; at brokers that let strangers in; and at users who may do
-    more than most. Ends with 8 if something is wrong.
+    Checks certificates, keys and files. Reports brokers that admit anonymous clients, and users
+    with unusually broad rights. Ends with 8 if something is wrong.
     """
     from streambus_broker.commands.checking import check_cluster
     from streambus_broker.security.checking import check_data, check_folder, check_password
@@ -173,10 +176,10 @@ app.command()(token)
 app.command()(rotate)
 
 
-def _write_broker(authority: Authority, folder: Path, node_id: int, host: str) -> None:
+def _write_broker(authority: Authority, folder: Path, node_id: int, hosts: str) -> None:
     from streambus_broker.security.authority import write_files
 
-    pair = authority.issue(BROKER, str(node_id), (*_HERE, host))
+    pair = authority.issue(BROKER, str(node_id), (*_HERE, *hosts.split(",")))
     files = {"ca.crt": authority.trusted, "broker.key": pair.key}
     write_files(folder, files | {"broker.crt": pair.certificate})
 

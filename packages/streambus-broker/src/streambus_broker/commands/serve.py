@@ -1,27 +1,28 @@
 """``streambus serve``: run a broker until it is told to stop.
 
-Written on argparse, because typer takes as long to import as the broker to start; `run_arguments`
-is what the ``streambus`` command calls for a command that must be there at once.
+This command uses argparse, because importing typer takes as long as starting the broker. The
+``streambus`` command calls `run_arguments` directly.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import gc
 import logging
 import os
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TextIO
 
 from streambus_broker.commands.flags import FlagParser
-from streambus_broker.commands.supervision import notify, stop_on_signals
+from streambus_broker.commands.supervision import begin_anew, notify, stop_on_signals
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.loading import load_config
 from streambus_broker.config.table import setting_text, settings_of
 from streambus_broker.doors import wall_clock_ms
 from streambus_broker.errors import BrokerError, BrokerFailedError, ConfigError
 from streambus_broker.network.descriptors import raise_descriptor_limit
-from streambus_broker.telemetry.logs import LibraryMessages, LogSink
+from streambus_broker.telemetry.logs import LibraryMessages, Logger, LogSink, open_log
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -44,65 +45,90 @@ def run_arguments(arguments: Sequence[str]) -> int:
     except ConfigError as exc:
         return _refuse(exc)
     raise_descriptor_limit()
-    log = LogSink(sys.stderr, wall_clock_ms).logger("broker", loaded.config.levels())
+    try:
+        stream = open_log(loaded.config)
+    except ConfigError as exc:
+        return _refuse(exc)
+    log = LogSink(stream, wall_clock_ms).logger("broker", loaded.config.levels())
     logging.getLogger().addHandler(LibraryMessages(log))
+    logging.captureWarnings(capture=True)
     for warning in loaded.warnings:
         log.warning("configure", warning)
     try:
-        run(loaded.config)
+        if run(loaded.config, stream):
+            begin_anew()
     except ConfigError as exc:
-        return _refuse(exc)
+        return _refuse(exc, stream)
     except BrokerError as exc:
-        if sys.stderr.isatty():
-            sys.stderr.write(f"{exc}\n")
-        else:  # whoever collects the log reads this, too
-            log.error("run", str(exc), category="internal")
+        _say_error(str(exc), "run", "internal", stream)
         return EXIT_FAILED
     return EXIT_OK
 
 
-def _refuse(error: ConfigError) -> int:
-    """Say what is wrong with the settings; returns the exit code."""
-    sys.stderr.write(f"wrong configuration:\n{error}\n")
+def _refuse(error: ConfigError, log_stream: TextIO | None = None) -> int:
+    """Print the errors in the settings, a line for each; return the exit code."""
+    for problem in error.problems:
+        _say_error(f"wrong configuration: {problem}", "configure", "config", log_stream)
     return EXIT_USAGE
 
 
-def run(config: BrokerConfig) -> None:
-    """Run a broker with a valid configuration until a signal ends it."""
-    from streambus_broker.embedded import event_loop
+def _say_error(text: str, operation: str, category: str, log_stream: TextIO | None) -> None:
+    """Say why the broker ends, on standard error and in its log. Only a terminal gets no JSON."""
+    for stream in {sys.stderr, log_stream or sys.stderr}:
+        if stream is sys.stderr and stream.isatty():
+            stream.write(f"{text}\n")
+        else:
+            log = Logger("broker", LogSink(stream, wall_clock_ms), "error")
+            log.error(operation, text, category=category)
+
+
+def run(config: BrokerConfig, log_stream: TextIO) -> bool:
+    """Run a broker with a valid configuration until a signal ends it.
+
+    Args:
+        config: The broker's configuration.
+        log_stream: Where log lines go.
+
+    Returns:
+        Whether a restart was requested (`streambus cluster restart`).
+    """
+    from streambus_broker.doors import event_loop
 
     with asyncio.Runner(loop_factory=event_loop) as runner:
-        runner.run(_serve(config))
+        return runner.run(_serve(config, log_stream))
 
 
-async def _serve(config: BrokerConfig) -> None:
+async def _serve(config: BrokerConfig, log_stream: TextIO) -> bool:
     from streambus_broker.broker import Broker
 
     loop = asyncio.get_running_loop()
-    stop = asyncio.Event()
+    stop, restart = asyncio.Event(), asyncio.Event()
     stop_on_signals(loop, stop)
-    async with Broker(config, log_stream=sys.stderr) as broker:
+    async with Broker(config, log_stream=log_stream) as broker:
         # The first line on stdout tells scripts where the broker listens, as soon as it does.
-        sys.stdout.write(f"listening on {broker.address}\n")
+        said = f"listening on {broker.address}\n"
         if broker.kafka_address:
-            sys.stdout.write(f"listening for Kafka's clients on {broker.kafka_address}\n")
-        sys.stdout.flush()
+            said += f"listening for Kafka's clients on {broker.kafka_address}\n"
+        with contextlib.suppress(OSError):  # a full or closed stream must not stop the broker
+            os.write(sys.stdout.fileno(), said.encode())
+        broker.node.restart = restart.set
         notify("READY=1")
         tune_collector()
-        stopping = loop.create_task(stop.wait())
-        failing = loop.create_task(broker.failed.wait())
-        await asyncio.wait({stopping, failing}, return_when=asyncio.FIRST_COMPLETED)
-        for task in (stopping, failing):
+        ends = {loop.create_task(one.wait()) for one in (stop, restart, broker.failed)}
+        await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        for task in ends:
             task.cancel()
-        notify("STOPPING=1")
+        if stop.is_set() or broker.failed.is_set():  # systemd would wait for the process to end
+            notify("STOPPING=1")
     if broker.failure is not None:
         raise BrokerFailedError(broker.failure)
+    return not stop.is_set()
 
 
 def tune_collector() -> None:
-    """Keep garbage collection short: what is there after the start stays out of it.
+    """Keep garbage collection short: exclude the objects that exist after the start.
 
-    Of that hardly anything is garbage. To look for it would cost the first clients 20 ms.
+    Hardly any of them is garbage, and collecting first would cost the first clients 20 ms.
     """
     gc.freeze()
     gc.set_threshold(*_GC_THRESHOLDS)

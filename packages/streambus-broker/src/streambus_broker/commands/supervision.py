@@ -1,7 +1,8 @@
-"""What a broker and whoever supervises its process tell each other: readiness and signals."""
+"""Readiness and signals between a broker and the supervisor of its process."""
 
 from __future__ import annotations
 
+import logging
 import os
 import signal
 import socket
@@ -13,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def notify(state: str) -> None:
-    """Tell systemd, where it started this process and asked to be told.
+    """Notify systemd, if it started this process and asked for notifications.
 
     Args:
         state: ``READY=1`` or ``STOPPING=1``.
@@ -29,14 +30,25 @@ def notify(state: str) -> None:
         try:
             sender.sendto(state.encode(), address)
         except OSError as error:  # nobody listens any more: that ends no broker
-            sys.stderr.write(f"systemd could not be told {state}: {error}\n")
+            logging.getLogger(__name__).warning("systemd could not be told %s: %s", state, error)
+
+
+def begin_anew() -> None:
+    """Re-execute this process's command, with the release that is installed now.
+
+    Its supervisor sees the same process continue. Nothing is handed on but the environment, the
+    arguments and the standard streams: all other files are closed by the system.
+    """
+    sys.stdout.flush()
+    sys.stderr.flush()
+    os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - our own command
 
 
 def stop_on_signals(loop: asyncio.AbstractEventLoop, stop: asyncio.Event) -> None:
     """Stop in good order on SIGTERM and SIGINT, and at once on a second one.
 
-    SIGHUP stops a broker whose terminal is closed. Elsewhere it means "read your configuration and
-    open your logs anew" (logrotate, ``systemctl reload``); there is neither, so it does nothing.
+    SIGHUP stops a broker whose terminal is closed. Elsewhere it means "reload your configuration
+    and reopen your logs" (logrotate, ``systemctl reload``); there is neither, so it does nothing.
     """
 
     def stopped(number: int) -> None:

@@ -44,6 +44,12 @@ _TOPIC_DEFAULTS = {
 }
 
 
+class LeftOpen(str):
+    """A default value that can be distinguished from the same text set explicitly."""
+
+    __slots__ = ()
+
+
 def _check_levels(text: str) -> str:
     for part in filter(None, text.split(",")):
         component, equals, level = part.partition("=")
@@ -74,10 +80,14 @@ class BrokerConfig:
     """
 
     data_dir: str = setting(
-        "streambus-data", "directory that holds everything the broker stores", check=_check_data_dir
+        LeftOpen("streambus-data"),
+        "directory that holds everything the broker stores",
+        check=_check_data_dir,
     )
     listen: str = setting(
-        "127.0.0.1:9092", "HOST:PORT for clients; port 0 takes a free one", check=check_address
+        LeftOpen("127.0.0.1:9092"),
+        "HOST:PORT for clients; port 0 takes a free one",
+        check=check_address,
     )
     advertise: str = setting(
         "",
@@ -99,9 +109,17 @@ class BrokerConfig:
         True, "look into each batch of Kafka's clients: a broken one would stop its consumers"
     )
     http: str = setting(
-        "127.0.0.1:9192",
+        LeftOpen("127.0.0.1:9192"),
         "HOST:PORT for health and metrics, or 'off'; port 0 takes a free one",
         check=check_optional_address,
+    )
+    console_name: str = setting(
+        "",
+        "name of the cluster in the console's band, which is red where the name holds 'prod'; empty"
+        " means the cluster's id",
+    )
+    console_writes: bool = setting(
+        False, "let people change things in the console, as far as they were granted that"
     )
     security: str = setting(
         "",
@@ -176,11 +194,37 @@ class BrokerConfig:
         minimum=100,
         maximum=24 * HOUR_MS,
     )
+    finalize_upgrade_after_ms: int = setting(
+        DAY_MS,
+        "time in ms after which the controller ends an upgrade that every broker has had; no way"
+        " back after that",
+        minimum=0,
+        maximum=365 * DAY_MS,
+        unlimited=True,
+    )
     replication_throttle_bytes_per_s: int = setting(
         -1, "bytes per second sent to replicas that are not in sync", minimum=1, maximum=INT64_MAX,
         unlimited=True,
     )  # fmt: skip
 
+    backup_key: str = setting(
+        "",
+        "file with the key of encrypted backups, as `streambus backup key` makes it, the same on"
+        " each broker; empty leaves them plain",
+    )
+    link_profiles: str = setting(
+        "",
+        "folder with a client profile for each secured cluster that links copy from; empty for"
+        " link-profiles in the data directory",
+    )
+
+    log_file: str = setting("", "file that log lines go to; empty for standard error")
+    log_file_bytes_max: int = setting(
+        64 * MIB, "bytes after which the log file is rotated", minimum=KIB, maximum=INT64_MAX
+    )
+    log_files_max: int = setting(
+        5, "older log files that are kept, as FILE.1 and so on", minimum=1, maximum=1000
+    )
     log_level: str = setting("info", "least severe level that is logged", choices=LEVELS)
     log_levels: str = setting(
         "", "levels per component, as network=debug,storage=warning", check=_check_levels
@@ -247,7 +291,7 @@ class BrokerConfig:
         minimum=10, maximum=1_000_000,
     )  # fmt: skip
     producers_max: int = setting(
-        100_000, "the same for all partitions of this broker together; about 1 KB of memory each",
+        100_000, "idempotent producers that the whole broker remembers; about 1 KB of memory each",
         minimum=10, maximum=100_000_000,
     )  # fmt: skip
     producer_idle_ms_max: int = setting(
@@ -324,6 +368,17 @@ class BrokerConfig:
         "time in ms between two rounds of retention and compaction",
         minimum=10,
         maximum=24 * HOUR_MS,
+    )
+
+    scrub_interval_ms: int = setting(
+        7 * DAY_MS,
+        "time in ms from the end of one round of reading everything to the beginning of the next",
+        minimum=100,
+        maximum=365 * DAY_MS,
+        unlimited=True,
+    )
+    scrub_bytes_per_s: int = setting(
+        4 * MIB, "bytes per second read by such a round", minimum=KIB, maximum=INT64_MAX
     )
 
     memtable_bytes: int = setting(

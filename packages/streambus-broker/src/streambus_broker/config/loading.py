@@ -5,8 +5,7 @@ Every wrong value of every source is reported at once, with its key, value, sour
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.table import nearest, parse_settings, settings_of
@@ -19,8 +18,7 @@ ENVIRONMENT_PREFIX = "STREAMBUS_"
 CONFIG_BYTES_MAX = 1024 * 1024
 
 
-@dataclass(frozen=True, slots=True)
-class LoadedConfig:
+class LoadedConfig(NamedTuple):
     """A valid configuration and where each value that is not a default came from.
 
     Attributes:

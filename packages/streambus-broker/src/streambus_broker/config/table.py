@@ -1,4 +1,4 @@
-"""What a setting is: a dataclass field that carries its range, unit, choices and help.
+"""A setting is a dataclass field that carries its range, unit, choices and help.
 
 Rules:
 
@@ -13,8 +13,7 @@ from __future__ import annotations
 
 import dataclasses
 import re
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_broker.errors import ConfigError, SettingError
 
@@ -38,9 +37,8 @@ _TRUE = frozenset({"true", "yes", "on", "1"})
 _FALSE = frozenset({"false", "no", "off", "0"})
 
 
-@dataclass(frozen=True, slots=True)
-class Facts:
-    """What is known of one setting beside its type and default.
+class Facts(NamedTuple):
+    """The properties of one setting beside its type and default.
 
     Attributes:
         help: One sentence for ``--help`` and the reference.
@@ -157,7 +155,7 @@ def check_settings(table: object) -> None:
 def parse_settings(
     table: type, values: Mapping[str, object], source: str = ""
 ) -> tuple[dict[str, int | bool | str], list[SettingError]]:
-    """Parse many settings at once; return those that are right and an error for each other."""
+    """Parse many settings; return the valid values, and an error for each invalid one."""
     good: dict[str, int | bool | str] = {}
     problems = []
     for key, value in values.items():

@@ -1,7 +1,7 @@
 """Settings of a topic: one typed table with ranges and defaults.
 
-A topic stores only what differs from the broker's defaults (``default_<setting>`` in the broker's
-configuration), so that a changed default reaches every topic that did not decide for itself.
+A topic stores only the settings that differ from the broker's defaults (``default_<setting>`` in
+the broker's configuration). So a changed default reaches every topic that does not override it.
 """
 
 from __future__ import annotations
@@ -27,8 +27,10 @@ if TYPE_CHECKING:
 
 MIN_INSYNC_REPLICAS_MAX = 32_767
 CLEANUP_POLICIES = ("delete", "compact", "compact,delete")
-SINGLE_TOPIC_SETTINGS = frozenset({"importing", "imported_from"})
-"""They say something of one topic: brokers have no default for them."""
+SINGLE_TOPIC_SETTINGS = frozenset({"importing", "imported_from", "schema_validation"})
+"""These settings describe a single topic, so brokers have no default for them."""
+MOVED_TO = "moved to "
+"""Before an address in ``imported_from``: a link has closed the topic for its copy there."""
 MAX_MESSAGE_BYTES_MAX = 15 * MIB  # leaves room for the rest of a 16 MiB request
 
 
@@ -104,6 +106,13 @@ class TopicSettings:
         maximum=INT64_MAX,
         unlimited=True,
     )
+    schema_validation: str = setting(
+        "off",
+        "which records the topic takes. With 'known' each value begins with the id of a schema of"
+        " the registry; with 'subject' of one of TOPIC-value, and each key of one of TOPIC-key"
+        " where that has any",
+        choices=("off", "known", "subject"),
+    )
 
     importing: bool = setting(
         default=False,
@@ -123,6 +132,11 @@ class TopicSettings:
         """Whether only the last record of each key is kept."""
         return self.cleanup_policy != "delete"
 
+    @property
+    def moved_to(self) -> str:
+        """The address of the cluster for which a link has closed the topic; else empty."""
+        return self.imported_from.partition(MOVED_TO)[2]
+
     def overridden(self, overrides: Mapping[str, object]) -> Self:
         """Return these settings with already parsed ``overrides`` on top.
 
@@ -135,5 +149,5 @@ class TopicSettings:
 def parse_topic_settings(
     values: Mapping[str, object],
 ) -> tuple[dict[str, int | bool | str], list[SettingError]]:
-    """Parse what a user wrote for a topic; return the right ones and an error for each other."""
+    """Parse a topic's settings; return the valid values, and an error for each invalid one."""
     return parse_settings(TopicSettings, values)

@@ -1,1 +1,1 @@
-"""The metadata of the cluster as a state machine. Pure: no I/O, clock, thread or dice."""
+"""The metadata of the cluster as a state machine. Pure: no I/O, clock, thread or randomness."""

@@ -1,4 +1,4 @@
-"""Spreading what there is evenly over the brokers, with as few moves as possible. Pure.
+"""Spreading replicas and leaders evenly over the brokers, with as few moves as possible. Pure.
 
 Replicas come first. While one broker holds at least two more than another, one replica moves
 between them. Followers move before preferred leaders. Replicas of a partition that are on different
@@ -25,7 +25,7 @@ Where = tuple[str, int]
 def rebalance(
     loads: list[Load], assignments: Mapping[Where, tuple[int, ...]], *, leaders_only: bool = False
 ) -> dict[Where, tuple[int, ...]]:
-    """The partitions that are to have other replicas, or their replicas in another order.
+    """The partitions whose replicas, or the order of their replicas, should change.
 
     Args:
         loads: The brokers that may take part; others keep what they have.
@@ -43,7 +43,7 @@ def rebalance(
 
 
 def _move_one(planned: dict[Where, tuple[int, ...]], sites: Mapping[int, str | int]) -> bool:
-    """Move one replica from a broker that holds more to one that holds less, if that helps."""
+    """Move one replica from a fuller broker to an emptier broker, if that helps."""
     counts = dict.fromkeys(sites, 0)
     for replicas in planned.values():
         for each in replicas:

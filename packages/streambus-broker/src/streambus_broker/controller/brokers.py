@@ -1,15 +1,13 @@
-"""What the cluster knows of each broker."""
+"""The cluster's metadata about each broker."""
 
 from __future__ import annotations
 
-from dataclasses import astuple, dataclass
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 NOBODY = -1
 
 
-@dataclass(frozen=True, slots=True)
-class BrokerRecord:
+class BrokerRecord(NamedTuple):
     """One broker.
 
     Attributes:
@@ -18,18 +16,19 @@ class BrokerRecord:
         incarnation: Random bytes of the running process. Brokers show them to each other, clients
             never see them.
         storage_id: Identity of its data directory, drawn when that was made.
-        host: Where clients and brokers reach it.
-        port: The same.
-        rack: Where it stands, None where nobody said.
+        host: The host at which clients and brokers reach it.
+        port: The port at which clients and brokers reach it.
+        rack: Its rack; None if it has none.
         fenced: Its registration is over: it leads nothing and is not counted on.
         leaving: It is shutting down in good order; ends with the next registration.
         maintenance: An operator keeps leadership and new replicas away from it.
-        replaced_by: Who takes everything over from it; NOBODY for none.
-        vote: Whether it is wished to vote on metadata; None for as it is.
-        level_min: The oldest level of metadata that its release takes part in.
-        level_max: The newest.
-        read_only: Its storage takes no writes, as it says: it leads only where nobody else can,
-            and is in no in-sync set that does without it. Stays until it has tried.
+        replaced_by: The broker that takes over from it; NOBODY for none.
+        vote: Whether it should be a metadata voter; None leaves its role as it is.
+        level_min: The oldest level of metadata that its release supports.
+        level_max: The newest level of metadata that its release supports.
+        read_only: It has reported that its storage refuses writes. It leads only if no other
+            replica can, and leaves the in-sync sets that can spare it. Cleared after a successful
+            trial write.
         kafka_host: Where Kafka's clients reach it.
         kafka_port: The port for Kafka's clients; 0 where it does not listen for them.
     """
@@ -59,7 +58,7 @@ class BrokerRecord:
 
     @property
     def leads_at_need(self) -> bool:
-        """Whether it may lead where nobody can who should: it is at least read from."""
+        """Whether it may lead as a last resort, so that consumers can at least read."""
         return not (self.fenced or self.leaving or self.leads)
 
     @property
@@ -74,13 +73,13 @@ class BrokerRecord:
 
     def row(self) -> list[Any]:
         """As a list for msgpack."""
-        return list(astuple(self))
+        return list(self)
 
     @classmethod
     def from_row(cls, row: Any) -> Self:
-        """Read what `row` made; fields of a later version are left out.
+        """Read the output of `row`; fields of a later version are left out.
 
         Raises:
-            TypeError: It is something else.
+            TypeError: The row is not a broker record.
         """
         return cls(*row[:17])

@@ -1,39 +1,47 @@
-"""What a command of the metadata changes."""
+"""The effects of a metadata command."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from streambus_broker.controller.backup import BackupRecord
     from streambus_broker.controller.brokers import BrokerRecord
+    from streambus_broker.controller.commands import ChangeSchemas
     from streambus_broker.controller.grants import Grant
     from streambus_broker.controller.join_tokens import JoinToken
+    from streambus_broker.controller.link_records import LinkRecord
     from streambus_broker.controller.records import ClusterRecord, PartitionRecord, TopicRecord
+    from streambus_broker.controller.state import ClusterState
     from streambus_broker.controller.users import Users
 
 
-@dataclass(frozen=True, slots=True)
-class Changes:
-    """What a command changes, and what it answers.
+class Changes(NamedTuple):
+    """A command's changes to the metadata, and its answer.
 
     Attributes:
         topics: Topics in their new form.
-        deleted: Names of topics that are no more.
+        deleted: Names of deleted topics.
         cluster: The cluster record in its new form; None where it is unchanged.
         brokers: Brokers in their new form.
-        removed: Brokers that are no more.
+        removed: Ids of removed brokers.
         next_producer_id: The first id not yet handed out; None where unchanged.
         settings: The settings of the cluster; None where unchanged.
-        grants: What every user was granted; None where unchanged.
-        quotas: What users, roles and everybody may use; None where unchanged.
-        revoked: Whose certificates of before which second are refused; None where unchanged.
+        grants: The grants of all users and roles; None where unchanged.
+        quotas: All quotas; None where unchanged.
+        revoked: For each owner, the time before which its certificates are revoked; None where
+            unchanged.
         audited: The newest known entry of each broker's audit log; None where unchanged.
         users: Everybody with a password; None where unchanged.
-        join_tokens: With what new brokers may join; None where unchanged.
-        answer: What the proposer is told beside success; a value that msgpack holds.
+        join_tokens: The tokens with which new brokers may join; None where unchanged.
+        schemas: The change of the schemas; None if there is none.
+        restored: The whole new state after a restore. The other attributes say which parts changed.
+        backup: The backup of the cluster, or nothing where it has none; None where unchanged.
+        links: The links to other clusters, by name; None where unchanged.
+        answer: The result for the proposer; any value that msgpack can encode.
         warnings: Sentences that an operator must see.
     """
 
@@ -50,6 +58,10 @@ class Changes:
     audited: dict[int, tuple[int, str]] | None = None
     users: Users | None = None
     join_tokens: dict[str, JoinToken] | None = None
+    schemas: ChangeSchemas | None = None
+    backup: tuple[BackupRecord, ...] | None = None
+    links: dict[str, LinkRecord] | None = None
+    restored: ClusterState | None = None
     answer: Any = None
     warnings: tuple[str, ...] = ()
 

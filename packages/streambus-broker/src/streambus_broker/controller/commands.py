@@ -1,46 +1,44 @@
-"""What may be proposed to the metadata group, and its form in the log.
+"""The commands of the metadata state machine, and their encoding in the log.
 
 ``[version, kind, field, ...]`` as msgpack; kinds are never reused, fields are added at the end with
 a default. A command carries everything that its outcome depends on beside the state itself.
+
+A release that meets a command or a field that it does not know cannot continue. So both name the
+level that brought them, and are proposed only once the cluster is at that level (`levels`).
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, fields
-from typing import TYPE_CHECKING, Any, TypeVar, dataclass_transform
+from dataclasses import field
+from typing import TYPE_CHECKING, Any
 
 import msgpack
 
+from streambus_broker.controller.command_kinds import KINDS, LATER_FIELDS, LEVEL_OF, row_of
+from streambus_broker.controller.command_kinds import kind as _kind
+from streambus_broker.controller.link_commands import LinkCommand
+
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
 
 FORMAT_VERSION = 1
-LEVEL_MIN, LEVEL_MAX = 1, 1
-"""The levels of metadata that this release takes part in. A command that an earlier release could
-not carry out raises the newest, and is proposed only while every broker has it."""
-
-_CommandT = TypeVar("_CommandT")
-_KINDS: dict[int, type[Any]] = {}
-
-
-@dataclass_transform(frozen_default=True, field_specifiers=(field,))
-def _kind(number: int) -> Callable[[type[_CommandT]], type[_CommandT]]:
-    """Make a class a command: an immutable record with this number in the log."""
-
-    def register(command: type[_CommandT]) -> type[_CommandT]:
-        assert number not in _KINDS, f"kind {number} is taken"
-        record = dataclass(frozen=True, slots=True)(command)
-        _KINDS[number] = record
-        return record
-
-    return register
+LEVEL_MIN, LEVEL_MAX = 1, 2
+"""The levels of metadata that this release takes part in. The first command or field after a
+release raises the newest. The oldest rises when a release stops reading what an earlier one wrote.
+"""
 
 
 @_kind(1)
 class FormCluster:
-    """Give a new cluster its id; later ones change nothing."""
+    """Give a new cluster its id; later ones change nothing.
+
+    Attributes:
+        cluster_id: Random text.
+        level: The initial level: the newest that the founding release supports.
+    """
 
     cluster_id: str
+    level: int = field(default=1, metadata={"level": 2})
 
 
 @_kind(2)
@@ -49,8 +47,8 @@ class RegisterBroker:
 
     Attributes:
         level_min: The oldest level of metadata that its release takes part in.
-        level_max: The newest. A broker that shares no level with another one is refused.
-        alone: Whether it is the only voter on metadata: then it is the broker that it claims to be.
+        level_max: The newest such level. A broker that shares none with another one is refused.
+        alone: Whether it is the only metadata voter; then the duplicate check is skipped.
         kafka_host: Where Kafka's clients reach it.
         kafka_port: The port for Kafka's clients; 0 where it does not listen for them.
     """
@@ -70,7 +68,7 @@ class RegisterBroker:
 
 @_kind(3)
 class FenceBroker:
-    """A broker's registration is over: elect others, count on it no more."""
+    """End a broker's registration, and elect other leaders for its partitions."""
 
     broker_id: int
     epoch: int
@@ -94,7 +92,7 @@ class SetMaintenance:
 
 @_kind(17)
 class SetReadOnly:
-    """A broker's storage takes no writes, as it says itself, or takes them again."""
+    """A broker reports that its storage refuses writes, or accepts them again."""
 
     broker_id: int
     epoch: int
@@ -113,8 +111,8 @@ class AlterInSync:
     """A leader asks for another in-sync set.
 
     Attributes:
-        members: (broker, its epoch as the leader knows it): one that began a new registration since
-            may have come back without its disk (KIP-903).
+        members: (broker, its epoch as the leader knows it). A broker that has registered again may
+            have come back without its disk (KIP-903).
     """
 
     topic: str
@@ -134,8 +132,8 @@ class AlterInSyncs:
     Attributes:
         leader: The broker that leads them.
         wanted: (topic, partition, partition id, leader epoch, partition epoch, members), as in
-            `AlterInSync`; the id tells a topic from an earlier one of the same name, whose epochs
-            began at the same numbers.
+            `AlterInSync`. The id distinguishes a topic from an earlier one of the same name, whose
+            epochs began at the same numbers.
     """
 
     leader: int
@@ -144,14 +142,14 @@ class AlterInSyncs:
 
 @_kind(8)
 class Reassign:
-    """Move partitions: (topic, partition, replicas); None cancels what is under way."""
+    """Move partitions: (topic, partition, replicas); None cancels a move in progress."""
 
     moves: tuple[tuple[str, int, tuple[int, ...] | None], ...]
 
 
 @_kind(9)
 class SetReplicationFactor:
-    """Give every partition of a topic so many replicas."""
+    """Set the number of replicas of every partition of a topic."""
 
     topic: str
     factor: int
@@ -159,11 +157,11 @@ class SetReplicationFactor:
 
 @_kind(10)
 class ElectLeaders:
-    """Elect anew: the preferred leaders, or with ``unclean`` anybody who lives.
+    """Elect the preferred leaders, or with ``unclean`` any live replica.
 
     Attributes:
         partitions: (topic, partition); None for all.
-        unclean: Take any living replica for a partition without a leader, and accept that
+        unclean: Take any live replica for a partition without a leader, and accept that
             acknowledged records may be lost.
     """
 
@@ -173,7 +171,7 @@ class ElectLeaders:
 
 @_kind(12)
 class SetVote:
-    """Wish that a broker has a vote on metadata, or has none; the controller sees to it."""
+    """Request that a broker becomes a metadata voter or a learner; the controller does it."""
 
     broker_id: int
     wanted: bool
@@ -181,7 +179,7 @@ class SetVote:
 
 @_kind(13)
 class ReplaceBroker:
-    """Have ``new_id`` take everything over from ``old_id``, which is removed at the end."""
+    """Move all duties of ``old_id`` to ``new_id``, then remove ``old_id``."""
 
     old_id: int
     new_id: int
@@ -189,16 +187,23 @@ class ReplaceBroker:
 
 @_kind(14)
 class CancelReplace:
-    """Call a replacement off; what is not moved yet stays where it was."""
+    """Cancel a replacement; partitions that have not finished moving stay where they were."""
 
     old_id: int
 
 
 @_kind(15)
 class SetClusterSettings:
-    """Set settings of the whole cluster, already typed; None takes one back."""
+    """Set settings of the whole cluster, already typed; None resets one."""
 
     settings: tuple[tuple[str, int | None], ...]
+
+
+@_kind(60, level=2)
+class SetLevel:
+    """Raise the level of the cluster. There is no way back to a release that lacks it."""
+
+    level: int
 
 
 @_kind(18)
@@ -212,7 +217,7 @@ class AlterGrants:
 
 @_kind(25)
 class RevokeCertificates:
-    """Refuse the certificates that somebody had at a moment.
+    """Revoke the certificates that an owner had at a given moment.
 
     Attributes:
         owner: ``user NAME`` or ``broker ID``.
@@ -241,8 +246,8 @@ class NoteAudit:
     """Remember the newest entry of a broker's audit log, which then cannot vanish unnoticed.
 
     Attributes:
-        broker_id: Whose log.
-        number: Of the entry.
+        broker_id: The broker that keeps the audit log.
+        number: The entry's number.
         seal: Its hash.
     """
 
@@ -257,9 +262,9 @@ class SetPassword:
 
     Attributes:
         user: The name.
-        is_new: Whether nobody may have it yet; else somebody must.
-        keys: What is kept of the password: (mechanism, salt, iterations, stored key, server key).
-            Empty where the user is to have none.
+        is_new: True to add a user that must not exist; False to change an existing one.
+        keys: The SCRAM credentials: (mechanism, salt, iterations, stored key, server key). Empty to
+            remove the user's password.
         secret: Random; kept only by the first of these commands (`controller.users`).
     """
 
@@ -281,11 +286,11 @@ class AddJoinToken:
     """Let brokers join with a token.
 
     Attributes:
-        token_id: By which it is found.
+        token_id: The id by which the token is looked up.
         digest: The hash of its secret.
-        brokers: The numbers that may use it.
+        brokers: The broker ids that may use it.
         now_ms: The time, milliseconds since 1970; tokens that have ended are forgotten.
-        ends_ms: When it ends.
+        ends_ms: When the token expires, milliseconds since 1970.
     """
 
     token_id: str
@@ -300,8 +305,8 @@ class UseJoinToken:
     """A broker joins with a token.
 
     Attributes:
-        token_id: Of the token.
-        broker_id: Of the broker.
+        token_id: The token's id.
+        broker_id: The joining broker.
         key: A hash that stands for the broker's key.
         now_ms: The time, milliseconds since 1970.
     """
@@ -312,9 +317,30 @@ class UseJoinToken:
     now_ms: int
 
 
+@_kind(50, level=2)
+class ChangeSchemas:
+    """Change schemas as the registry has decided (`controller.schemas`).
+
+    Attributes:
+        revision: The revision that the decision was based on; at any other, nothing changes.
+        records: Schemas in their new form, as `schemas.SchemaRecord`.
+        subjects: Subjects in their new form, as `schemas.SubjectRecord`; None for one to forget.
+        next_id: The id of the next new schema; 0 for as before.
+        compatibility: The rule of all subjects without one; empty for as before.
+        mode: The mode of all subjects without one; empty for as before.
+    """
+
+    revision: int
+    records: tuple[tuple[Any, ...], ...] = ()
+    subjects: Mapping[str, tuple[Any, ...] | None] = field(default_factory=dict)
+    next_id: int = 0
+    compatibility: str = ""
+    mode: str = ""
+
+
 @_kind(11)
 class TakeProducerIds:
-    """Take so many producer ids out of the count, for good."""
+    """Reserve ``count`` producer ids permanently."""
 
     count: int
 
@@ -326,7 +352,7 @@ class CreateTopic:
     Attributes:
         name: Its name.
         topic_id: 16 bytes that no other topic has.
-        partitions: How many it has.
+        partitions: The number of partitions.
         replication_factor: Replicas of each partition.
         overrides: Settings that differ from the brokers' defaults, already typed.
         partitions_max: How many partitions all topics together may have.
@@ -346,9 +372,9 @@ class AlterTopic:
 
     Attributes:
         name: Its name.
-        partitions: How many it is to have; -1 for as many as now.
+        partitions: The new number of partitions; -1 for no change.
         overrides: Settings to set, already typed.
-        reset: Settings to take back.
+        reset: Settings to reset to their defaults.
         partitions_max: How many partitions all topics together may have.
     """
 
@@ -372,6 +398,23 @@ class DeleteTopic:
     topic_id: bytes = b""
 
 
+@_kind(70, level=2)
+class SetBackup:
+    """Configure the cluster's backup (`BackupRecord`); without a URL, stop it."""
+
+    url: str
+    keep_ms: int = -1
+    throttle_bytes_per_s: int = -1
+
+
+@_kind(71, level=2)
+class Restore:
+    """Restore saved metadata into an empty cluster; without metadata, open restored topics."""
+
+    metadata: bytes = field(repr=False)
+    topics: tuple[str, ...] = ()
+
+
 Command = (
     FormCluster
     | RegisterBroker
@@ -390,6 +433,7 @@ Command = (
     | ReplaceBroker
     | CancelReplace
     | SetClusterSettings
+    | SetLevel
     | AlterGrants
     | AlterQuota
     | NoteAudit
@@ -398,17 +442,47 @@ Command = (
     | AddJoinToken
     | UseJoinToken
     | RevokeCertificates
+    | ChangeSchemas
     | CreateTopic
     | AlterTopic
     | DeleteTopic
+    | SetBackup
+    | Restore
+    | LinkCommand
 )
 
-_KIND_OF = {command: kind for kind, command in _KINDS.items()}
+_KIND_OF = {command: kind for kind, command in KINDS.items()}
+
+
+def level_needed(command: Command) -> int:
+    """The least level of a cluster whose brokers can all read this command."""
+    later = LATER_FIELDS[type(command)]
+    used = (each.metadata["level"] for each in later if getattr(command, each.name) != each.default)
+    return max(LEVEL_OF[type(command)], *used, 1)
+
+
+def brought_by(level: int) -> list[str]:
+    """The commands and fields that a level brought, for documents."""
+    kinds = [kind.__name__ for kind, since in LEVEL_OF.items() if since == level]
+    return kinds + [
+        f"{kind.__name__}.{each.name}"
+        for kind, later in LATER_FIELDS.items()
+        for each in later
+        if each.metadata["level"] == level
+    ]
 
 
 def encode_command(command: Command) -> bytes:
-    """Encode a command for the log."""
-    row = [getattr(command, each.name) for each in fields(command)]
+    """Encode a command for the log.
+
+    A field of a later level is left out while it has its default: an earlier release knows the
+    fields before it.
+    """
+    row = row_of(command)
+    for each in reversed(LATER_FIELDS[type(command)]):
+        if row[-1] != each.default:
+            break
+        row.pop()
     packed: bytes = msgpack.packb([FORMAT_VERSION, _KIND_OF[type(command)], *row])
     return packed
 
@@ -417,13 +491,15 @@ def decode_command(data: bytes) -> Command:
     """Decode a command from the log.
 
     Raises:
-        ValueError: It is of a later version, or no command.
+        ValueError: The data is from a later release, or is not a command.
     """
     try:
         version, kind, *row = msgpack.unpackb(data, use_list=False)
-        if version != FORMAT_VERSION or kind not in _KINDS:
+        if version != FORMAT_VERSION or kind not in KINDS:
             raise ValueError(f"metadata command of version {version}, kind {kind}")
-        command: Command = _KINDS[kind](*row)
+        command: Command = KINDS[kind](*row)
     except (TypeError, ValueError, msgpack.UnpackException) as exc:
-        raise ValueError(f"not a metadata command: {exc}") from exc
+        raise ValueError(
+            f"not a metadata command: {exc}; where a later release wrote it, install that one"
+        ) from exc
     return command

@@ -1,10 +1,10 @@
-"""What most brokers take for the time, so that one wrong clock deletes nothing. Pure.
+"""The time that a majority of brokers agrees on, so that one wrong clock deletes nothing. Pure.
 
 A broker that starts under a wrong clock has nothing to compare it with. So every heartbeat carries
 its broker's time, and the answer carries the median of all brokers' times. Retention by age uses
 the earlier of the two. Before the first answer it deletes nothing.
 
-A clock is kept as its distance from this machine's steady clock, so it goes on between two
+A clock is kept as its distance from this machine's steady clock, so it continues between two
 heartbeats. The time that a heartbeat travels makes a clock late, never early.
 """
 
@@ -14,7 +14,7 @@ UNKNOWN_MS = -1
 
 
 class CommonTime:
-    """See the module. Times are milliseconds since 1970, steady ones seconds."""
+    """The brokers' median clock. Wall times are milliseconds since 1970, steady ones seconds."""
 
     __slots__ = ("_agreed_ahead_ms", "_ahead_ms")
 
@@ -25,14 +25,14 @@ class CommonTime:
     # --- the controller ------------------------------------------------------------------------
 
     def heard(self, broker_id: int, says_ms: int, now_s: float) -> None:
-        """A broker, this one included, says what the time is."""
+        """Record the wall-clock time that a broker reports; it may be this broker."""
         if says_ms >= 0:
             self._ahead_ms[broker_id] = says_ms - int(now_s * 1000)
 
     def agreed_ms(self, brokers: set[int], now_s: float) -> int:
-        """The lower median of what these brokers say; UNKNOWN_MS before most of them have.
+        """The lower median of these brokers' clocks; UNKNOWN_MS until a majority has reported.
 
-        With up to half of the clocks ahead it is not ahead.
+        The result is not ahead even if half of the clocks are.
         """
         known = sorted(ahead for each, ahead in self._ahead_ms.items() if each in brokers)
         if 2 * len(known) <= len(brokers):
@@ -46,7 +46,7 @@ class CommonTime:
     # --- every broker --------------------------------------------------------------------------
 
     def told(self, agreed_ms: int, now_s: float) -> None:
-        """The controller says what most take for the time, if it knows."""
+        """Record the agreed time from the controller, unless it is UNKNOWN_MS."""
         if agreed_ms >= 0:
             self._agreed_ahead_ms = agreed_ms - int(now_s * 1000)
 

@@ -15,11 +15,11 @@ if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
 
 ANSWERING = ("alive", "maintenance", "read_only")
-"""States of brokers that have a registration and go on."""
+"""The states of brokers that are registered and not shutting down."""
 
 
 def member_state(broker: BrokerRecord) -> str:
-    """One word for how a broker stands."""
+    """A broker's state in one word."""
     if broker.fenced:
         return "fenced"
     if broker.leaving:
@@ -30,7 +30,7 @@ def member_state(broker: BrokerRecord) -> str:
 
 
 def problem_of(record: PartitionRecord, living: set[int], min_in_sync: int) -> str | None:
-    """The worst that is wrong with a partition, or None."""
+    """A partition's most severe problem, or None."""
     in_sync = sum(each in living for each in record.in_sync)
     if record.leader < 0:
         return "offline"

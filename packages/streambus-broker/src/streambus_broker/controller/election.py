@@ -1,9 +1,9 @@
-"""Who leads a partition, and who counts as in sync: pure functions over one partition's record.
+"""Leader election and in-sync sets: pure functions over one partition's record.
 
 Rules:
 
 - A leader is chosen from the in-sync set alone, in the order of the replicas; so the preferred one
-  comes first. With nobody there alive the partition waits without a leader.
+  comes first. If no in-sync replica is alive, the partition stays without a leader.
 - A broker whose storage takes no writes leads only while no other replica can: consumers can still
   read from it. The same holds for a broker that an operator keeps from leading.
 - Brokers that die do not take the in-sync set below min_insync_replicas: the last ones stay in it.
@@ -27,11 +27,11 @@ NO_LEADER = -1
 
 
 class Electable(NamedTuple):
-    """Who may lead.
+    """The brokers that may lead.
 
     Attributes:
-        able: They may be made leaders.
-        spare: They live, and lead only where none of those can.
+        able: Brokers that may be made leaders.
+        spare: Living brokers that lead only if no ``able`` broker can.
     """
 
     able: Collection[int]
@@ -48,7 +48,7 @@ class Electable(NamedTuple):
 
 
 def choose_leader(record: PartitionRecord, electable: Electable) -> int:
-    """The first replica that is in sync and able, then one that is spare, or NO_LEADER."""
+    """The first able in-sync replica, else the first spare one, else NO_LEADER."""
     leader = _first_of(record, electable.able)
     return _first_of(record, electable.spare) if leader == NO_LEADER else leader
 
@@ -81,7 +81,7 @@ def keep_led(record: PartitionRecord, electable: Electable) -> PartitionRecord:
 
 
 def let_go(record: PartitionRecord, gone: Collection[int], min_in_sync: int) -> PartitionRecord:
-    """Take brokers that cannot keep up out of the in-sync set, except one that still leads."""
+    """Take brokers that cannot keep up out of the in-sync set, except the current leader."""
     return shrink(record, [each for each in gone if each != record.leader], min_in_sync)
 
 
@@ -90,7 +90,7 @@ def shrink(record: PartitionRecord, gone: Collection[int], min_in_sync: int) -> 
     stay = [each for each in record.in_sync if each not in gone]
     if len(stay) == len(record.in_sync):
         return record
-    # The leader stays rather than others: what it wrote last, only it may have.
+    # Prefer to keep the leader: it may be the only replica with the latest records.
     spare = sorted(
         (each for each in record.in_sync if each in gone),
         key=lambda each: (each != record.leader, record.replicas.index(each)),
@@ -114,4 +114,4 @@ def min_in_sync_of(record: PartitionRecord, overrides: dict[str, int | bool | st
     """
     target = len(record.replicas) - len(record.removing)
     chosen = overrides.get("min_insync_replicas", -1)
-    return target // 2 + 1 if chosen in (-1, True, False) else min(int(chosen), target)
+    return target // 2 + 1 if chosen == -1 else min(int(chosen), target)

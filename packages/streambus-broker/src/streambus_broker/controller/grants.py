@@ -1,12 +1,13 @@
-"""Who was granted what. Pure.
+"""The grants of users and roles. Pure.
 
 Rules:
 
 - Nothing is allowed without a grant, and nothing takes a right away but the end of its grant.
-- A grant is a right and, for ``read``, ``write`` and ``manage``, what it is for: one topic, group,
-  transaction or user by its name, or all whose names begin with what stands before a final ``*``.
-- A role has grants as a user has. It is granted to users, and is no more when its last grant ends.
-- The user ``admin`` needs no grant, so that nobody can lock everybody out.
+- A grant is a right and, for ``read``, ``write`` and ``manage``, a resource. A resource names one
+  topic, group, transaction, user or schema subject. A final ``*`` matches all names with that
+  prefix.
+- A role has grants as a user has. It is granted to users, and is deleted with its last grant.
+- The user ``admin`` needs no grant, so a change of grants cannot lock out all users.
 - A user who may manage another one can take that user's place. So only administrators manage one
   another.
 """
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
 ADMIN = "admin"
 """A user who may do everything, and the right that makes others such users."""
 ROLE = "role:"
-"""Holders of grants whose names begin so are roles."""
+"""The name prefix of roles."""
 _ALLOWS = {
     "read": frozenset({"describe", "read"}),
     "write": frozenset({"describe", "write"}),
@@ -43,30 +44,31 @@ _ALLOWS = {
     "audit": frozenset({"audit"}),
 }
 _FOR = {
-    "read": ("topic", "group", "transaction"),
-    "write": ("topic", "transaction"),
-    "manage": ("topic", "group", "transaction", "user"),
+    "read": ("topic", "group", "transaction", "subject"),
+    "write": ("topic", "transaction", "subject"),
+    "manage": ("topic", "group", "transaction", "user", "subject"),
 }
-"""What the rights with a name are for."""
+"""The kinds of resource to which each of these rights can apply."""
 _EVERYWHERE = ("monitor", "operate", "audit", ADMIN)
-_SEEN = ("cluster", "topic", "group", "transaction")
-"""What ``monitor`` and ``operate`` are for."""
+_SEEN = ("cluster", "topic", "group", "transaction", "subject")
+"""The kinds of resource that ``monitor`` and ``operate`` cover."""
 SOME_TOPIC = "some topic"
 """A kind of resource: whichever topic the caller was granted this for."""
 _INNER = "__"
-"""The brokers' own topics begin so; a grant has to name them."""
+"""The prefix of internal topics; a grant covers them only if it names the prefix."""
 _HOLDER = re.compile(rf"(?:{ROLE})?[A-Za-z0-9._-]{{1,100}}")
 _PATTERN = re.compile(r"[^\s*]{1,249}\*?|\*")
 
 
 class Grant(NamedTuple):
-    """What one user or role was granted.
+    """One grant of a user or a role.
 
     Attributes:
         right: ``read``, ``write``, ``manage``, ``monitor``, ``operate``, ``audit`` or ``admin``; or
-            a role, ``role:NAME``, and with it everything that this was granted.
-        kind: ``topic``, ``group``, ``transaction`` or ``user`` for the first three; else empty.
-        pattern: A name, or its beginning and ``*``; empty as well.
+            a role, ``role:NAME``, with all of that role's grants.
+        kind: ``topic``, ``group``, ``transaction``, ``user`` or ``subject`` for the first three;
+            else empty.
+        pattern: A name, or a prefix followed by ``*``; empty if ``kind`` is.
     """
 
     right: str
@@ -81,7 +83,7 @@ class Grant(NamedTuple):
         return f"{self.right} {prefix}{self.pattern}"
 
     def allows(self, operation: str, kind: str, name: str) -> bool:
-        """Whether it lets its owner do this; of a pattern, to everything that it stands for."""
+        """Whether the grant allows an operation on a name, or on all names of a pattern."""
         if self.right == ADMIN:
             return True
         if operation not in _ALLOWS.get(self.right, ()):
@@ -110,7 +112,7 @@ def parse_grant(text: str) -> Grant:
     """Read ``RIGHT``, ``RIGHT [KIND:]PATTERN`` or ``role:NAME``.
 
     Raises:
-        RefusedError: It has no meaning.
+        RefusedError: The text is not a valid grant.
     """
     right, _, on = text.partition(" ")
     if not on and (right in _EVERYWHERE or (right.startswith(ROLE) and _HOLDER.fullmatch(right))):
@@ -121,8 +123,8 @@ def parse_grant(text: str) -> Grant:
     if kind not in _FOR.get(right, ()) or not _PATTERN.fullmatch(pattern):
         detail = (
             f"{text!r:.300} is no grant: write `read`, `write` or `manage` and a topic, group:NAME,"
-            " transaction:NAME, user:NAME or a beginning with * at its end; or `monitor`,"
-            " `operate`, `audit`, `admin` or role:NAME alone"
+            " transaction:NAME, subject:NAME, user:NAME or a beginning with * at its end; or"
+            " `monitor`, `operate`, `audit`, `admin` or role:NAME alone"
         )
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     return Grant(right, kind, pattern)
@@ -132,8 +134,7 @@ def alter(state: ClusterState, command: AlterGrants) -> Changes:
     """Change all grants of a user or a role at once.
 
     Raises:
-        RefusedError: The name is none, a grant to be taken back does not exist, or a role to be
-            granted does not.
+        RefusedError: The name is invalid, or a grant to remove or a role to add does not exist.
     """
     holder = command.user
     if not is_holder(holder):
@@ -189,12 +190,12 @@ def may(grants: Grants, caller: Principal, operation: str, kind: str, name: str 
     """Whether a caller may do this; brokers and administrators may do everything.
 
     Args:
-        grants: Those of every user and role.
-        caller: Whom a verified certificate or a login of this cluster names.
-        operation: What it wants to do.
-        kind: To what: ``topic``, ``group``, ``transaction``, ``user``, ``cluster``, ``grants`` or
-            ``audit``; or `SOME_TOPIC`.
-        name: Of the first four.
+        grants: The grants of every user and role.
+        caller: The identity that a verified certificate or a login of this cluster names.
+        operation: The operation that the caller asks for.
+        kind: The kind of resource: ``topic``, ``group``, ``transaction``, ``user``, ``subject``,
+            ``cluster``, ``grants`` or ``audit``; or `SOME_TOPIC`.
+        name: The name of the topic, group, transaction, user or subject.
     """
     if caller.kind == BROKER or caller.name == ADMIN:
         return True
@@ -209,10 +210,11 @@ def may_also(
     """Whether a caller whom the pipeline has let pass may do this, too.
 
     Args:
-        grants: Those of every user and role.
-        caller: As `may`; None where the broker asks for no certificate: then everybody may.
-        operation: As `may`.
-        kind: As `may`.
-        name: As `may`.
+        grants: The grants of every user and role.
+        caller: The caller's identity. None if the broker does not authenticate: then everything is
+            allowed.
+        operation: The operation that the caller asks for.
+        kind: The kind of resource, as for `may`.
+        name: The name of the resource.
     """
     return caller is None or may(grants, caller, operation, kind, name)

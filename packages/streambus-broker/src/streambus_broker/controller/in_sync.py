@@ -1,7 +1,7 @@
-"""What the controller answers a leader that asks for another in-sync set. Pure.
+"""How the controller decides leaders' requests to change in-sync sets. Pure.
 
-A leader that has many partitions asks for all of them in one command: a broker that comes back is
-due in thousands of sets at once, and each command costs a round of the metadata group.
+One command carries the requests for many partitions. A restarted broker rejoins thousands of
+in-sync sets at once, and each command costs a round of the metadata quorum.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def alter(state: ClusterState, command: c.AlterInSync) -> Changes:
     """Judge one request.
 
     Raises:
-        RefusedError: It is refused.
+        RefusedError: An epoch is stale, or the requested set is invalid.
     """
     altered = _altered(state, command, state.electable())
     topic = state.topics[command.topic]
@@ -32,7 +32,7 @@ def alter(state: ClusterState, command: c.AlterInSync) -> Changes:
 
 
 def alter_many(state: ClusterState, command: c.AlterInSyncs) -> Changes:
-    """Judge many, each as if it came alone; what is refused leaves the others as they are."""
+    """Decide many requests independently: a refusal does not affect the others."""
     electable = state.electable()
     changed: dict[str, dict[int, PartitionRecord]] = {}
     answer = []
@@ -40,7 +40,7 @@ def alter_many(state: ClusterState, command: c.AlterInSyncs) -> Changes:
         one = c.AlterInSync(topic, number, command.leader, leader_epoch, partition_epoch, members)
         try:
             if state.partition(topic, number).partition_id != partition_id:
-                raise RefusedError(ErrorCode.UNKNOWN_PARTITION, f"{topic!r} was created anew")
+                raise RefusedError(ErrorCode.UNKNOWN_PARTITION, f"{topic!r} was re-created")
             if number in changed.get(topic, ()):
                 raise RefusedError(ErrorCode.STALE_PARTITION_EPOCH, "it was named twice")
             altered = _altered(state, one, electable)

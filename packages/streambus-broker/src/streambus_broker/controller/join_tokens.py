@@ -30,7 +30,7 @@ class JoinToken(NamedTuple):
 
     Attributes:
         digest: The hash of its secret.
-        ends_ms: When it ends, milliseconds since 1970.
+        ends_ms: When it expires, milliseconds since 1970.
         keys: Broker → hash of the key that it has come with; empty until then.
     """
 
@@ -40,10 +40,11 @@ class JoinToken(NamedTuple):
 
 
 def add(state: ClusterState, command: AddJoinToken) -> Changes:
-    """Add a token, and forget those that have ended.
+    """Add a token, and drop the expired tokens.
 
     Raises:
-        RefusedError: It is for nobody, or there are too many.
+        RefusedError: The token names no broker, or an invalid or existing one; or there are too
+            many tokens.
     """
     tokens = {
         token_id: token
@@ -63,7 +64,7 @@ def add(state: ClusterState, command: AddJoinToken) -> Changes:
 
 
 def use(state: ClusterState, command: UseJoinToken) -> Changes:
-    """Have a broker join with a token, whose secret was checked.
+    """Record that a broker joins with a token, whose secret was checked.
 
     Raises:
         RefusedError: The token has ended, is not for this broker, or was used with another key.

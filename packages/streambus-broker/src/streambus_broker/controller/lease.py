@@ -8,11 +8,11 @@ is over refuses every request that waited in its sockets.
   counts its lease from the moment when it *sent* that heartbeat, which is earlier.
 - A new controller gives every broker the whole time-out from its own start. The former controller
   may still answer heartbeats meanwhile. So a grant ends one time-out after the last moment at which
-  a majority is known to have followed that controller: nobody was elected before it.
+  a majority is known to have followed that controller. No successor was elected before that moment.
 - The controller's own lease is half as long, and its successor waits so long before it fences it.
 - Clocks only measure how much time has passed on one machine. They may run apart by `DRIFT`.
 
-All times are seconds of a steady clock: it never jumps, and goes on while the machine sleeps.
+All times are seconds of a steady clock: it never jumps, and continues while the machine sleeps.
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ class Lease:
         self.until_s = NEVER_S
 
     def granted(self, asked_s: float, lasts_s: float) -> None:
-        """A heartbeat sent at ``asked_s`` was answered with so many seconds; 0 grants nothing."""
+        """Extend the lease by a grant for the heartbeat sent at ``asked_s``; 0 grants nothing."""
         if lasts_s > 0:
             self.until_s = max(self.until_s, asked_s + lasts_s * (1 - DRIFT))
 
     def shortened(self, now_s: float, left_s: float) -> None:
-        """The broker became the controller: what others granted counts for so long at most."""
+        """Cap the lease at ``left_s`` from now: this broker needs a controller's shorter lease."""
         self.until_s = min(self.until_s, now_s + left_s * (1 - DRIFT))
 
     def ended(self) -> None:
@@ -57,7 +57,7 @@ class Lease:
 
 
 class Office:
-    """What the controller knows of its own being in office.
+    """The controller's own lease: when a majority last confirmed its leadership.
 
     Args:
         timeout_s: Silence after which a broker counts as dead.
@@ -75,15 +75,15 @@ class Office:
         return self.timeout_s * CONTROLLER_SHARE
 
     def confirmed(self, asked_s: float) -> None:
-        """A majority has answered what was asked at ``asked_s``, in the term that still goes on."""
+        """Record that a majority answered a request sent at ``asked_s``, in the current term."""
         self._confirmed_s = max(self._confirmed_s, asked_s)
 
     def left(self) -> None:
-        """Another one is the controller, or nobody."""
+        """Record that this broker is no longer the controller."""
         self._confirmed_s = NEVER_S
 
     def holds(self, now_s: float) -> bool:
-        """Whether it may judge others: one that has slept must not fence those it did not hear."""
+        """Whether it may fence brokers. A controller that was paused has missed heartbeats."""
         return now_s < self._confirmed_s + self.own_lease_s
 
     def grant_s(self, now_s: float) -> float:

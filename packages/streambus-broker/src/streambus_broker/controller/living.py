@@ -1,11 +1,11 @@
-"""Which brokers live, as the controller sees it: heartbeats against a clock. Pure.
+"""The controller's failure detector: heartbeats against a clock. Pure.
 
 A new controller knows nothing, and gives every broker the whole time-out from its own start. Its
 predecessor was silent already, and gets a part of it.
 
 A broker is *suspected* when its connection broke and nobody listens at its address any more. A
 process that died leaves that behind. A broker that is paused or cut off never does: it may still
-believe that it leads (`lease`). A suspected broker has a short time left to be heard.
+believe that it leads (`lease`). A suspected broker has a short time left to send a heartbeat.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Living:
-    """See the module.
+    """The heartbeat deadline of each registered broker.
 
     Args:
         timeout_s: Silence after which a broker counts as dead, in seconds.
@@ -34,7 +34,7 @@ class Living:
         self._heard: set[int] = set()
 
     def heard(self, broker_id: int, now_s: float) -> bool:
-        """Note a heartbeat; return whether the registration goes on, which `end` may have ended."""
+        """Record a heartbeat; return False if `end` has already decided to fence the broker."""
         if broker_id in self._ending:
             return False
         self._ends_s[broker_id] = now_s + self.timeout_s
@@ -42,21 +42,21 @@ class Living:
         return True
 
     def is_silent(self, broker_id: int) -> bool:
-        """Whether nothing was heard of it in this office: nobody has granted it a lease here."""
+        """Whether this controller has had no heartbeat from it, and so has granted it no lease."""
         return broker_id not in self._heard
 
     def suspect(self, broker_id: int, now_s: float, left_s: float | None = None) -> None:
-        """The broker is likely dead: it has this long to be heard, by default `suspect_s`."""
+        """Give a broker that is likely dead only ``left_s`` to be heard; default `suspect_s`."""
         ends_s = self._ends_s.get(broker_id)
         if ends_s is not None:
             left_s = self.suspect_s if left_s is None else left_s
             self._ends_s[broker_id] = min(ends_s, now_s + left_s)
 
     def follow(self, living: Mapping[int, int], now_s: float) -> None:
-        """Watch these registrations and no others; new ones have a whole registration's time.
+        """Watch these registrations and no others; new ones start with the full timeout.
 
         Args:
-            living: Broker to epoch: one that registered anew has nothing to do with its past.
+            living: The epoch of each registered broker. A new epoch starts a new timeout.
             now_s: The time.
         """
         if living == self._epochs:
@@ -74,18 +74,18 @@ class Living:
         self._ending.discard(broker_id)
 
     def next_end_s(self) -> float:
-        """When the first registration is over, unless it is heard of before; infinity for none."""
+        """The earliest heartbeat deadline; infinity if there is none."""
         return min(self._ends_s.values(), default=math.inf)
 
     def over(self, now_s: float) -> list[int]:
-        """The brokers whose registration is over, in order."""
+        """The brokers whose heartbeat deadline has passed, in order."""
         return sorted(each for each, ends_s in self._ends_s.items() if ends_s <= now_s)
 
     def end(self, broker_id: int, now_s: float) -> bool:
-        """Decide that a registration ends, if it is over; return whether it is.
+        """Decide to fence a broker if its deadline has passed; return whether it has.
 
-        From here on no heartbeat prolongs it: the command that says so is on its way, and may take
-        long, or be carried out when nobody expects it any more.
+        No heartbeat extends the registration afterwards: the fencing command may be applied at any
+        later time.
         """
         if self._ends_s.get(broker_id, now_s + 1) > now_s:
             return False
@@ -93,7 +93,7 @@ class Living:
         return True
 
     def spare(self, broker_id: int, now_s: float) -> None:
-        """A registration that was to end certainly did not: it goes on if it is heard of soon."""
+        """Undo `end` after the fencing was refused: the broker has `suspect_s` to be heard."""
         self._ending.discard(broker_id)
         if broker_id in self._ends_s:
             self._ends_s[broker_id] = now_s + self.suspect_s

@@ -1,6 +1,6 @@
-"""Where new replicas go: spread over racks first, then over brokers, by what they carry. Pure.
+"""Where new replicas go: spread over racks first, then over brokers, by their load. Pure.
 
-Every choice takes the broker that carries least; ties go by number, turned by one place for each
+Every choice takes the least loaded broker. Ties are broken by broker id, rotated by one for each
 partition, so that equal brokers take turns.
 """
 
@@ -15,14 +15,14 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Load:
-    """What one broker carries.
+    """The load of one broker.
 
     Attributes:
         broker_id: The broker.
-        rack: Where it stands; brokers without a rack count as racks of their own.
+        rack: Its rack; brokers without a rack count as racks of their own.
         leaders: Partitions that it is the preferred leader of.
         replicas: Partitions that it holds.
-        able: Whether it lives. One that does not is chosen last, and never to lead.
+        able: Whether it is alive. A dead broker is chosen last, and never to lead.
     """
 
     broker_id: int
@@ -33,14 +33,14 @@ class Load:
 
     @property
     def site(self) -> str | int:
-        """What should not hold two replicas of a partition."""
+        """Its failure domain, which should not hold two replicas of a partition."""
         return self.broker_id if self.rack is None else self.rack
 
 
 def measure(
     brokers: Iterable[tuple[int, str | None, bool]], assignments: Iterable[Sequence[int]]
 ) -> list[Load]:
-    """Count what brokers carry.
+    """Count each broker's replicas and preferred leaderships.
 
     Args:
         brokers: Number and rack of each broker that may be chosen, and whether it lives.
@@ -64,7 +64,7 @@ def place(count: int, factor: int, loads: Sequence[Load], turn: int = 0) -> list
         count: How many partitions.
         factor: Replicas of each, from 1 to the number of brokers.
         loads: The brokers to choose from.
-        turn: Where the turning of ties begins.
+        turn: The starting point of the rotation that breaks ties.
     """
     return [extend((), factor, loads, turn + index) for index in range(count)]
 
@@ -72,7 +72,7 @@ def place(count: int, factor: int, loads: Sequence[Load], turn: int = 0) -> list
 def extend(
     replicas: tuple[int, ...], factor: int, loads: Sequence[Load], turn: int = 0
 ) -> tuple[int, ...]:
-    """Add replicas up to ``factor``; those that are there stay."""
+    """Add replicas up to ``factor``; existing replicas stay."""
     by_id = {load.broker_id: load for load in loads}
     sites = {by_id[each].site for each in replicas if each in by_id}
     chosen = list(replicas)

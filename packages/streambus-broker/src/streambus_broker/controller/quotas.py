@@ -1,7 +1,7 @@
 """How much users may ask of a broker: rates by name, by role, and for everybody else. Pure.
 
 A quota belongs to the name that a certificate or a login has proved, never to what a client calls
-itself. It holds at each broker for itself.
+itself. Each broker enforces it separately.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ NO_LIMIT = -1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Quota:
-    """What one user may use of one broker."""
+    """The limits of one user on one broker."""
 
     bytes_in_per_s: int = setting(
         NO_LIMIT, "bytes of requests per second", minimum=1, maximum=INT64_MAX, unlimited=True
@@ -50,7 +50,7 @@ class Quota:
 
 
 def parse_quota(values: Mapping[str, str | None]) -> tuple[tuple[str, int | None], ...]:
-    """Turn what a user wrote into what a command carries; None takes a limit back.
+    """Parse a user's text into the limits of a command; None removes a limit.
 
     Raises:
         RefusedError: A limit is unknown, or its value does not fit.
@@ -68,7 +68,7 @@ def alter(state: ClusterState, command: AlterQuota) -> Changes:
     """Change the limits of a user, a role or everybody.
 
     Raises:
-        RefusedError: The name is none.
+        RefusedError: The holder's name is invalid.
     """
     holder = command.holder
     if holder != EVERYBODY and not is_holder(holder):

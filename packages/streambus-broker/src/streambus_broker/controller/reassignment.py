@@ -31,7 +31,7 @@ def check_target(target: tuple[int, ...], brokers: Collection[int]) -> None:
     """Refuse an assignment that makes no sense.
 
     Raises:
-        RefusedError: It is empty, names a broker twice, or one that is unknown.
+        RefusedError: The target is empty, names a broker twice, or names an unknown broker.
     """
     if not target or len(set(target)) != len(target):
         raise RefusedError(
@@ -52,7 +52,7 @@ def begin(
     electable: Electable,
     overrides: Overrides,
 ) -> PartitionRecord:
-    """Move to ``target``; a reassignment that is under way is redirected.
+    """Move to ``target``; a reassignment that is in progress is redirected.
 
     Raises:
         RefusedError: That would drop an added replica without which too few are in sync.
@@ -72,10 +72,10 @@ def begin(
 
 
 def cancel(record: PartitionRecord, electable: Electable, overrides: Overrides) -> PartitionRecord:
-    """Go back to what was before.
+    """Cancel a reassignment, and return to the original replicas.
 
     Raises:
-        RefusedError: Nothing is under way, or too few of those before are in sync.
+        RefusedError: No reassignment is in progress, or too few original replicas are in sync.
     """
     if not record.adding and not record.removing:
         raise RefusedError(ErrorCode.NO_REASSIGNMENT, "no reassignment is under way")
@@ -91,7 +91,7 @@ def cancel(record: PartitionRecord, electable: Electable, overrides: Overrides) 
 
 
 def finish(record: PartitionRecord, electable: Electable, overrides: Overrides) -> PartitionRecord:
-    """Complete a reassignment if everybody who was added is in sync; else leave it alone."""
+    """Complete a reassignment if every added replica is in sync; else leave it alone."""
     if not (record.adding or record.removing) or not set(record.adding) <= set(record.in_sync):
         return record
     stay = target_of(record)
@@ -103,12 +103,12 @@ def finish(record: PartitionRecord, electable: Electable, overrides: Overrides) 
     )
     done = election.with_in_sync(done, record.in_sync)
     if _missing(record, done, overrides):
-        return record  # too few of those who stay have everything
+        return record  # too few of the remaining replicas are in sync
     return election.keep_led(done, electable)
 
 
 def _missing(before: PartitionRecord, after: PartitionRecord, overrides: Overrides) -> int:
-    """How many in-sync replicas a step would leave too few."""
+    """By how many replicas a step would leave the in-sync set too small."""
     need = min(election.min_in_sync_of(after, overrides), len(before.in_sync))
     return max(0, need - len(after.in_sync))
 
@@ -123,10 +123,10 @@ def _check_left(before: PartitionRecord, after: PartitionRecord, overrides: Over
 
 
 def target_of(record: PartitionRecord) -> tuple[int, ...]:
-    """The replicas as they are to be: without those that leave."""
+    """The replicas after the move, without the leaving ones."""
     return tuple(each for each in record.replicas if each not in record.removing)
 
 
 def settled(record: PartitionRecord) -> tuple[int, ...]:
-    """The replicas as they were: without those that are being added."""
+    """The replicas before the move, without the added ones."""
     return tuple(each for each in record.replicas if each not in record.adding)

@@ -1,4 +1,4 @@
-"""What the cluster knows: immutable records and their stored form (msgpack arrays).
+"""The cluster's metadata: immutable records and their stored form (msgpack arrays).
 
 A field added later stands at the end and has a default, so that a newer broker reads what an older
 one wrote.
@@ -11,19 +11,22 @@ from typing import Any, NamedTuple, Self
 
 import msgpack
 
+from streambus_broker.controller.link_records import PROMOTED, CopyRecord
+
 
 class PartitionRecord(NamedTuple):
-    """One partition. A tuple: a death changes ten thousand of them at once.
+    """One partition. A tuple: a broker's failure changes ten thousand of them at once.
 
     Attributes:
         partition_id: Number within the cluster, from 1, never reused.
         replicas: Brokers that hold it, the preferred leader first.
         leader: Broker that leads it; -1 while there is none.
-        leader_epoch: Rises with every change of leader, and from a topic to the next of its name.
+        leader_epoch: Rises with every change of leader, and when a topic is re-created.
         in_sync: Replicas that have everything up to the high watermark.
         partition_epoch: Rises with every change of the record; requests to change it name it.
         adding: Replicas that a reassignment adds; they are among ``replicas``.
-        removing: Replicas that leave when those are in sync; they are among ``replicas`` too.
+        removing: Replicas that leave when the added ones are in sync; they are among ``replicas``
+            too.
     """
 
     partition_id: int
@@ -45,16 +48,24 @@ class TopicRecord:
         topic_id: 16 random bytes: a topic created again under the same name has others.
         partitions: Its partitions, by number.
         overrides: Settings that differ from the broker's defaults, already typed.
+        copy: Which topic of another cluster it copies, or once copied; None for an original.
     """
 
     name: str
     topic_id: bytes
     partitions: tuple[PartitionRecord, ...]
     overrides: dict[str, int | bool | str] = field(default_factory=dict)
+    copy: CopyRecord | None = None
+
+    @property
+    def read_only_copy(self) -> CopyRecord | None:
+        """`copy`, until the topic is promoted."""
+        return None if self.copy is None or self.copy.state == PROMOTED else self.copy
 
     def encode(self) -> bytes:
         """Encode the record."""
-        packed: bytes = msgpack.packb([self.name, self.topic_id, self.partitions, self.overrides])
+        row = [self.name, self.topic_id, self.partitions, self.overrides]
+        packed: bytes = msgpack.packb(row if self.copy is None else [*row, self.copy])
         return packed
 
     @classmethod
@@ -62,26 +73,32 @@ class TopicRecord:
         """Decode a record.
 
         Raises:
-            ValueError: It is not one.
+            ValueError: The data is not a topic record.
         """
         try:
-            name, topic_id, partitions, overrides = msgpack.unpackb(data)[:4]
-            return cls(name, topic_id, tuple(map(_partition, partitions)), overrides)
+            row = msgpack.unpackb(data, strict_map_key=False)
+            name, topic_id, partitions, overrides = row[:4]
+            copy = CopyRecord.from_row(row[4]) if len(row) > 4 else None
+            return cls(name, topic_id, tuple(map(_partition, partitions)), overrides, copy)
         except (TypeError, ValueError, msgpack.UnpackException) as exc:
             raise ValueError(f"not a topic record: {exc}") from exc
 
 
-@dataclass(frozen=True, slots=True)
-class ClusterRecord:
-    """What is known once for the whole cluster.
+class ClusterRecord(NamedTuple):
+    """The cluster-wide part of the metadata.
 
     Attributes:
         cluster_id: Random text that keeps strangers out; empty until the cluster is formed.
         next_partition_id: The id that the next new partition will have.
+        level: Which commands and formats the brokers may use (`levels`).
+        epochs_from: The base for leader epochs of new partitions. After a restore it is above all
+            epochs of the saved cluster.
     """
 
     cluster_id: str = ""
     next_partition_id: int = 1
+    level: int = 1
+    epochs_from: int = 0
 
 
 def _partition(row: list[Any]) -> PartitionRecord:

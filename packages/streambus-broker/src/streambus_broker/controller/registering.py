@@ -7,10 +7,9 @@ registration changes nothing.
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller import election
+from streambus_broker.controller import election, levels
 from streambus_broker.controller.brokers import NOBODY, BrokerRecord
 from streambus_broker.controller.changes import Changes
 from streambus_broker.errors import RefusedError
@@ -38,6 +37,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
     if known is not None and not command.alone:
         _check_single(known, command)
     _check_levels(state, command)
+    levels.check_broker(state, command)
     lost_disk = known is not None and known.storage_id != command.storage_id
     broker = BrokerRecord(
         command.broker_id,
@@ -78,10 +78,10 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
 
 
 def _check_single(known: BrokerRecord, command: c.RegisterBroker) -> None:
-    """Refuse a second broker with a node id whose first one lives.
+    """Refuse a broker whose node id belongs to another live broker.
 
-    One that was killed and started again is let in at once, by its directory and address; one that
-    has moved has to wait until its former registration is over.
+    A broker that was killed and started again is let in at once: it has the same directory and
+    address. A broker with a new address waits until its former registration is over.
     """
     other_disk = known.storage_id != command.storage_id
     moved = (known.host, known.port) != (command.host, command.port)
@@ -117,7 +117,7 @@ def fence(state: ClusterState, command: c.FenceBroker) -> Changes:
         RefusedError: It is over already.
     """
     broker = state.registered_broker(command.broker_id, command.epoch)
-    return _without(state, replace(broker, fenced=True))
+    return _without(state, broker._replace(fenced=True))
 
 
 def leave(state: ClusterState, command: c.LeaveBroker) -> Changes:
@@ -127,11 +127,11 @@ def leave(state: ClusterState, command: c.LeaveBroker) -> Changes:
         RefusedError: Its registration is over.
     """
     broker = state.registered_broker(command.broker_id, command.epoch)
-    return _without(state, replace(broker, leaving=True))
+    return _without(state, broker._replace(leaving=True))
 
 
 def _without(state: ClusterState, broker: BrokerRecord) -> Changes:
-    """Elect others, and count on a broker no more."""
+    """Move leadership away from a broker, and take it out of the in-sync sets."""
     electable = state.electable(broker)
 
     def change(placed: Placed) -> PartitionRecord:
@@ -151,7 +151,7 @@ def maintain(state: ClusterState, command: c.SetMaintenance) -> Changes:
     Raises:
         RefusedError: There is no such broker.
     """
-    broker = replace(state.broker(command.broker_id), maintenance=command.on)
+    broker = state.broker(command.broker_id)._replace(maintenance=command.on)
     electable = state.electable(broker)
 
     def change(placed: Placed) -> PartitionRecord:
@@ -161,7 +161,7 @@ def maintain(state: ClusterState, command: c.SetMaintenance) -> Changes:
 
 
 def set_read_only(state: ClusterState, command: c.SetReadOnly) -> Changes:
-    """Lead without a broker whose storage takes no writes, as far as others can; or no longer.
+    """Mark a broker read-only and move its leaderships where possible; or clear the mark.
 
     It leaves the in-sync sets at once, as far as their minimum allows: nothing that is written
     from now on has to wait for it.
@@ -170,7 +170,7 @@ def set_read_only(state: ClusterState, command: c.SetReadOnly) -> Changes:
         RefusedError: Its registration is over.
     """
     known = state.registered_broker(command.broker_id, command.epoch)
-    broker = replace(known, read_only=command.on)
+    broker = known._replace(read_only=command.on)
     electable = state.electable(broker)
 
     def change(placed: Placed) -> PartitionRecord:

@@ -1,15 +1,16 @@
 """One broker takes everything over from another: pure functions over the metadata.
 
-Beginning moves every replica of the old broker to the new one, in its place among the replicas, so
-that preferred leadership goes along; a partition that the new one holds already gets another
-broker. The old broker is marked, which keeps new replicas away from it. When it holds nothing any
-more the controller gives its vote to the new one and removes it (see `votes`). Until then it can
-be called off: what is not finished goes back, what is finished stays.
+A replacement moves every replica of the old broker to the new one. The new broker gets the same
+place among a partition's replicas, so preferred leadership goes along. Where the new broker holds
+the partition already, a third one takes the replica. The old broker is marked, and gets no new
+replicas.
+
+Once the old broker holds nothing, the controller gives its vote to the new one and removes it (see
+`votes`). Until then an operator can call the replacement off: moves that are not finished go back.
 """
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_broker.controller import election, placement, reassignment
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class Move(NamedTuple):
-    """A partition and the replicas that it is to have."""
+    """A partition and its target replicas."""
 
     topic: str
     number: int
@@ -36,7 +37,7 @@ class Move(NamedTuple):
 
 
 def plan(state: ClusterState, old_id: int, new_id: int) -> list[Move]:
-    """Where everything that a broker holds is to go.
+    """Plan a new place for every replica of a broker.
 
     Raises:
         RefusedError: One of the two is unknown, the new one cannot take replicas, or a partition
@@ -77,7 +78,7 @@ def plan(state: ClusterState, old_id: int, new_id: int) -> list[Move]:
 
 
 def begin(state: ClusterState, command: c.ReplaceBroker) -> Changes:
-    """Begin to replace a broker; again, for what was placed on it meanwhile.
+    """Begin to replace a broker. A repetition moves the replicas placed on it since.
 
     Raises:
         RefusedError: As `plan`.
@@ -88,13 +89,13 @@ def begin(state: ClusterState, command: c.ReplaceBroker) -> Changes:
         overrides = state.topics[name].overrides
         moved = reassignment.begin(record, target, state.electable(), overrides)
         changed.setdefault(name, {})[number] = moved
-    old = replace(state.broker(command.old_id), replaced_by=command.new_id)
+    old = state.broker(command.old_id)._replace(replaced_by=command.new_id)
     topics = tuple(with_partitions(state.topics[name], some) for name, some in changed.items())
     return Changes(topics, brokers=(old,), answer=len(moves))
 
 
 def cancelled(state: ClusterState, old_id: int) -> list[Move]:
-    """What goes back if a replacement is called off.
+    """The moves that undo a replacement.
 
     Raises:
         RefusedError: The broker is unknown, or not being replaced.
@@ -123,13 +124,13 @@ def cancel(state: ClusterState, command: c.CancelReplace) -> Changes:
             state.electable(),
             state.topics[name].overrides,
         )
-    old = replace(state.broker(command.old_id), replaced_by=NOBODY)
+    old = state.broker(command.old_id)._replace(replaced_by=NOBODY)
     topics = tuple(with_partitions(state.topics[name], some) for name, some in changed.items())
     return Changes(topics, brokers=(old,), answer=len(moves))
 
 
 def _back(record: PartitionRecord, old_id: int) -> tuple[int, ...]:
-    """The replicas as they were, each in its place: the old broker where the new one stands."""
+    """The original replicas in their order: the old broker takes the new one's place."""
     settled = reassignment.settled(record)
     back = tuple(
         old_id if each in record.adding else each for each in reassignment.target_of(record)

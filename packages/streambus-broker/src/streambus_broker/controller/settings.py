@@ -1,6 +1,6 @@
-"""Settings that hold for the whole cluster while it runs, above what each broker was started with.
+"""Cluster-wide settings, which override each broker's own and can change at run time.
 
-A setting that the cluster does not have is the broker's own of the same name.
+If the cluster has no value for a setting, each broker uses its own.
 """
 
 from __future__ import annotations
@@ -17,7 +17,11 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 REPLICATION_FACTOR_MAX = 3
-"""Replicas of a topic where nobody says how many: three survive the loss of one."""
+"""The largest default replication factor: three replicas survive the loss of one."""
+
+
+LEVEL = "level"
+"""The level of the cluster, shown and raised as a setting; it is no setting of a broker."""
 
 
 def _as_broker(key: str) -> int:
@@ -37,12 +41,13 @@ class ClusterSettings:
     default_replication_factor: int = _as_broker("default_replication_factor")
     default_partitions: int = _as_broker("default_partitions")
     replication_throttle_bytes_per_s: int = _as_broker("replication_throttle_bytes_per_s")
+    finalize_upgrade_after_ms: int = _as_broker("finalize_upgrade_after_ms")
 
 
 def parse_cluster_settings(
     values: Mapping[str, str | None],
 ) -> tuple[tuple[str, int | None], ...]:
-    """Turn what a user wrote into what a command carries.
+    """Parse a user's text into the settings of a command.
 
     Raises:
         RefusedError: A setting is unknown, or its value does not fit.
@@ -60,13 +65,27 @@ def parse_cluster_settings(
     return tuple(parsed)
 
 
+def parse_level(value: str | None) -> int:
+    """The level of the cluster that a user asks for.
+
+    Raises:
+        RefusedError: It is no whole number.
+    """
+    if value is None or not value.isdecimal() or len(value) > 9:
+        raise RefusedError(
+            ErrorCode.INVALID_CONFIG,
+            f"level: {value!r:.40} is no level; `streambus cluster upgrade` shows which there are",
+        )
+    return int(value)
+
+
 def in_force(settings: Mapping[str, int], config: BrokerConfig, key: str) -> int:
     """The value of a setting: the cluster's, or else this broker's."""
     return settings.get(key, int(getattr(config, key)))
 
 
 def list_in_force(settings: Mapping[str, int], config: BrokerConfig) -> tuple[ClusterSetting, ...]:
-    """All of them, with where they come from."""
+    """All cluster settings, each with its value and its source."""
     return tuple(
         ClusterSetting(
             key,

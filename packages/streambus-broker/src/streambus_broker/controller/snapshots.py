@@ -1,15 +1,15 @@
-"""When the metadata's state is written down, and its log begun anew. Pure.
+"""When to take a snapshot of the metadata, which shortens its log. Pure.
 
 The size of the log alone would be a late signal. A command that a broker came or went takes a few
-bytes, and changes every partition that the broker holds. A starting broker repeats all those
+bytes, and changes every partition that the broker holds. A starting broker replays all those
 changes. So a snapshot is also taken when the log holds more changes of partitions than there are
-partitions. Reading the state is less work from then on than repeating its history.
+partitions. Reading the state is less work from then on than replaying its history.
 """
 
 from __future__ import annotations
 
 CHANGES_MIN = 500
-"""Fewer are gone through in some hundredths of a second."""
+"""Fewer changes than this are replayed in a few hundredths of a second."""
 
 
 def worth_a_snapshot(changes: int, partitions: int) -> bool:

@@ -8,29 +8,37 @@ subject has a module that decides what its commands mean: `topics`, `registering
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgpack
 
-from streambus_broker.controller import commands as c
 from streambus_broker.controller import (
+    backup,
     election,
     in_sync,
     join_tokens,
+    levels,
+    link_commands,
+    links,
     placement,
     quotas,
     reassignment,
     registering,
     replacing,
+    schemas,
     topics,
     users,
 )
+from streambus_broker.controller import commands as c
+from streambus_broker.controller.backup import BackupRecord
 from streambus_broker.controller.brokers import BrokerRecord
 from streambus_broker.controller.changes import Changes, with_partitions
 from streambus_broker.controller.grants import Grant, alter
 from streambus_broker.controller.join_tokens import JoinToken
+from streambus_broker.controller.link_records import LinkRecord
 from streambus_broker.controller.records import ClusterRecord, PartitionRecord, TopicRecord
+from streambus_broker.controller.schemas import Schemas
 from streambus_broker.controller.users import Users
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
@@ -53,22 +61,25 @@ class Placed(NamedTuple):
 
 @dataclass(slots=True)
 class ClusterState:
-    """See the module.
+    """All metadata of the cluster.
 
     Attributes:
-        cluster: What is known once for the whole cluster.
+        cluster: The cluster's id, level and counters.
         topics: Every topic, by name.
         brokers: Every broker that ever registered and was not removed.
         next_producer_id: The first producer id not yet handed out.
         settings: Settings of the whole cluster that differ from the brokers' own.
-        grants: What each user was granted.
+        grants: The grants of each user and role.
         users: Everybody with a password.
-        join_tokens: With what new brokers may join.
-        removed: Brokers that were removed, by the identity of their data directory: with that one
-            they do not come back.
-        quotas: What users, roles and everybody may use of each broker.
+        join_tokens: The tokens with which new brokers may join.
+        removed: The storage id of each removed broker. It cannot rejoin with that data directory.
+        quotas: The per-broker quotas of users and roles, and the default quota.
         revoked: Owner → second since 1970; certificates that were made before are refused.
-        audited: For each broker number and hash of the newest entry in its audit log, as it said.
+        audited: For each broker, the number and hash of the newest audit entry that it has
+            reported.
+        schemas: The contents of the schema registry.
+        backup: Where the cluster is backed up to; None for nowhere.
+        links: The links by which this cluster copies topics of others, by name.
         index: Position in the log of the last command.
     """
 
@@ -84,6 +95,9 @@ class ClusterState:
     audited: dict[int, tuple[int, str]] = field(default_factory=dict)
     users: Users = field(default_factory=Users)
     join_tokens: dict[str, JoinToken] = field(default_factory=dict)
+    schemas: Schemas = field(default_factory=Schemas)
+    backup: BackupRecord | None = None
+    links: dict[str, LinkRecord] = field(default_factory=dict)
     index: int = 0
 
     # --- questions -----------------------------------------------------------------------------
@@ -94,13 +108,20 @@ class ClusterState:
         return sum(len(topic.partitions) for topic in self.topics.values())
 
     @property
+    def offline_count(self) -> int:
+        """The number of partitions without a leader."""
+        return sum(
+            record.leader < 0 for topic in self.topics.values() for record in topic.partitions
+        )
+
+    @property
     def registrations(self) -> dict[int, int]:
-        """The epochs of the registrations that go on, by broker."""
+        """The epoch of each registered broker that is not fenced."""
         return {each.broker_id: each.epoch for each in self.brokers.values() if not each.fenced}
 
     @property
     def living(self) -> set[int]:
-        """Brokers whose registration goes on."""
+        """The registered brokers that are not fenced."""
         return {each.broker_id for each in self.brokers.values() if not each.fenced}
 
     @property
@@ -109,7 +130,7 @@ class ClusterState:
         return {each.broker_id for each in self.brokers.values() if each.leads}
 
     def electable(self, changed: BrokerRecord | None = None) -> election.Electable:
-        """Who may lead, once this broker is as given."""
+        """The brokers that may lead, with ``changed`` in place of that broker's record."""
         brokers = dict(self.brokers)
         if changed is not None:
             brokers[changed.broker_id] = changed
@@ -138,7 +159,7 @@ class ClusterState:
         if broker is None or broker.epoch != epoch or broker.fenced:
             raise RefusedError(
                 ErrorCode.STALE_BROKER_EPOCH,
-                f"broker {broker_id} has no registration {epoch}; it has to register anew",
+                f"broker {broker_id} has no registration {epoch}; it has to register again",
             )
         return broker
 
@@ -147,8 +168,8 @@ class ClusterState:
 
         Raises:
             RefusedError: The registration is over (STALE_BROKER_EPOCH), or not known here yet
-                (OFFSET_NOT_AVAILABLE). In the second case the broker has to ask again: to register
-                anew would cost it what it leads.
+                (OFFSET_NOT_AVAILABLE). In the second case the broker has to retry: registering
+                again would cost it its leaderships.
         """
         if epoch > self.index:
             raise RefusedError(
@@ -203,7 +224,7 @@ class ClusterState:
         return _JUDGES[type(command)](self, command)
 
     def plan(self, command: Any) -> Changes:
-        """What a command would change if it came next; for requests that only ask.
+        """Compute a command's changes without applying them; for dry runs.
 
         Raises:
             RefusedError: It could not be carried out.
@@ -211,7 +232,10 @@ class ClusterState:
         return self.judge(self.index + 1, command)
 
     def adopt(self, changes: Changes) -> None:
-        """Make judged changes the state."""
+        """Apply the changes that `judge` returned."""
+        if changes.restored is not None:
+            self.become(changes.restored)
+            return
         for topic in changes.topics:
             self.topics[topic.name] = topic
         for name in changes.deleted:
@@ -237,13 +261,19 @@ class ClusterState:
             self.users = changes.users
         if changes.join_tokens is not None:
             self.join_tokens = changes.join_tokens
+        if changes.schemas is not None:
+            self.schemas.adopt(changes.schemas)
+        if changes.backup is not None:
+            self.backup = changes.backup[0] if changes.backup else None
+        if changes.links is not None:
+            self.links = changes.links
         if changes.next_producer_id is not None:
             self.next_producer_id = changes.next_producer_id
 
     def _form(self, command: c.FormCluster) -> Changes:
         if self.cluster.cluster_id:
             return Changes(answer=self.cluster.cluster_id)
-        cluster = replace(self.cluster, cluster_id=command.cluster_id)
+        cluster = self.cluster._replace(cluster_id=command.cluster_id, level=command.level)
         return Changes(cluster=cluster, answer=command.cluster_id)
 
     def _reassign(self, command: c.Reassign) -> Changes:
@@ -302,7 +332,7 @@ class ClusterState:
         return Changes(next_producer_id=first + command.count, answer=first)
 
     def _set_vote(self, command: c.SetVote) -> Changes:
-        broker = replace(self.broker(command.broker_id), vote=command.wanted)
+        broker = self.broker(command.broker_id)._replace(vote=command.wanted)
         return Changes(brokers=(broker,))
 
     def _set_settings(self, command: c.SetClusterSettings) -> Changes:
@@ -323,7 +353,7 @@ class ClusterState:
     # --- parts ---------------------------------------------------------------------------------
 
     def loads(self) -> list[placement.Load]:
-        """What the brokers that may take new replicas carry; not every one of them need live."""
+        """The loads of the brokers that may take new replicas, including dead ones."""
         takers = (
             (each.broker_id, each.rack, each.leads)
             for each in self.brokers.values()
@@ -337,7 +367,7 @@ class ClusterState:
     def each_partition(
         self, change: Callable[[Placed], PartitionRecord]
     ) -> tuple[TopicRecord, ...]:
-        """Offer every partition to ``change``; give the topics of those that it changed."""
+        """Pass every partition to ``change``; return the topics that changed."""
         altered_topics = []
         for topic in self.topics.values():
             changed = {}
@@ -358,7 +388,12 @@ class ClusterState:
             [
                 SNAPSHOT_VERSION,
                 self.index,
-                [cluster.cluster_id, cluster.next_partition_id],
+                [
+                    cluster.cluster_id,
+                    cluster.next_partition_id,
+                    cluster.level,
+                    cluster.epochs_from,
+                ],
                 [broker.row() for broker in self.brokers.values()],
                 [topic.encode() for topic in self.topics.values()],
                 self.next_producer_id,
@@ -370,20 +405,23 @@ class ClusterState:
                 self.users.row(),
                 self.revoked,
                 self.join_tokens,
+                self.schemas.row(),
+                self.backup,
+                self.links,
             ]
         )
         return packed
 
     def become(self, other: ClusterState) -> None:
-        """Be equal to another state, which is not used from then on."""
+        """Take over the contents of another state, which must not be used afterwards."""
         for name in (each.name for each in fields(ClusterState)):
             setattr(self, name, getattr(other, name))
 
     def load(self, data: bytes) -> None:
-        """Replace the state by what `encode` made.
+        """Replace the state with the output of `encode`.
 
         Raises:
-            ValueError: It is of a later version, or something else.
+            ValueError: The data is from a later release, or is not a snapshot.
         """
         try:
             row = msgpack.unpackb(data, strict_map_key=False)
@@ -392,7 +430,7 @@ class ClusterState:
                 raise ValueError(f"version {version}, this broker reads {SNAPSHOT_VERSION}")
             decoded = [TopicRecord.decode(topic) for topic in stored]
             records = [BrokerRecord.from_row(row) for row in brokers]
-            self.cluster = ClusterRecord(cluster[0], cluster[1])
+            self.cluster = ClusterRecord(*cluster[:4])
             granted = row[8] if len(row) > 8 else {}
             self.grants = {user: tuple(map(Grant._make, each)) for user, each in granted.items()}
             audited = row[9] if len(row) > 9 else {}
@@ -401,7 +439,12 @@ class ClusterState:
             self.users = Users.from_row(row[11]) if len(row) > 11 else Users()
             self.revoked = row[12] if len(row) > 12 else {}
             tokens = row[13] if len(row) > 13 else {}
+            self.schemas = Schemas.from_row(row[14]) if len(row) > 14 else Schemas()
             self.join_tokens = {name: JoinToken._make(each) for name, each in tokens.items()}
+            saved_to = row[15] if len(row) > 15 else None
+            self.backup = None if saved_to is None else BackupRecord._make(saved_to)
+            linked = row[16] if len(row) > 16 else {}
+            self.links = {name: LinkRecord.from_row(each) for name, each in linked.items()}
         except (TypeError, ValueError, IndexError, msgpack.UnpackException) as exc:
             raise ValueError(f"not a snapshot of the metadata: {exc}") from exc
         self.index, self.next_producer_id = index, next_producer_id
@@ -425,6 +468,7 @@ _JUDGES: dict[type, Callable[..., Changes]] = {
     c.TakeProducerIds: ClusterState._take_ids,
     c.SetVote: ClusterState._set_vote,
     c.SetClusterSettings: ClusterState._set_settings,
+    c.SetLevel: levels.set_level,
     c.AlterGrants: alter,
     c.AlterQuota: quotas.alter,
     c.RevokeCertificates: ClusterState._revoke,
@@ -433,9 +477,16 @@ _JUDGES: dict[type, Callable[..., Changes]] = {
     c.RemoveUser: users.remove,
     c.AddJoinToken: join_tokens.add,
     c.UseJoinToken: join_tokens.use,
+    c.ChangeSchemas: schemas.change,
     c.ReplaceBroker: replacing.begin,
     c.CancelReplace: replacing.cancel,
     c.CreateTopic: topics.create,
-    c.AlterTopic: topics.alter,
+    c.AlterTopic: links.alter_topic,
     c.DeleteTopic: topics.delete,
+    c.SetBackup: backup.set_backup,
+    c.Restore: backup.restore,
+    link_commands.SetLink: links.set_link,
+    link_commands.CopyTopic: links.copy_topic,
+    link_commands.ChangeCopy: links.change_copy,
+    link_commands.CutCopy: links.cut_copy,
 }

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 TOPIC_NAME_CHARACTERS_MAX = 249  # as Kafka, so that names move over unchanged
 PARTITIONS_PER_TOPIC_MAX = 10_000
-_FIRST_EPOCH_MAX = 1 << 30  # half of what an epoch has room for
+_FIRST_EPOCH_MAX = 1 << 30  # half of the range of an epoch
 _TOPIC_NAME = re.compile(r"[A-Za-z0-9._-]+")
 
 
@@ -30,7 +30,7 @@ def create(state: ClusterState, command: c.CreateTopic) -> Changes:
     """Create a topic; the same command carried out twice creates one.
 
     Raises:
-        RefusedError: The name, the number of partitions or the replication factor cannot be, or
+        RefusedError: The name, the number of partitions or the replication factor is invalid, or
             another topic has the name.
     """
     check_topic_name(command.name)
@@ -78,7 +78,7 @@ def delete(state: ClusterState, command: c.DeleteTopic) -> Changes:
     """Delete a topic; every broker removes the records of its partitions by itself.
 
     Raises:
-        RefusedError: There is no such topic, or it is another one of that name.
+        RefusedError: There is no such topic, or it has a different id.
     """
     topic = state.topic(command.name)
     if command.topic_id not in (b"", topic.topic_id):
@@ -90,7 +90,7 @@ def delete(state: ClusterState, command: c.DeleteTopic) -> Changes:
 
 
 def set_factor(state: ClusterState, command: c.SetReplicationFactor) -> Changes:
-    """Give every partition of a topic so many replicas.
+    """Set the number of replicas of every partition of a topic.
 
     Raises:
         RefusedError: There is no such topic, or there are not enough brokers.
@@ -113,7 +113,7 @@ def check_topic_name(name: str) -> None:
     """Refuse a name that is empty, too long, ``.`` or ``..``, or holds other characters.
 
     Raises:
-        RefusedError: It is one of these.
+        RefusedError: The name is invalid.
     """
     if not _TOPIC_NAME.fullmatch(name) or name in (".", ".."):
         problem = "is not made of letters, digits, '.', '_' and '-'"
@@ -139,18 +139,18 @@ def _check_count(state: ClusterState, wanted: int, added: int, partitions_max: i
 
 
 def _new_partitions(state: ClusterState, count: int, factor: int) -> tuple[PartitionRecord, ...]:
-    """Place new partitions by rack and load, on living brokers where there are enough.
+    """Place new partitions by rack and load, on live brokers where there are enough.
 
     A broker that is away for a moment may get a replica too. It copies the records when it returns.
 
-    Leader epochs begin with the command's place in the metadata log. No partition that had the same
-    name before had one as high, so its consumers are told to look again.
+    Leader epochs begin with the command's place in the metadata log. So a re-created topic has
+    higher epochs than the deleted one, and its consumers notice the change.
     """
     loads = state.loads()
     _check_factor(state, factor, loads)
     able = {load.broker_id for load in loads if load.able}
     first_id = state.cluster.next_partition_id
-    epoch = min(state.index, _FIRST_EPOCH_MAX)
+    epoch = min(state.cluster.epochs_from + state.index, _FIRST_EPOCH_MAX)
     made = []
     for place, replicas in enumerate(placement.place(count, factor, loads, first_id)):
         in_sync = tuple(each for each in replicas if each in able)
@@ -159,8 +159,8 @@ def _new_partitions(state: ClusterState, count: int, factor: int) -> tuple[Parti
 
 
 def _after(state: ClusterState, added: int) -> ClusterRecord:
-    """The cluster's record once so many partitions have their ids."""
-    return replace(state.cluster, next_partition_id=state.cluster.next_partition_id + added)
+    """The cluster's record after ``added`` partition ids have been allocated."""
+    return state.cluster._replace(next_partition_id=state.cluster.next_partition_id + added)
 
 
 def _check_factor(state: ClusterState, factor: int, loads: list[placement.Load]) -> None:

@@ -1,10 +1,10 @@
-"""Who may log in with a password. Pure.
+"""The users that log in with a password. Pure.
 
 Rules:
 
-- The metadata holds what checks a password, never the password.
-- A name that nobody has gets keys as well, the same at every broker and every try: so nobody can
-  find out by logging in who exists.
+- The metadata holds a password's SCRAM keys, never the password.
+- An unknown name gets fake keys, the same at every broker and on every attempt. So a login does not
+  reveal which users exist.
 - A removed user loses the grants, too. Another user of that name begins with nothing.
 """
 
@@ -40,29 +40,29 @@ class Users(NamedTuple):
     """Everybody with a password.
 
     Attributes:
-        secret: Random; makes the keys of those who do not exist.
-        passwords: What is kept of each password, by user and mechanism.
+        secret: Random bytes from which the fake keys of unknown users are derived.
+        passwords: The SCRAM keys of each password, by user and mechanism.
     """
 
     secret: bytes = b""
     passwords: Mapping[str, Mapping[str, ScramKeys]] = {}
 
     def keys(self, mechanism: str, user: str) -> ScramKeys:
-        """What a login by this name is checked against, whoever exists."""
+        """The keys against which a login is checked; fake ones for an unknown user."""
         found = self.passwords.get(user, {}).get(mechanism)
         return found or false_keys(mechanism, self.secret, user)
 
     def mechanism_of(self, user: str) -> str:
-        """For which mechanism a password is kept that is shown as it is."""
+        """The SCRAM mechanism whose keys check a user's plaintext password."""
         return next(iter(self.passwords.get(user, ())), SCRAM_SHA_256)
 
     def row(self) -> list[object]:
-        """As it is stored."""
+        """The stored form, as a list for msgpack."""
         return [self.secret, self.passwords]
 
     @classmethod
     def from_row(cls, row: list[object]) -> Users:
-        """Read what `row` gave."""
+        """Read the output of `row`."""
         secret, passwords = row[:2]
         assert isinstance(secret, bytes)
         assert isinstance(passwords, dict)
@@ -79,7 +79,7 @@ def set_password(state: ClusterState, command: SetPassword) -> Changes:
     """Add a user, or give one another password.
 
     Raises:
-        RefusedError: The name is none, is taken, or unknown; or the keys are no password's.
+        RefusedError: The name is invalid, taken or unknown; or the keys are not valid SCRAM keys.
     """
     user, known = command.user, state.users.passwords
     if not is_name(user):
@@ -107,7 +107,7 @@ def remove(state: ClusterState, command: RemoveUser) -> Changes:
     """Remove a user with password and grants.
 
     Raises:
-        RefusedError: There is nobody of this name.
+        RefusedError: No user has this name.
     """
     user = command.user
     passwords, grants = dict(state.users.passwords), dict(state.grants)

@@ -1,16 +1,16 @@
-"""Who is to vote on metadata, and the next step there. Pure, for the controller.
+"""Which brokers should vote on metadata, and the controller's next step towards that. Pure.
 
 Rules:
 
-- A broker that is wished to vote becomes a voter once it follows the metadata closely; until then
-  it is a learner, which counts in no majority.
+- A broker that should vote becomes a voter once it follows the metadata closely; until then it is a
+  learner, which counts in no majority.
 - A voter that came back with another disk has forgotten its votes. Where the others are a majority
   without it, it becomes a learner. It becomes a voter again when it has caught up.
 - A learner that came back with another disk is taken out of the group, and in again. Otherwise a
-  broker that was removed, and joined anew before the group had let it go, would never count as one
-  that answers.
-- A broker that is registered takes part: one that joined anew while its removal was being carried
-  out may have been taken out of the group after it had registered.
+  broker that was removed, and rejoined before the group had dropped it, would never count as
+  reachable.
+- Every registered broker is made a member. A broker that rejoined during its removal may have been
+  dropped from the group after it registered.
 - No step leaves voters of whom a majority cannot be reached.
 - The successor of a replaced broker takes its vote, in one change of the group. Then the replaced
   broker is removed.
@@ -39,7 +39,7 @@ LAG_ENTRIES_MAX = 100
 
 
 class Step(NamedTuple):
-    """What to do next: one of the three, and nothing where all are empty."""
+    """The next change of votes: at most one of the three fields is set."""
 
     changes: tuple[Change, ...] = ()
     command: c.SetVote | c.ReplaceBroker | c.RemoveBroker | None = None
@@ -66,7 +66,7 @@ def lag(status: Status, node_id: int) -> int:
 
 
 def harm(status: Status, changes: Iterable[Change]) -> str | None:
-    """Why changes would leave a group that cannot decide, or None."""
+    """Why the changes would leave the group without a reachable majority, or None."""
     voters = set(status.membership.voters)
     for kind, node_id in changes:
         voters.discard(node_id)
@@ -80,7 +80,7 @@ def harm(status: Status, changes: Iterable[Change]) -> str | None:
 
 
 def pending(state: ClusterState, status: Status, broker: BrokerRecord) -> str | None:
-    """What is to become of a broker's role, and what that waits for; None for nothing."""
+    """Describe a pending change of a broker's role and what it waits for; None for none."""
     number = NodeId(broker.broker_id)
     if broker.replaced_by != NOBODY:
         left = sum(1 for _ in held_by(state, number))
@@ -98,7 +98,7 @@ def pending(state: ClusterState, status: Status, broker: BrokerRecord) -> str | 
 
 
 def next_step(state: ClusterState, status: Status) -> Step:
-    """What the controller is to do about votes now."""
+    """Decide the controller's next change of votes."""
     if status.membership_pending:
         return NOTHING
     for broker in state.brokers.values():
@@ -113,7 +113,7 @@ def next_step(state: ClusterState, status: Status) -> Step:
 
 
 def _wish(status: Status, broker: BrokerRecord) -> Step:
-    """Bring a broker's role nearer to what is wished."""
+    """The next step towards a broker's requested role."""
     number, membership = NodeId(broker.broker_id), status.membership
     known = status.members.get(number)
     if number not in membership.members():
@@ -134,12 +134,12 @@ def _wish(status: Status, broker: BrokerRecord) -> Step:
 
 
 def _replace(state: ClusterState, status: Status, old: BrokerRecord) -> Step:
-    """Bring a replacement nearer to its end."""
+    """The next step of a replacement."""
     left = list(held_by(state, old.broker_id))
     if left:
         placed = any(old.broker_id not in record.removing for _, _, record in left)
         able = state.brokers.get(old.replaced_by)
-        if placed and able is not None and able.leads:  # something came to it meanwhile
+        if placed and able is not None and able.leads:  # it got new replicas meanwhile
             return Step(command=c.ReplaceBroker(old.broker_id, old.replaced_by))
         return NOTHING
     number, successor = NodeId(old.broker_id), NodeId(old.replaced_by)
@@ -167,7 +167,7 @@ def strangers(state: ClusterState, membership: Membership) -> list[NodeId]:
 
 
 def gone(state: ClusterState, membership: Membership) -> list[int]:
-    """Brokers that were removed from the cluster, and are members of the group no more."""
+    """Brokers that were removed from the cluster, and have left the Raft group."""
     known = {*state.brokers, *membership.members()}
     return [each for each in state.removed if each not in known]
 

@@ -1,5 +1,5 @@
-"""Coordinators: who reads which partition for a group, and how far. Start with `groups`.
+"""Coordinators of groups and transactions. Start with `groups`.
 
-`entries` are what is stored; a `shard` is the state that they make; `groups`, `assignment` and
-`claims` decide. All of that is pure.
+`entries` defines the stored records, and a `shard` is the state built from them. `groups`,
+`assignment` and `claims` make the decisions. All of these are pure.
 """

@@ -1,8 +1,9 @@
-"""Who should read which partition: one function of members, partitions, racks and present owners.
+"""The partition assignor: a function of members, partitions, racks and current owners.
 
-Balanced: no member has two partitions more than another that could take one of them, directly or
-by way of others. Sticky: only what makes it uneven moves. Bounded: every step evens the loads out,
-and the number of steps has a limit, after which the result is whole but may be less even.
+Balanced: no member has two partitions more than another that could take one of them, directly or by
+way of others. Sticky: a partition moves only to improve the balance. Bounded: every step evens the
+loads out, and the number of steps has a limit. At that limit the result is complete but may be less
+even.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
 CHAINS_MAX = 2000
-"""Searches for a more even result; each goes through the members once at most."""
+"""The most searches for a better balance; each visits every member once at most."""
 
 
 class Placed(NamedTuple):
@@ -28,7 +29,7 @@ class Placed(NamedTuple):
 
 
 class Reader(NamedTuple):
-    """A member, as far as it matters here. Without ``takes_more`` it only keeps what it has."""
+    """A member as the assignor sees it. Without ``takes_more`` it gains no partitions."""
 
     topics: frozenset[str]
     rack: str | None = None
@@ -41,9 +42,9 @@ def assign(
     """Choose a reader for every partition that anybody wants.
 
     Args:
-        readers: By member id.
-        partitions: All that can be read.
-        owners: By partition id, who has it now; may name members that are gone.
+        readers: The members, by id.
+        partitions: The partitions of all subscribed topics.
+        owners: The current owners, by partition id; may name members that have left.
 
     Returns:
         By partition id, the member that should have it.
@@ -56,12 +57,12 @@ def assign(
 def assign_ranges(readers: Mapping[str, Reader], partitions: Sequence[Placed]) -> dict[int, str]:
     """Give the same partitions of all its topics to a reader, so that it can join their records.
 
-    Readers of the same topics have the same numbers of topics with as many partitions. Where these
-    do not divide evenly, the first readers have one more of every topic.
+    Topics with equal partition counts and equal readers are divided alike. If the partitions do not
+    divide evenly, the first readers get one more of every topic.
 
     Args:
-        readers: By member id.
-        partitions: All that can be read.
+        readers: The members, by id.
+        partitions: The partitions of all subscribed topics.
 
     Returns:
         By partition id, the member that should have it.
@@ -98,12 +99,12 @@ class _Plan:
             if readers[member].takes_more:
                 for topic in readers[member].topics:
                     self.takers.setdefault(topic, []).append(member)
-        # of each member by topic; what it had before lies in front of what it has gained here
+        # Each member's partitions by topic: the kept ones first, then the gained ones.
         self.held: dict[str, dict[str, list[Placed]]] = {member: {} for member in readers}
         self.loads = dict.fromkeys(sorted(readers), 0)
 
     def made(self) -> dict[int, str]:
-        """Keep, give out, even out."""
+        """Keep owned partitions, assign the free ones, then balance the result."""
         if not self.readers:
             return {}
         share = -(-len(self.partitions) // len(self.readers))
@@ -117,9 +118,10 @@ class _Plan:
         }
 
     def _quotas(self, share: int) -> dict[str, int]:
-        """What members may keep: an even share where all of them are alike, else everything.
+        """Return how many partitions each member may keep.
 
-        Those that have most already get what is left over of an even division.
+        Members that read the same topics get an even share. The remainder of that division goes to
+        the members that have the most partitions already. Otherwise a member may keep everything.
         """
         first, *others = self.readers.values()
         if not first.takes_more or any(other[::2] != first[::2] for other in others):
@@ -130,7 +132,7 @@ class _Plan:
         return {member: share - (place >= over) for place, member in enumerate(by_count)}
 
     def _keep(self, quotas: dict[str, int]) -> list[Placed]:
-        """Let owners keep their quota; give what is free after that."""
+        """Let owners keep their quota; return the remaining partitions."""
         free = []
         for placed in self.partitions:
             owner = self.owners.get(placed.partition_id)
@@ -144,7 +146,7 @@ class _Plan:
         return free
 
     def _give_out(self, free: Iterable[Placed], share: int) -> None:
-        """Give each partition to whoever has the fewest, in a replica's rack where that is fair."""
+        """Assign each partition to the least loaded member; prefer a replica's rack if fair."""
         heaps: dict[tuple[str, str | None], list[tuple[int, str]]] = {}
         for topic, members in self.takers.items():
             heaps[topic, None] = [(self.loads[member], member) for member in members]
@@ -157,7 +159,7 @@ class _Plan:
         for placed in free:
             owner = self.owners.get(placed.partition_id)
             anywhere = self._least(heaps.get((placed.topic, None)))
-            if anywhere is None:  # those that want it take nothing more: it stays, or waits
+            if anywhere is None:  # no subscriber takes more: it keeps its owner, if any
                 reader = None if owner is None else self.readers.get(owner)
                 if owner is not None and reader is not None and placed.topic in reader.topics:
                     self._add(owner, placed)
@@ -170,7 +172,7 @@ class _Plan:
             self._add(member, placed)
 
     def _least(self, heap: list[tuple[int, str]] | None) -> tuple[int, str] | None:
-        """The member with the fewest partitions; loads that have risen since are mended here."""
+        """The member with the fewest partitions. Stale loads in the heap are updated here."""
         while heap:
             load, member = heap[0]
             if load == self.loads[member]:
@@ -192,7 +194,7 @@ class _Plan:
                 return
 
     def _relieve(self, heavy: str) -> bool:
-        """Take a partition from this member along the shortest way to one with two fewer."""
+        """Move a partition along the shortest chain to a member that has at least two fewer."""
         came_from: dict[str, tuple[str, str]] = {}
         searched: set[str] = set()
         front = [heavy]
@@ -215,9 +217,9 @@ class _Plan:
         return False
 
     def _pass_on(self, heavy: str, light: str, came_from: dict[str, tuple[str, str]]) -> None:
-        """Move a partition at each step of the way; where it is a single one, half of what is over.
+        """Move one partition along each link of the chain; on a direct link, half the surplus.
 
-        What a member gained here lies at the end: that goes on first, and what it had stays.
+        A member gives up newly gained partitions before its earlier partitions.
         """
         taker, count = light, 1
         giver, topic = came_from[light]

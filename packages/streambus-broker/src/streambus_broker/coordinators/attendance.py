@@ -1,6 +1,6 @@
-"""When members of a group were heard of last: what a coordinator notes without storing it.
+"""The liveness of a group's members, which a coordinator keeps in memory only.
 
-A successor knows nothing of it, and gives each member its whole time again.
+A new coordinator starts without it, and gives each member a full session timeout.
 """
 
 from __future__ import annotations
@@ -10,26 +10,29 @@ from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
     from streambus_broker.coordinators.shard import Group
-    from streambus_protocol import GroupHeartbeatRequest
+    from streambus_protocol import BusyRange, GroupHeartbeatRequest
 
 SESSION_S = 10.0
 """A member that is silent for so long counts as dead; it stops reading by its own clock."""
 BROKEN_S = 1.5
-"""The same where its connection has ended, and it has not come back on another."""
+"""A member counts as dead this long after its connection closes, unless it reconnects."""
 RETURN_S = 30.0
 """How long an owner may take to finish the record in hand and give a partition back."""
 REST_S = 50e-6
 """For each member and partition: settling a group takes up to a tenth of it. So members that come
 by the thousand are given their partitions together."""
 
+_BUSY_RANGES_MAX = 256
+"""How many entries of a heartbeat's ``busy_at`` are kept."""
+
 
 class Patience(NamedTuple):
-    """How much time a member has.
+    """A member's timeouts.
 
     Attributes:
         session_s: Silence after which it counts as dead.
-        broken_s: The same where its connection has ended.
-        return_s: Until a partition that it was asked for is taken.
+        broken_s: Time without a connection after which it counts as dead.
+        return_s: Time to return a revoked partition before the coordinator takes it away.
     """
 
     session_s: float = SESSION_S
@@ -38,19 +41,29 @@ class Patience(NamedTuple):
 
 
 class Presence:
-    """What a coordinator notes of one member without storing it.
+    """A coordinator's in-memory state of one member.
 
     Attributes:
-        heard_s: When it was heard of last; at first, when its coordinator came into office.
-        greeted: Whether it was heard of since then.
+        heard_s: The time of its last heartbeat; initially, when this coordinator took over.
+        greeted: Whether it has sent this coordinator a heartbeat.
         broken_s: When its connection ended; None while it has one.
-        sequence: Of its last heartbeat.
+        sequence: The sequence number of its last heartbeat.
         takes_more: Whether it may be given partitions.
         busy_ms: How long its program has been at one record.
-        patience: How much time it has.
+        busy_at: The records that its program is working on.
+        patience: Its timeouts.
     """
 
-    __slots__ = ("broken_s", "busy_ms", "greeted", "heard_s", "patience", "sequence", "takes_more")
+    __slots__ = (
+        "broken_s",
+        "busy_at",
+        "busy_ms",
+        "greeted",
+        "heard_s",
+        "patience",
+        "sequence",
+        "takes_more",
+    )
 
     def __init__(self, now_s: float) -> None:
         self.heard_s = now_s
@@ -59,10 +72,11 @@ class Presence:
         self.broken_s: float | None = None
         self.takes_more = True
         self.busy_ms = 0
+        self.busy_at: tuple[BusyRange, ...] = ()
         self.patience = Patience()
 
     def dies_at(self, *, named: bool) -> float:
-        """When it counts as dead if nothing is heard; one with a name may come back until then."""
+        """When the member expires if it stays silent. A named member gets its full session."""
         dies_s = self.heard_s + self.patience.session_s
         if self.broken_s is None or named:
             return dies_s
@@ -70,13 +84,13 @@ class Presence:
 
 
 class Attendance:
-    """What a coordinator notes of one group without storing it.
+    """A coordinator's in-memory state of one group.
 
     Attributes:
-        present: By member id.
-        asked_back: By the epoch of a claim, until when its owner may keep it.
+        present: Each member's liveness, by member id.
+        asked_back: The deadline for returning each revoked partition, by claim epoch.
         settled: Whether `place` has nothing to do until something changes.
-        rests_until_s: When it may be settled again: the larger a group, the less often.
+        rests_until_s: When it may be rebalanced again: the larger a group, the less often.
         by_range: Whether members want the same partitions of all their topics.
     """
 
@@ -90,7 +104,7 @@ class Attendance:
         self.by_range = False
 
     def meet(self, group: Group, now_s: float) -> None:
-        """Begin the time of members that are known from the log alone; forget who is gone."""
+        """Start the session of each member known only from the log; drop members that left."""
         for member_id in group.members:
             if member_id not in self.present:
                 self.present[member_id] = Presence(now_s)
@@ -103,32 +117,33 @@ class Attendance:
         return presence is not None and beat.sequence < presence.sequence
 
     def heard(self, beat: GroupHeartbeatRequest, now_s: float) -> None:
-        """Take note of a heartbeat that was accepted."""
+        """Record an accepted heartbeat."""
         presence = self.present.get(beat.member_id)
         if presence is None:
             presence = self.present[beat.member_id] = Presence(now_s)
         presence.heard_s, presence.broken_s = now_s, None
         presence.busy_ms, presence.greeted = beat.busy_ms, True
+        presence.busy_at = beat.busy_at[:_BUSY_RANGES_MAX]
         presence.sequence = beat.sequence
         if presence.takes_more != beat.takes_more:
             presence.takes_more = beat.takes_more
             self.settled = False
 
     def forgive(self, seconds: float) -> None:
-        """The broker itself did not run for so long: nobody was silent meanwhile."""
+        """Extend all sessions by the time for which this broker was paused."""
         for presence in self.present.values():
             presence.heard_s += seconds
             if presence.broken_s is not None:
                 presence.broken_s += seconds
 
     def follow(self, asked_back: dict[int, float], group: Group, now_s: float) -> None:
-        """Take note that what `place` has decided is stored."""
+        """Record that the decision of `place` has been stored."""
         self.asked_back = asked_back
         self.settled = True
         self.rests_until_s = now_s + REST_S * (len(group.members) + len(group.claims))
 
     def next_due(self, group: Group) -> float:
-        """When something is to be done: a member dies, a partition is taken, or `place`."""
+        """The next deadline: a member expires, a revocation times out, or `place` is due."""
         times = [
             presence.dies_at(named=group.members[member_id].name is not None)
             for member_id, presence in self.present.items()

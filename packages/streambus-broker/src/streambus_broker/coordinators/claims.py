@@ -4,9 +4,9 @@ Rules:
     1. Only the owner of a partition moves its offset, in the epoch in which it was given it.
     2. An offset goes back only by an order to do so: a commit that is late changes nothing.
     3. Offsets expire by the time since the last member left, never by their own age. An expired
-       one stays known as such, so that nobody reads everything again without being told.
+       offset stays marked as expired, so that no consumer silently rereads everything.
 
-All functions judge and give the entries that would make it so; the state stays as it is.
+Every function returns the entries to store, and leaves the state unchanged.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ if TYPE_CHECKING:
 FINISHED_RANGES_MAX = 1000
 """Ranges of finished records beyond the offset that one commit may name."""
 USE_NOTED_MS = 60_000
-"""So often it is noted that Kafka's clients use a group, while they commit nothing new."""
+"""How often a group's use is recorded while its Kafka clients commit no new offsets."""
 FORGET_AFTER = 12
 """A group whose offsets expired is forgotten after so many times the retention."""
 
 
 class Committed(NamedTuple):
-    """What a commit changes, and the answer for each of its claims."""
+    """A commit's changes, and the answer for each of its claims."""
 
     entries: list[Entry]
     results: list[ClaimResult]
@@ -55,17 +55,17 @@ def commit(
     now_ms: int,
     end_of: Callable[[ClaimValue, int], int | None] = lambda _claim, _leader_epoch: None,
 ) -> Committed:
-    """Judge a member's commit, claim by claim: a refused one spoils none of the others.
+    """Validate a commit claim by claim: a refused claim does not affect the others.
 
     Args:
         group: The group.
-        member_id: Who commits.
-        offsets: How far it is.
+        member_id: The committing member.
+        offsets: The offset to commit for each claim.
         now_ms: The time.
         end_of: Gives the end of a claim's partition, as of a leader epoch; None for unknown.
 
     Raises:
-        RefusedError: It is no member.
+        RefusedError: The sender is not a member of the group.
     """
     if member_id not in group.members:
         raise unknown_member(group.name, member_id)
@@ -121,10 +121,10 @@ class NewOffset(NamedTuple):
 
 
 def reset(group: Group | None, name: str, offsets: Sequence[NewOffset], now_ms: int) -> list[Entry]:
-    """Have a group go on elsewhere; one that does not exist begins there when it comes.
+    """Set a group's offsets; create the group if it does not exist.
 
     Raises:
-        RefusedError: It has members.
+        RefusedError: The group has members.
     """
     if group is not None and group.members:
         raise _not_empty(group)
@@ -141,7 +141,7 @@ def reset(group: Group | None, name: str, offsets: Sequence[NewOffset], now_ms: 
 
 
 class Kept(NamedTuple):
-    """An offset that a group of Kafka's clients keeps; they agree themselves on who reads what."""
+    """An offset committed by Kafka clients, which assign partitions among themselves."""
 
     partition_id: int
     topic: str
@@ -154,8 +154,8 @@ class Kept(NamedTuple):
 def keep(group: Group | None, name: str, offsets: Sequence[Kept], now_ms: int) -> list[Entry]:
     """Store the offsets of clients that have no claims, or do not know them.
 
-    Whoever reads a partition goes on doing so. A group without members counts as used until now,
-    which is noted once in a while where nothing else changes.
+    Members keep the partitions that they read. A group without members counts as used until now;
+    that is written down now and then, even if no offset changes.
     """
     known = None if group is None else group.value
     value = known or GroupValue("consumer", 0, now_ms)
@@ -186,9 +186,9 @@ def keep(group: Group | None, name: str, offsets: Sequence[Kept], now_ms: int) -
 def keep_round(
     group: Group | None, name: str, kind: str, last: ClassicValue | None, now_ms: int
 ) -> list[Entry]:
-    """Store who is in a group whose members deal the partitions themselves; None: nobody is.
+    """Store the generation of a classic group (client-side assignment); None if it is empty.
 
-    Its offsets expire from the time on at which the last member left.
+    The retention of its offsets starts when the last member leaves.
     """
     known = None if group is None else group.value
     value = known or GroupValue(kind, 0, now_ms)
@@ -202,7 +202,7 @@ def delete(group: Group) -> list[Entry]:
     """Forget a group and its offsets.
 
     Raises:
-        RefusedError: It has members.
+        RefusedError: The group has members.
     """
     if group.members:
         raise _not_empty(group)
@@ -214,7 +214,7 @@ def delete(group: Group) -> list[Entry]:
 
 
 def expire(group: Group, retention_ms: int, now_ms: int) -> list[Entry]:
-    """What a group loses by now because it has had no members for so long."""
+    """Expire the offsets of a group that has long been empty, and later the group itself."""
     value = group.value
     if value is None or group.members or group.classic or value.emptied_ms == LIVING:
         return []
@@ -234,11 +234,11 @@ def expire(group: Group, retention_ms: int, now_ms: int) -> list[Entry]:
 
 
 def unknown_member(group: str, member_id: str) -> RefusedError:
-    """The error for somebody who is no member, or not any more."""
+    """The error for a sender that is not, or is no longer, a member."""
     return RefusedError(
         ErrorCode.UNKNOWN_MEMBER,
         f"{member_id} is no member of group {group!r}: it was silent for too long, or has left;"
-        " it has to join anew",
+        " it has to join again",
     )
 
 

@@ -1,12 +1,13 @@
 """One partition of the coordination log that this broker leads: state and log, joined.
 
 Rules:
-    1. The state belongs to a leader epoch. With its leadership a coordinator ends, and the next one
-       plays what its log has.
-    2. A decision is appended as one batch, and is the state from then on. An answer is given once
-       everything that it rests on is committed, a read's too.
-    3. What cannot be appended changes nothing, and the client hears why.
-    4. A heartbeat without news is held until there is some, or its time is over.
+    1. The state belongs to a leader epoch. A coordinator ends when its broker loses the leadership.
+       The next coordinator replays the log.
+    2. A decision is appended as one batch, and is the state from then on. Every response, even to a
+       read, waits until the state that it reflects is committed.
+    3. A decision that cannot be appended changes nothing, and the client gets the error.
+    4. A heartbeat is a long poll: it is held until the member's assignment changes, or it times
+       out.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ if TYPE_CHECKING:
 INTERVAL_S = 3.0
 """How long a heartbeat may be held."""
 SLEPT_S = 1.0
-"""Looks that are further apart mean that this process did not run."""
+"""A longer gap between two calls of `look` means that this process was paused."""
 _REFRESH_ENTRIES = 1000
 
 
@@ -65,21 +66,21 @@ class _Held(NamedTuple):
 
 
 class Coordinator:
-    """See the module.
+    """Serves the groups and transactions of one partition, for one leader epoch.
 
     Args:
         node: This broker.
         replica: The partition, which it leads.
-        playback: What was played of its log so far.
+        playback: The replay of the partition's log so far.
         catalogue: Gives the topics as they are now.
         markers: Brings the outcome of transactions to partitions.
 
     Attributes:
         shard: The groups.
-        loaded: Whether the log has been played.
-        foreign: Groups whose members are clients of Kafka, who deal the partitions themselves.
+        loaded: Whether the log has been replayed.
+        foreign: Groups of Kafka clients, which assign the partitions themselves.
         transactor: The transactions.
-        replica: As given.
+        replica: The partition of the coordination log.
     """
 
     def __init__(
@@ -109,16 +110,21 @@ class Coordinator:
 
     @property
     def in_office(self) -> bool:
-        """Whether this broker still leads the partition, in the same epoch."""
-        leading = self.replica.leading
-        return leading is not None and leading is self._leading and not self._node.lapsed()
+        """Whether this broker still leads the partition, in the same epoch.
+
+        A no is final, also where the lease comes back. Work that saw it has stopped, such as the
+        sending of markers; only a new coordinator begins that again.
+        """
+        if self.replica.leading is not self._leading or self._node.lapsed():
+            self._leading = None
+        return self._leading is not None
 
     def load(self) -> bool:
-        """Play a part of what is left of the log; say whether that was all.
+        """Replay the next slice of the log; return whether the replay is complete.
 
         Raises:
-            StorageError: It cannot be read.
-            ValueError: It has what is no entry.
+            StorageError: The log cannot be read.
+            ValueError: The log holds a record that is not an entry.
         """
         if self._playback.play(self.replica.stored.log.next_offset):
             return False
@@ -130,7 +136,7 @@ class Coordinator:
         return True
 
     def end(self, code: ErrorCode, detail: str) -> None:
-        """Answer whoever waits: this broker is the coordinator no more."""
+        """Refuse all held heartbeats: this broker is no longer the coordinator."""
         for _, timer in self._wakes.values():
             timer.cancel()
         self._wakes.clear()
@@ -194,7 +200,7 @@ class Coordinator:
         return log.next_offset
 
     def reset(self, name: str, offsets: Sequence[NewOffset], *, dry_run: bool) -> None:
-        """Have a group go on elsewhere.
+        """Set a group's offsets.
 
         Raises:
             RefusedError: As for `heartbeat`.
@@ -209,7 +215,7 @@ class Coordinator:
         """Forget a group.
 
         Raises:
-            RefusedError: There is none, or as for `heartbeat`.
+            RefusedError: The group does not exist, or as for `heartbeat`.
         """
         group = self.shard.groups.get(name)
         if group is None:
@@ -235,20 +241,20 @@ class Coordinator:
             )
 
     def attendance(self, name: str) -> Attendance:
-        """What is noted of a group's members."""
+        """The liveness of a group's members."""
         return self._attendance_of(name)
 
     def now_s(self) -> float:
-        """The clock of attendances."""
+        """The clock that times members' sessions."""
         return self._node.loop.time()
 
     # --- time ----------------------------------------------------------------------------------
 
     def look(self, now_s: float) -> None:
-        """Do what changed topics ask for, and what could not be done before.
+        """Rebalance the groups whose topics may have changed, or whose rebalance is pending.
 
         Raises:
-            RefusedError: A decision could not be stored; the next look makes it again.
+            RefusedError: A decision could not be stored; the next call retries.
         """
         self._notice_sleep(now_s)
         self._looked_s = now_s
@@ -264,7 +270,7 @@ class Coordinator:
                 self._settle(name, now_s)
 
     def closed(self, connection: Connection) -> None:
-        """A connection has ended: its members have less time to be heard of again."""
+        """Shorten the timeout of the members whose connection has closed."""
         now_s = self._node.loop.time()
         for who in self._members.pop(connection, ()):
             name, member_id = who
@@ -276,7 +282,7 @@ class Coordinator:
             self._give_up(who)
 
     def _connect(self, who: tuple[str, str], connection: Connection | None) -> None:
-        """Note where a member was heard of; None where it has left."""
+        """Record a member's connection; None if the member has left."""
         before = self._connections.get(who)
         if before is connection:
             return
@@ -288,14 +294,14 @@ class Coordinator:
             self._members.setdefault(connection, set()).add(who)
 
     def _notice_sleep(self, now_s: float) -> None:
-        """Forgive members their silence while this process did not run."""
+        """Extend members' sessions if this process was paused."""
         if now_s - self._looked_s > SLEPT_S:
             for attendance in self._attendance.values():
                 attendance.forgive(now_s - self._looked_s)
             self._looked_s = now_s
 
     def _wake(self, name: str, at_s: float) -> None:
-        """See to a group at this time, or earlier."""
+        """Schedule a check of a group for ``at_s``, unless an earlier one is scheduled."""
         before_s, timer = self._wakes.get(name, (math.inf, None))
         if at_s < before_s:
             if timer is not None:
@@ -303,7 +309,7 @@ class Coordinator:
             self._wakes[name] = at_s, self._node.loop.call_at(at_s, self._see_to, name)
 
     def _see_to(self, name: str) -> None:
-        """Time has passed for a group."""
+        """Handle a group's timer: rebalance if a deadline has passed."""
         del self._wakes[name]
         now_s, attendance = self._node.loop.time(), self._attendance.get(name)
         if attendance is None or not self.in_office:
@@ -317,20 +323,20 @@ class Coordinator:
             self._settle(name, now_s)
 
     def expire(self, retention_ms: int) -> None:
-        """Let go of the offsets of groups that nobody has used for so long."""
+        """Expire the offsets of groups that have been empty for ``retention_ms``."""
         now_ms = self._node.own_time_ms()
         for group in list(self.shard.groups.values()):
             self._write(claims.expire(group, retention_ms, now_ms))
 
     def refresh(self) -> None:
-        """Write some old entries again where the log has grown too long, and delete its head."""
+        """If the log is too long, rewrite its oldest live entries and delete its head."""
         log = self.replica.stored.log
         if self.shard.needs_refresh(log.end_position - log.start_position):
             self._write(self.shard.oldest(_REFRESH_ENTRIES))
             self.when_committed(partial(self._cut, self.shard.first_needed))
 
     def _cut(self, first_needed: int, problem: str | None) -> None:
-        """Delete what lies before the batch with this offset: it is committed again."""
+        """Delete the log before ``first_needed``, now that the rewritten entries are committed."""
         if problem is None and self.in_office:
             try:
                 self._node.store.cut_head(self.replica.stored.log, first_needed)
@@ -349,13 +355,13 @@ class Coordinator:
         return attendance
 
     def _decide(self, name: str, entries: Sequence[Entry]) -> None:
-        """Store a decision about who is in a group, or reads what."""
+        """Store a decision about a group's members or assignment."""
         self._write(entries)
         if any(entry.key.kind != Kind.GROUP for entry in entries):
             self._attendance_of(name).settled = False
 
     def _settle(self, name: str, now_s: float) -> None:
-        """Let members go that are silent, give out what is free, and tell who waits for news."""
+        """Rebalance: expire silent members, assign free partitions, answer held heartbeats."""
         self._notice_sleep(now_s)
         group, attendance = self._group(name), self._attendance_of(name)
         attendance.meet(group, now_s)
@@ -374,7 +380,7 @@ class Coordinator:
         self._wake(name, attendance.next_due(group))
 
     def _tell(self, name: str, members: Iterable[str]) -> None:
-        """Answer those of these members who wait for news, if there are any for them."""
+        """Answer the held heartbeats of those ``members`` whose assignment has changed."""
         for member_id in members:
             held = self._held.get((name, member_id))
             news = None if held is None else self._news(held.request)
@@ -397,13 +403,13 @@ class Coordinator:
         )  # fmt: skip
 
     def _over(self, who: tuple[str, str]) -> None:
-        """A heartbeat was held for as long as it may be."""
+        """Answer a held heartbeat that has timed out."""
         held = self._held.pop(who, None)
         if held is not None:
             self._answer(held.later, self._told(held.request, self._news(held.request)))
 
     def _give_up(self, who: tuple[str, str]) -> None:
-        """Hold a heartbeat no longer: its member waits for it no more."""
+        """Drop a held heartbeat that its member no longer waits for."""
         held = self._held.pop(who, None)
         if held is not None:
             held.timer.cancel()
@@ -430,7 +436,7 @@ class Coordinator:
             self.shard.apply(appended.base_offset + place, entry, size_bytes)
 
     def _answer(self, later: Later, message: Any) -> None:
-        """Answer once everything that is the state now is committed."""
+        """Answer once the current state is committed."""
         self.when_committed(partial(_give, later, message))
 
     def when_committed(self, call: Callable[[str | None], None]) -> None:
@@ -438,7 +444,7 @@ class Coordinator:
         when_committed(self._node, self.replica, self.shard.next_offset, call)
 
     def has_committed(self, key: Key) -> bool:
-        """Whether an entry that counts is committed as it is."""
+        """Whether the latest entry of a key is committed."""
         leading = self.replica.leading
         return leading is not None and self.shard.written_at(key) < leading.high_watermark
 
@@ -446,7 +452,7 @@ class Coordinator:
         """Wait until the present state is committed.
 
         Raises:
-            RefusedError: That cannot be known here.
+            RefusedError: The commit timed out, or this broker lost the leadership.
         """
         problem = await committed(self._node, self.replica, self.shard.next_offset)
         if problem is not None:
@@ -462,5 +468,5 @@ def _give(later: Later, message: Any, problem: str | None) -> None:
 
 def unknown_group(name: str) -> RefusedError:
     """The error for a group that does not exist."""
-    detail = f"there is no group {name!r}; `streambus group list` names those that there are"
+    detail = f"there is no group {name!r}; `streambus group list` lists the groups"
     return RefusedError(ErrorCode.UNKNOWN_GROUP, detail)

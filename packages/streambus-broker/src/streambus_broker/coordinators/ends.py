@@ -1,4 +1,4 @@
-"""Where partitions that groups read end, for metrics of their lag; also those held elsewhere."""
+"""The end offsets of the partitions that groups read, local or remote, for lag metrics."""
 
 from __future__ import annotations
 
@@ -19,11 +19,12 @@ _PARTITIONS_MAX = 5_000
 
 
 class Ends:
-    """See the module.
+    """Looks up end offsets, and caches those of other brokers' partitions.
 
     Args:
         node: This broker, which knows the ends of what it holds.
-        coordinators: Whose groups.
+        coordinators: This broker's coordinators; their groups decide which partitions are asked
+            for.
         transport: The connections to other brokers.
     """
 

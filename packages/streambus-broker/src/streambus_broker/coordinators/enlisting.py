@@ -28,11 +28,11 @@ _TIMEOUT_S = 5.0
 
 
 class Enlisting:
-    """See the module.
+    """Adds partitions to transactions, at local and remote coordinators.
 
     Args:
         node: This broker.
-        coordinators: Those of this broker.
+        coordinators: This broker's coordinators.
         transport: The connections to other brokers.
     """
 
@@ -77,10 +77,10 @@ class Enlisting:
             return [PartitionAnswer(ErrorCode.LEADER_NOT_AVAILABLE, detail)] * len(asked)
 
     async def decide(self, number: int, asked: Sequence[Enlistment]) -> Sequence[PartitionAnswer]:
-        """Note partitions in a coordinator of this broker.
+        """Add partitions to their transactions at a coordinator on this broker.
 
         Raises:
-            RefusedError: It is not here, or whether it is stored is not known.
+            RefusedError: The coordinator is on another broker, or the write's outcome is unknown.
         """
         coordinator = await self._coordinators.loaded(number)
         answers = coordinator.transactor.enlist(asked)

@@ -1,4 +1,4 @@
-"""What the coordination log holds: `key → value`, of which the last one counts.
+"""The entries of the coordination log: `key → value`, where the last value counts.
 
 An entry stands alone: playing the log judges nothing, so no order and no gap can break it. The
 bytes are described in docs/formats/coordination.md.
@@ -33,7 +33,7 @@ class Kind(StrEnum):
 
 
 class Key(NamedTuple):
-    """What an entry is about.
+    """The key that identifies an entry.
 
     ``part``: a member's id, a partition's id, a transaction's id, or nothing. A transaction belongs
     to no group.
@@ -50,7 +50,7 @@ def classic_key(group: str) -> Key:
 
 
 def group_key(name: str) -> Key:
-    """The key of what is known of a group as a whole."""
+    """The key of a group's own entry."""
     return Key(Kind.GROUP, name, "")
 
 
@@ -58,7 +58,7 @@ class GroupValue(NamedTuple):
     """A group.
 
     Attributes:
-        kind: What its members do with partitions; ``consumer``.
+        kind: The group's protocol type, such as ``consumer``.
         epoch: The last epoch that a claim of this group was given; it never falls.
         emptied_ms: When the last member left; `LIVING` while there are some.
         new_from: Partitions from this id on were made after the group had begun to read: of those
@@ -87,13 +87,13 @@ class ClaimValue(NamedTuple):
     Attributes:
         topic: Name of the topic.
         partition: Number in it.
-        owner: Id of the member; `NOBODY` for none. One that is no member any more counts as none.
-        epoch: Of this ownership; unique within the group.
+        owner: Id of the member; `NOBODY` for none. An owner that has left the group counts as none.
+        epoch: The epoch of this ownership; unique within the group.
         offset: The next offset to be read, or one of the values below 0 of `GroupClaim`.
-        leader_epoch: Of the partition at the commit; -1 for unknown.
+        leader_epoch: The partition's leader epoch at the commit; -1 for unknown.
         finished: Ranges beyond ``offset`` that are done, ascending.
         committed_ms: When; -1 for never.
-        metadata: What a client of Kafka keeps beside its offset.
+        metadata: The text that a Kafka client commits with its offset.
     """
 
     topic: str
@@ -113,12 +113,12 @@ class ClassicMember(NamedTuple):
     Attributes:
         member_id: Its id.
         name: Its fixed name, or None.
-        client_id: What the client calls itself.
+        client_id: The name that the client reports.
         host: The address that it came from.
         session_ms: Silence after which it counts as dead.
-        rebalance_ms: How long the others wait for it when partitions are dealt anew.
+        rebalance_ms: How long a rebalance waits for this member.
         protocols: Ways of dealing that it knows, each with its metadata; the best first.
-        assignment: What it was dealt.
+        assignment: The member's assignment.
     """
 
     member_id: str
@@ -168,11 +168,12 @@ class TransactionValue(NamedTuple):
 
     Attributes:
         state: How it is.
-        epoch: Of its producer; 0 but for Kafka's clients.
+        epoch: The producer's epoch; 0 except for Kafka's clients.
         began_ms: When its first partition was noted.
         ended_ms: When its outcome was decided; -1 while it is open.
         client: The address of its producer.
-        partitions: That take part; of one that has ended, those that have not been told yet.
+        partitions: The participating partitions; after the end, only those still lacking the
+            marker.
         reused: Whether the producer's next transaction has the same id, as with Kafka's clients.
     """
 
@@ -189,16 +190,27 @@ class ProducerValue(NamedTuple):
     """A producer that is known by a name: Kafka's ``transactional.id``.
 
     Attributes:
-        transaction_id: The id of its transactions; one that has taken over has another.
-        epoch: Raised when one of its transactions was aborted without it.
+        transaction_id: The id of all its transactions.
+        epoch: The only epoch that is not fenced.
         timeout_ms: How long its transactions may be open.
-        used_ms: When it was noted last that it is used.
+        used_ms: When it was last seen in use.
+        previous: Id and epoch that the same producer had before; None after a takeover.
+        committed: Whether the previous epoch ended with a commit.
     """
 
     transaction_id: int
     epoch: int
     timeout_ms: int
     used_ms: int
+    previous: tuple[int, int] | None = None
+    committed: bool = False
+
+    def bumped(self, now_ms: int, *, committed: bool) -> ProducerValue:
+        """The producer in its next epoch, after a transaction with this outcome."""
+        previous = (self.transaction_id, self.epoch)
+        return self._replace(
+            epoch=self.epoch + 1, used_ms=now_ms, previous=previous, committed=committed
+        )
 
 
 class PendingValue(NamedTuple):
@@ -206,9 +218,11 @@ class PendingValue(NamedTuple):
 
     Attributes:
         offsets: Each with the fields of `claims.Kept`.
+        epoch: The producer's epoch in this transaction.
     """
 
     offsets: tuple[tuple[int, str, int, int, int, str], ...]
+    epoch: int = 0
 
 
 Value: TypeAlias = (

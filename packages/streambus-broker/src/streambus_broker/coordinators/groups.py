@@ -1,16 +1,15 @@
 """Members of a group, and how partitions move between them without stopping anybody.
 
 Rules:
-    1. A partition has one owner. It is given to another only after its owner has given it back, was
-       silent for a whole session, or has kept it for too long after it was asked.
-    2. Each ownership has an epoch that never comes again. Messages name epochs, so one that is late
+    1. A partition has one owner. It is reassigned only after its owner has released it, was silent
+       for a whole session, or has ignored a revocation for too long.
+    2. Each ownership has an epoch that is never reused. Messages name epochs, so a late message
        says nothing about a later ownership.
-    3. Entries hold all that has to survive the coordinator. They do not hold when a member was
-       heard last, or what it was asked to give back. A successor gives each member its whole time
-       again.
+    3. Entries hold all that has to survive the coordinator. They do not hold a member's last
+       heartbeat or its pending revocations. A successor gives each member a full session timeout.
 
 A partition moves in three steps: its owner is asked for it (`news`), gives it back (`heartbeat`),
-and the next one gets it (`place`). All others read on.
+and the new owner gets it (`place`). All other partitions are read without a pause.
 """
 
 from __future__ import annotations
@@ -58,11 +57,11 @@ NAME_CHARACTERS_MAX = 249
 def heartbeat(
     group: Group, attendance: Attendance, beat: GroupHeartbeatRequest, host: str
 ) -> list[Entry]:
-    """Judge what a member says: it joins, changes what it reads, gives partitions back, leaves.
+    """Handle a heartbeat: a member joins, changes its topics, returns partitions, or leaves.
 
     Raises:
-        RefusedError: It is no member (any more), another one has its name, or it asks for what
-            makes no sense.
+        RefusedError: The sender is not a member, another member has its name, or the request is
+            invalid.
     """
     known = group.members.get(beat.member_id)
     if known is None and not beat.joining:
@@ -76,7 +75,7 @@ def heartbeat(
     epoch = value.epoch
     if known is None:
         twin = _refuse_twin(group, attendance, beat)
-        if twin is not None:  # it has come back: what it read is its own again, at once
+        if twin is not None:  # a named member is back: it regains its partitions at once
             entries.append(Entry(Key(Kind.MEMBER, group.name, twin), None))
             for partition_id in group.owned.get(twin, ()):
                 epoch += 1
@@ -98,7 +97,7 @@ def heartbeat(
 
 
 def leave(group: Group, member_ids: Sequence[str]) -> list[Entry]:
-    """Members end; their partitions belong to nobody from then on."""
+    """Remove members; their partitions have no owner afterwards."""
     return [Entry(Key(Kind.MEMBER, group.name, member_id), None) for member_id in member_ids]
 
 
@@ -160,7 +159,7 @@ def _check(group: Group, beat: GroupHeartbeatRequest) -> None:
 
 
 def check_name(name: str) -> None:
-    """Refuse what is no name of a group.
+    """Refuse an invalid group name.
 
     Raises:
         RefusedError: It is empty, too long, or has characters that cannot be printed.
@@ -176,12 +175,12 @@ def check_name(name: str) -> None:
 
 
 class Catalogue:
-    """The topics that there are, as far as a decision needs them.
+    """The existing topics, as far as assignment needs them.
 
     Args:
         topics: The partitions of each topic.
-        next_partition_id: Partitions below this that are not in ``topics`` were deleted; others may
-            only be younger than what is known here.
+        next_partition_id: Partitions below this that are not in ``topics`` were deleted; higher ids
+            may belong to topics that this broker does not know yet.
     """
 
     __slots__ = ("_matches", "next_partition_id", "topics")
@@ -205,7 +204,7 @@ class Catalogue:
 def fits(pattern: str, name: str) -> bool:
     """Whether a name matches a pattern in which ``*`` stands for any characters, also none.
 
-    Cost: O(length of the name), for every pattern: there is no going back (KIP-848 needs RE2).
+    Cost: O(length of the name), for every pattern: there is no backtracking (KIP-848 needs RE2).
     """
     first, *others = pattern.split("*")
     if not others:
@@ -223,12 +222,12 @@ def fits(pattern: str, name: str) -> bool:
 
 
 class Placement(NamedTuple):
-    """What `place` decides.
+    """The result of `place`.
 
     Attributes:
         entries: The changes, to be stored.
-        asked_back: For `Attendance.follow`, once they are.
-        concerned: Members that have to be told of something.
+        asked_back: The revocation deadlines, for `Attendance.follow` once the entries are stored.
+        concerned: The members whose assignment has changed.
     """
 
     entries: list[Entry]
@@ -237,10 +236,10 @@ class Placement(NamedTuple):
 
 
 def place(group: Group, attendance: Attendance, catalogue: Catalogue, now_s: float) -> Placement:
-    """Bring the owners of partitions closer to what the assignment says.
+    """Move partition ownership closer to the target assignment.
 
-    Gives out what is free, says what has to be asked for, takes what was not given back in time,
-    and forgets the partitions of deleted topics.
+    Assigns free partitions, revokes misplaced partitions, and takes away partitions not released in
+    time. Drops the claims of deleted topics.
     """
     readers = _readers(group, attendance, catalogue)
     topics = {topic for reader in readers.values() for topic in reader.topics}
@@ -342,7 +341,7 @@ def _forgotten(group: Group, catalogue: Catalogue) -> list[Entry]:
 
 
 class News(NamedTuple):
-    """What a member does not know yet: see `GroupHeartbeatResponse`."""
+    """The updates for a member: see `GroupHeartbeatResponse`."""
 
     gained: tuple[GroupClaim, ...] = ()
     asked_back: tuple[int, ...] = ()
@@ -356,7 +355,7 @@ def news(
     held: Iterable[int],
     returning: Iterable[int],
 ) -> News:
-    """Compare what a member holds with what it should; `News()` where there is nothing to say."""
+    """Compare a member's claims with its assignment; return `News()` if they match."""
     reads, gives = set(held), set(returning)
     gained, asked_back = [], []
     for partition_id in group.owned.get(member_id, ()):

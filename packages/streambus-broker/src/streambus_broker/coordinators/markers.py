@@ -1,6 +1,6 @@
 """Brings the outcome of transactions to the leaders of their partitions, until each has it.
 
-One request for each leader is under way at a time, with all that has gathered meanwhile. A marker
+One request for each leader is in flight at a time, with all that has gathered meanwhile. A marker
 is sent for committed decisions only. So even a coordinator that was deposed says nothing wrong.
 """
 
@@ -34,7 +34,7 @@ _GONE = -1
 
 
 class _Due(NamedTuple):
-    """One partition that has to be told."""
+    """A marker that still has to be written to one partition."""
 
     participant: Participant
     marker: TransactionMarker
@@ -43,7 +43,7 @@ class _Due(NamedTuple):
 
 
 class Markers:
-    """See the module.
+    """Sends transaction markers to partition leaders, and retries until they are committed.
 
     Args:
         node: This broker.
@@ -51,7 +51,7 @@ class Markers:
 
     Attributes:
         ended: How many transactions coordinators here have ended, by outcome.
-        timed_out: Those that were aborted because they were open for too long.
+        timed_out: How many transactions were aborted because they were open for too long.
     """
 
     def __init__(self, node: Node, transport: RaftTransport) -> None:
@@ -73,11 +73,11 @@ class Markers:
         """Tell partitions how a transaction has ended.
 
         Args:
-            transaction_id: Its id.
-            value: What the coordinator knows of it.
-            partitions: Those to be told.
+            transaction_id: The transaction's id.
+            value: The transaction's stored state.
+            partitions: The partitions that need the marker.
             told: Called with the id of each partition that has committed the outcome, or is gone.
-            counts: Whether whoever asks still is the coordinator.
+            counts: Returns whether the caller is still the coordinator.
         """
         commit = value.state is State.COMMITTED
         for each in partitions:
@@ -87,7 +87,7 @@ class Markers:
             self._put(_Due(each, marker, told, counts))
 
     def close(self) -> None:
-        """Tell nobody any more."""
+        """Stop sending markers."""
         self._queues.clear()
         for task in self._tasks.values():
             task.cancel()
@@ -107,7 +107,7 @@ class Markers:
                 self._tasks[leader] = task
 
     def _leader_of(self, participant: Participant) -> int | None:
-        """Who leads a partition; `_GONE` while nobody does, None where it was deleted."""
+        """A partition's leader; `_GONE` while it has none, None if it was deleted."""
         partition_id, name, number = participant
         state = self._node.state
         topic = state.topics.get(name)
@@ -118,7 +118,7 @@ class Markers:
         return None if partition_id < state.cluster.next_partition_id else _GONE
 
     async def _serve(self, leader: int) -> None:
-        """Send what is due to one leader, until there is nothing left."""
+        """Send queued markers to one leader until its queue is empty."""
         try:
             while queue := self._queues.pop(leader, []):
                 some, rest = queue[:_MARKERS_MAX], queue[_MARKERS_MAX:]

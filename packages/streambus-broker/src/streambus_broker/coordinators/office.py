@@ -28,21 +28,23 @@ if TYPE_CHECKING:
     from streambus_protocol import TransactionMarker
 
 LOOK_S = 0.25
+_REST_S = 60.0
+"""The interval of `look` until a group or a transaction is first used."""
 EXPIRE_S = 60.0
 UNTOLD_MS = 30_000
-"""From then on a partition that has not heard how a transaction has ended is a finding."""
+"""The health check reports a partition that has lacked a transaction's marker for this long."""
 
 
 class Coordinators:
-    """See the module.
+    """Starts, finds and ends the coordinators of this broker.
 
     Args:
         node: This broker.
         markers: Brings the outcome of transactions to partitions.
 
     Attributes:
-        markers: As given.
-        on_read: Called with each coordinator that has read its log, where anybody wants to know.
+        markers: Sends transaction markers for all coordinators.
+        on_read: If set, called with each coordinator that has replayed its log.
     """
 
     def __init__(self, node: Node, markers: Markers) -> None:
@@ -51,7 +53,7 @@ class Coordinators:
         self.markers = markers
         self._by_partition: dict[int, Coordinator] = {}
         self._loading: dict[int, asyncio.Task[None]] = {}
-        self._played: dict[int, Playback] = {}  # where this broker follows
+        self._played: dict[int, Playback] = {}  # replays of the partitions that this broker follows
         self._topics: dict[str, TopicRecord] = {}
         self._known = Catalogue({}, 0)
         self._index = -1
@@ -97,7 +99,7 @@ class Coordinators:
         return self.at(number)
 
     def release(self, number: int, marker: TransactionMarker) -> None:
-        """Have a coordinator release the offsets that it holds for a transaction.
+        """Ask a coordinator to release the offsets that it holds for a transaction.
 
         Raises:
             RefusedError: As for `at`, or it could not be stored.
@@ -119,14 +121,14 @@ class Coordinators:
                 yield from coordinator.shard.groups.values()
 
     def transactions(self) -> Iterator[TransactionValue]:
-        """Open transactions, and those whose partitions do not all know their outcome."""
+        """Open transactions, and ended transactions with markers outstanding."""
         for coordinator in list(self._by_partition.values()):
             if coordinator.loaded and coordinator.in_office:
                 known = coordinator.shard.transactions
                 yield from [known.by_id[each] for each in known.unsettled]
 
     def untold(self) -> str | None:
-        """Which partition has not heard for long how a transaction has ended; None for none."""
+        """Describe a partition whose transaction marker is overdue; None if there is none."""
         now_ms = self._node.own_time_ms()
         for each in self.transactions():
             if each.state is not State.OPEN and now_ms - each.ended_ms >= UNTOLD_MS:
@@ -155,8 +157,10 @@ class Coordinators:
         replica = None if log is None else self._node.replicas.get(log.partition_id)
         if replica is None or replica.leading is None or self._node.closing or self._node.lapsed():
             return None
+        if replica.stored.log.settings.importing:
+            return None  # a restore is filling the log: the state is incomplete
         playback = self._playback(number, replica.stored.log)
-        del self._played[number]  # what the coordinator adds may never be committed
+        del self._played[number]  # the coordinator's appends may never be committed
         coordinator = Coordinator(self._node, replica, playback, self.catalogue, self.markers)
         self._by_partition[number] = coordinator
         if not self._load(number, coordinator):
@@ -164,18 +168,18 @@ class Coordinators:
         return coordinator
 
     def _playback(self, number: int, log: PartitionLog) -> Playback:
-        """What was played of a log so far."""
+        """The replay of a log so far; a new one if the old one is no longer valid."""
         playback = self._played.get(number)
         if playback is None or playback.is_of is not log:
             playback = self._played[number] = Playback(self._node.store, log)
         return playback
 
     def _load(self, number: int, coordinator: Coordinator) -> bool:
-        """Have a coordinator read a part of its log; say whether that has ended."""
+        """Replay a slice of a coordinator's log; return whether the replay finished or failed."""
         try:
             ended = coordinator.load()
         except (StorageError, ValueError) as error:
-            self._by_partition.pop(number, None)  # tried again by whoever asks next
+            self._by_partition.pop(number, None)  # the next request retries
             self._cannot_read(number, error)
             return True
         if ended and self.on_read is not None:
@@ -183,7 +187,7 @@ class Coordinators:
         return ended
 
     async def _load_on(self, number: int, coordinator: Coordinator) -> None:
-        """Have a coordinator read the rest of its log, letting others have their turn."""
+        """Replay the rest of a coordinator's log, yielding to the event loop between slices."""
         while True:
             await asyncio.sleep(0)
             if not coordinator.in_office or self._load(number, coordinator):
@@ -198,7 +202,7 @@ class Coordinators:
         )  # fmt: skip
 
     async def _follow(self) -> None:
-        """Play what is committed of the logs that others lead: this broker may succeed them."""
+        """Replay the committed part of the logs that others lead, to be ready for a failover."""
         for (topic, number), log in list(self._node.logs.items()):
             if topic != COORDINATION_TOPIC or log.leads:
                 continue
@@ -214,20 +218,27 @@ class Coordinators:
 
     # --- background ----------------------------------------------------------------------------
 
-    async def look(self) -> None:
-        """Begin and end coordinators, and let each do what is due."""
+    async def look(self) -> float | None:
+        """Start and end coordinators, and run the periodic work of each.
+
+        Returns:
+            Seconds until the next call is needed; None while there is a coordination log.
+        """
         for number in sorted({*self._led(), *self._by_partition}):
             coordinator = self._begun(number)
             if coordinator is not None and coordinator.loaded:
-                with contextlib.suppress(RefusedError):  # not enough replicas: the next look may
+                with contextlib.suppress(RefusedError):  # too few replicas: retried next time
                     coordinator.look(self._node.loop.time())
                     coordinator.transactor.look(self._node.loop.time())
                     coordinator.refresh()
                 await asyncio.sleep(0)
         await self._follow()
+        if self._by_partition or COORDINATION_TOPIC in self._node.state.topics:
+            return None
+        return _REST_S
 
     async def expire(self) -> None:
-        """Let go of the offsets of groups that nobody has used for long."""
+        """Expire the offsets of unused groups, and old transactions."""
         for coordinator in await self.all():
             with contextlib.suppress(RefusedError):
                 coordinator.expire(self._node.config.group_retention_ms)
@@ -251,7 +262,7 @@ class Coordinators:
         return self._known
 
     def close(self) -> None:
-        """Answer everybody who waits: the broker shuts down."""
+        """End all coordinators and answer their held requests: the broker shuts down."""
         for task in self._loading.values():
             task.cancel()
         for coordinator in self._by_partition.values():

@@ -1,6 +1,6 @@
-"""Playing the coordination log: every replica knows what is committed, so a successor is ready.
+"""Replay of the coordination log. Every replica replays it, so a failover is fast.
 
-A follower plays the committed part of the log. When it becomes the coordinator, it goes on from
+A follower replays the committed part of the log. When it becomes the coordinator, it continues from
 there to the end of the log, which takes a moment.
 """
 
@@ -19,11 +19,11 @@ _READ_BYTES = 64 * 1024
 
 
 class Playback:
-    """The state that one replica's log makes, as far as it was played.
+    """The state built from one replica's log, as far as it has been replayed.
 
     Args:
-        store: Where the log is.
-        log: To be played.
+        store: The store that holds the log.
+        log: The log to replay.
 
     Attributes:
         shard: The state.
@@ -37,24 +37,24 @@ class Playback:
 
     @property
     def is_of(self) -> PartitionLog | None:
-        """The log whose state this is; None where something else is in it by now.
+        """The log that this state reflects; None if the state no longer matches it.
 
-        Committed records may have been taken back, or deletions before its start were missed.
+        That happens when committed records were truncated, or the log start passed the replay.
         """
         log, played_to = self._log, self.shard.next_offset
         missed = played_to < log.log_start_offset and played_to > 0
         return None if missed or self._setbacks != log.setbacks else log
 
     def follow(self) -> bool:
-        """Play a part of what is committed, as `play` does: the rest may be truncated yet."""
+        """Replay a slice of committed records, as `play` does; later ones may yet be truncated."""
         return self.play(self._log.high_watermark)
 
     def play(self, stop_offset: int) -> bool:
-        """Play a part of what lies before ``stop_offset``; say whether anything is left.
+        """Replay a slice of the log before ``stop_offset``; return whether more is left.
 
         Raises:
             StorageError: The log cannot be read.
-            ValueError: It has what is no entry.
+            ValueError: The log holds a record that is not an entry.
         """
         log, shard = self._log, self.shard
         offset = shard.next_offset = max(shard.next_offset, log.log_start_offset)
@@ -68,5 +68,5 @@ class Playback:
                         shard.play(place, key, value)
                 shard.next_offset = header.next_offset
             if not data:
-                shard.next_offset = stop_offset  # what is left of the log is a gap
+                shard.next_offset = stop_offset  # the rest of the log is a gap
         return shard.next_offset < stop_offset

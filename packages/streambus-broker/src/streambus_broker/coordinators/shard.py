@@ -1,6 +1,6 @@
-"""The state of one partition of the coordination log: playing it along, and keeping it short.
+"""The state of one partition of the coordination log: its replay and its compaction.
 
-The log is kept short by writing live entries anew, the oldest first. When they are committed,
+The log is kept short by rewriting live entries, the oldest first. When they are committed,
 everything before the oldest live entry can be deleted. To replicas that is ordinary appending and
 an ordinary start of the log.
 """
@@ -36,16 +36,17 @@ REFRESH_RATIO = 4
 
 
 class Group:
-    """One group as its entries say it; changed by `apply` alone.
+    """One group's state, built from its entries; changed by `apply` alone.
 
     Attributes:
         name: Its name.
-        value: What is known of it as a whole.
-        members: By id.
-        claims: By the id of the partition.
+        value: The group's own entry.
+        members: Its members, by id.
+        claims: Its claims, by partition id.
         owned: The partitions of each owner, by its id.
         by_epoch: The partition that a claim's epoch belongs to.
-        classic: The members where these are clients of Kafka, who deal the partitions themselves.
+        classic: The latest generation, if the members are Kafka clients that assign partitions
+            themselves.
     """
 
     __slots__ = ("by_epoch", "claims", "classic", "members", "name", "owned", "value")
@@ -113,9 +114,9 @@ class Shard:
     """All groups and transactions of one partition of the coordination log.
 
     Attributes:
-        groups: By name.
-        transactions: Those that belong here.
-        next_offset: Behind the last record that was played.
+        groups: The groups, by name.
+        transactions: The transactions that this partition coordinates.
+        next_offset: The offset after the last replayed record.
         live_bytes: Size of the records that still count.
     """
 
@@ -127,10 +128,10 @@ class Shard:
         self._written: dict[Key, _Written] = {}  # the longest ago first
 
     def play(self, offset: int, key: bytes | None, value: bytes | None) -> None:
-        """Take in the record at an offset of the log.
+        """Replay the record at an offset of the log.
 
         Raises:
-            ValueError: It is no entry.
+            ValueError: The record is not an entry.
         """
         entry = decode_entry(key or b"", value)
         self.next_offset = offset + 1
@@ -138,7 +139,7 @@ class Shard:
             self.apply(offset, entry, len(key or b"") + len(value or b""))
 
     def apply(self, offset: int, entry: Entry, size_bytes: int) -> None:
-        """Take in an entry whose record is at this offset and has this size."""
+        """Apply an entry whose record is at this offset and has this size."""
         self.next_offset = offset + 1
         before = self._written.pop(entry.key, None)
         if before is not None:
@@ -164,15 +165,15 @@ class Shard:
         return self.next_offset if oldest is None else oldest.offset
 
     def needs_refresh(self, log_bytes: int) -> bool:
-        """Whether the log is much larger than what counts of it."""
+        """Whether the log is much larger than its live entries."""
         return log_bytes > max(REFRESH_BYTES_MIN, REFRESH_RATIO * self.live_bytes)
 
     def oldest(self, count: int) -> Sequence[Entry]:
-        """The entries that were written the longest ago, as they are now: to be written again."""
+        """The ``count`` oldest live entries, to be rewritten."""
         return [Entry(key, self._value(key)) for key in islice(self._written, count)]
 
     def written_at(self, key: Key) -> int:
-        """The offset at which an entry lies that counts."""
+        """The offset of a key's live entry."""
         return self._written[key].offset
 
     def _value(self, key: Key) -> Value | None:

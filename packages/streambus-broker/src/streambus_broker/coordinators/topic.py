@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 TOPIC_ID = b"\0coordination\0\0\1"
-"""The same in every cluster: asking twice makes one topic."""
+"""The id is equal in every cluster, so two requests to create the topic create it once."""
 _SETTINGS: dict[str, int | bool | str] = {
     "retention_ms": -1,  # its leaders shorten it: see `Shard`
     "retention_bytes": -1,
@@ -22,7 +22,7 @@ _SETTINGS: dict[str, int | bool | str] = {
 
 
 def refuse_clients(topic: str) -> None:
-    """Keep clients from changing what the brokers themselves write; everybody may read it.
+    """Refuse a client's change to an internal topic; grants decide who may read it.
 
     Raises:
         RefusedError: The topic is internal.

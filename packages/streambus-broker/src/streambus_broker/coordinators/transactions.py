@@ -3,11 +3,11 @@
 Rules:
     1. A partition takes records of a transaction only after the coordinator has noted that it takes
        part (`enlist`). So no partition holds a transaction that nobody ends.
-    2. A transaction ends once. What is asked for later gets the first answer.
+    2. A transaction ends once. Later requests get the first outcome.
     3. An outcome goes to the partitions once it is committed here. It is kept until each of them
        has committed it, and then for `KEEP_MS`: the producer may ask again.
-    4. A producer's transactions follow each other. A later one ends those before it, and nothing
-       that comes late begins them anew.
+    4. A producer's transactions follow each other. A later transaction ends the earlier ones, and a
+       late request never reopens them.
 
 All functions judge and give the entries that would make it so; the state stays as it is.
 """
@@ -50,7 +50,7 @@ class Transactions:
 
     Attributes:
         by_id: All that are known.
-        unsettled: Those that are open, or whose partitions have not all been told.
+        unsettled: Transactions that are open or have markers outstanding.
         producers: Those of Kafka's clients, by name.
         names: The names of these, by the id that counts.
         pending: Offsets that wait for the end of a transaction, by group and transaction.
@@ -99,7 +99,7 @@ class Transactions:
             self.unsettled.pop(transaction_id, None)
 
     def value_of(self, key: Key) -> TransactionValue | ProducerValue | PendingValue:
-        """What is known under a key."""
+        """The value stored under a key."""
         if not isinstance(key.part, int):
             return self.producers[key.group]
         if key.kind == Kind.PENDING:
@@ -126,8 +126,8 @@ def enlist(
     Args:
         known: The state.
         transaction_id: Its id.
-        epoch: Of its producer.
-        partitions: Those that take part.
+        epoch: The producer's epoch.
+        partitions: The participating partitions.
         client: The address of its producer.
         now_ms: The time.
         reused: Whether the producer has one id for all its transactions: then only its name says
@@ -154,6 +154,9 @@ def enlist(
             raise RefusedError(ErrorCode.TOO_BUSY, detail)
         entries = [] if reused else _supersede(known, latest, now_ms)
         value = TransactionValue(State.OPEN, epoch, now_ms, -1, client, (), reused)
+    if value.epoch != epoch:
+        detail = f"transaction {transaction_id} has epoch {value.epoch}, this is {epoch}"
+        raise RefusedError(ErrorCode.INVALID_PRODUCER_EPOCH, detail)
     there = {each.partition_id for each in value.partitions}
     new = tuple(each for each in partitions if each.partition_id not in there)
     if not new:
@@ -175,7 +178,8 @@ def end(
         transaction_id: Its id.
         now_ms: The time.
         commit: The outcome that is wanted.
-        wrote: Whether it has written records. One that has, and is not known, was aborted.
+        wrote: Whether it has written records. An unknown transaction that has written records was
+            aborted.
 
     Raises:
         RefusedError: It has ended otherwise.
@@ -197,16 +201,15 @@ def end(
 
 
 def abort(known: Transactions, transaction_id: int, now_ms: int) -> list[Entry]:
-    """Abort a transaction without its producer, which hears of it.
+    """Abort a transaction without its producer, which learns of it later.
 
     Raises:
         RefusedError: It was committed.
     """
     entries = end(known, transaction_id, now_ms, commit=False, wrote=True)
     name = known.names.get(transaction_id)
-    if entries and name is not None:  # what it still sends under this epoch counts no more
-        producer = known.producers[name]
-        raised = producer._replace(epoch=producer.epoch + 1)
+    if entries and name is not None:  # fence later sends of this epoch
+        raised = known.producers[name].bumped(now_ms, committed=False)
         entries.append(Entry(Key(Kind.PRODUCER, name, ""), raised))
     return entries
 
@@ -225,7 +228,7 @@ def told(known: Transactions, transaction_id: int, partition_ids: Collection[int
 
 
 def forget(known: Transactions, now_ms: int) -> list[Entry]:
-    """Let go of what ended long ago, and whose partitions have all been told."""
+    """Drop transactions that ended long ago and have no markers outstanding."""
     entries: list[Entry] = []
     for transaction_id, value in known.by_id.items():
         if transaction_id not in known.unsettled and now_ms - value.ended_ms >= KEEP_MS:
@@ -245,20 +248,6 @@ def forget(known: Transactions, now_ms: int) -> list[Entry]:
 # --- producers with names -------------------------------------------------------------------------
 
 
-def name_producer(
-    known: Transactions, name: str, transaction_id: int, timeout_ms: int, now_ms: int
-) -> list[Entry]:
-    """Have a producer take over a name; what its predecessor has open is aborted."""
-    before, entries = known.producers.get(name), []
-    if before is not None:
-        value = known.by_id.get(before.transaction_id)
-        if value is not None and value.state is State.OPEN:
-            aborted = value._replace(state=State.ABORTED, ended_ms=now_ms)
-            entries.append(Entry(_key(before.transaction_id), aborted))
-    producer = ProducerValue(transaction_id, 0, timeout_ms, now_ms)
-    return [*entries, Entry(Key(Kind.PRODUCER, name, ""), producer)]
-
-
 def check_producer(known: Transactions, transaction_id: int, epoch: int, name: str = "") -> None:
     """See that a producer still has its name.
 
@@ -275,22 +264,22 @@ def check_producer(known: Transactions, transaction_id: int, epoch: int, name: s
 
 
 def hold(
-    known: Transactions, group: str, transaction_id: int, offsets: Sequence[Kept]
+    known: Transactions, group: str, transaction_id: int, epoch: int, offsets: Sequence[Kept]
 ) -> list[Entry]:
     """Keep offsets of a group until a transaction ends; later ones replace earlier ones."""
     before = known.pending.get((group, transaction_id), PendingValue(()))
     held = {each[0]: each for each in before.offsets}
     held |= {each.partition_id: each for each in offsets}
-    value = PendingValue(tuple(held.values()))
+    value = PendingValue(tuple(held.values()), epoch)
     return [Entry(Key(Kind.PENDING, group, transaction_id), value)]
 
 
-def held_for(known: Transactions, transaction_id: int) -> dict[str, list[Kept]]:
-    """The offsets that wait for a transaction, by group."""
+def held_for(known: Transactions, transaction_id: int, epoch: int) -> dict[str, list[Kept]]:
+    """The offsets that a marker of this epoch releases, by group."""
     return {
         group: [Kept(*each) for each in value.offsets]
         for (group, number), value in known.pending.items()
-        if number == transaction_id
+        if number == transaction_id and value.epoch <= epoch
     }
 
 
@@ -300,7 +289,7 @@ def release(group: str, transaction_id: int) -> Entry:
 
 
 def _supersede(known: Transactions, transaction_id: int, now_ms: int) -> list[Entry]:
-    """What becomes of a producer's last transaction when it begins another."""
+    """End a producer's last transaction because it begins another: an open one is aborted."""
     value = known.by_id.get(transaction_id)
     if value is None:
         return []

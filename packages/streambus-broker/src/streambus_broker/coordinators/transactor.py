@@ -1,7 +1,7 @@
-"""The transactions of one coordinator: their clocks, and what it tells the partitions.
+"""The transactions of one coordinator: their timeouts and their markers.
 
-What has to survive the coordinator is in its log (`transactions`). When a transaction is aborted by
-itself is not: a successor gives each its whole time again.
+State that must survive the coordinator is in its log (`transactions`). Deadlines are not: a
+successor gives each transaction its full timeout again.
 """
 
 from __future__ import annotations
@@ -11,7 +11,8 @@ import contextlib
 from functools import partial
 from typing import TYPE_CHECKING
 
-from streambus_broker.coordinators import claims, transactions
+from streambus_broker.controller.grants import may
+from streambus_broker.coordinators import claims, named_producers, transactions
 from streambus_broker.coordinators.entries import (
     Key,
     Kind,
@@ -21,6 +22,8 @@ from streambus_broker.coordinators.entries import (
 )
 from streambus_broker.coordinators.shard import Group
 from streambus_broker.errors import RefusedError
+from streambus_broker.partitions.appending import leading_of
+from streambus_broker.security.principal import USER, Principal
 from streambus_protocol import (
     Enlistment,
     ErrorCode,
@@ -44,7 +47,7 @@ _TURN_S = 0.002
 
 
 class Transactor:
-    """See the module.
+    """Times out one coordinator's transactions, and sends their markers.
 
     Args:
         node: This broker.
@@ -57,7 +60,7 @@ class Transactor:
         self._coordinator = coordinator
         self._markers = markers
         self._expires_s: dict[int, float] = {}
-        self._telling: set[int] = set()  # of which partitions are being told
+        self._telling: set[int] = set()  # transactions whose markers are in flight
         self._told: dict[int, set[int]] = {}  # which partitions have been; not stored yet
 
     @property
@@ -67,28 +70,52 @@ class Transactor:
 
     # --- requests ------------------------------------------------------------------------------
 
+    def authorise(self, user: str, transaction_id: int) -> None:
+        """See that a user may write in a transaction, or end it; an empty name needs no grant.
+
+        A transaction with a name needs the grant for that name, any other the grants for its
+        topics. Ids are no secret: readers see them in batches. A later transaction ends the one
+        before it, so both count.
+
+        Raises:
+            RefusedError: The user may not.
+        """
+        if not user:
+            return
+        known, grants, caller = self.known, self._node.state.grants, Principal("", USER, user)
+        needed = set()
+        for each in (transaction_id, known.latest_of(transaction_id)):
+            if each in known.names:
+                needed.add(("transaction", known.names[each]))
+            elif each in known.by_id:
+                needed |= {("topic", one.topic) for one in known.by_id[each].partitions}
+        if not all(may(grants, caller, "write", kind, name) for kind, name in needed):
+            detail = f"{user} lacks the grant `write` for this transaction's name, or its topics"
+            raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
+
     def enlist(self, asked: Sequence[Enlistment]) -> list[PartitionAnswer]:
         """Note partitions; the answers count once the state is committed."""
-        by_transaction: dict[int, list[Enlistment]] = {}
+        by_transaction: dict[tuple[int, int], list[Enlistment]] = {}
         for each in asked:
-            by_transaction.setdefault(each.transaction_id, []).append(each)
-        answers: dict[int, PartitionAnswer] = {}
+            by_transaction.setdefault((each.transaction_id, each.epoch), []).append(each)
+        answers: dict[tuple[int, int], PartitionAnswer] = {}
         now_ms = self._node.own_time_ms()
-        for transaction_id, several in by_transaction.items():
+        for (transaction_id, epoch), several in by_transaction.items():
             partitions = [Participant(*each[2:5]) for each in several]
             first = several[0]
             try:
+                self.authorise(first.user, transaction_id)
                 entries = transactions.enlist(
-                    self.known, transaction_id, first.epoch, partitions, first.client, now_ms,
+                    self.known, transaction_id, epoch, partitions, first.client, now_ms,
                     reused=first.reused,
                 )  # fmt: skip
                 self._store(entries)
             except RefusedError as error:
-                answers[transaction_id] = PartitionAnswer(error.code, error.detail)
+                answers[transaction_id, epoch] = PartitionAnswer(error.code, error.detail)
             else:
-                answers[transaction_id] = PartitionAnswer(0, None)
+                answers[transaction_id, epoch] = PartitionAnswer(0, None)
                 self._expires_s.setdefault(transaction_id, self._expiry_s(transaction_id))
-        return [answers[each.transaction_id] for each in asked]
+        return [answers[each.transaction_id, each.epoch] for each in asked]
 
     def end(self, request: EndTransactionRequest) -> None:
         """Decide how a transaction ends, with the offsets of its group.
@@ -125,63 +152,86 @@ class Transactor:
 
     # --- clients of Kafka ----------------------------------------------------------------------
 
-    def name_producer(self, name: str, transaction_id: int, timeout_ms: int) -> None:
-        """Have a producer take over a name, and end what its predecessor has open.
+    async def initialize(
+        self, name: str, claimed: tuple[int, int] | None, spare_id: int, timeout_ms: int
+    ) -> tuple[int, int]:
+        """Carry out `named_producers.initialize`; return the producer's id and epoch.
 
         Raises:
-            RefusedError: That could not be stored.
+            RefusedError: The producer is fenced, or as `_settle`.
         """
         now_ms = self._node.own_time_ms()
-        self._store(
-            transactions.name_producer(self.known, name, transaction_id, timeout_ms, now_ms)
+        entries = named_producers.initialize(
+            self.known, name, claimed, spare_id, timeout_ms, now_ms
         )
+        return await self._settle(name, entries)
 
-    async def end_named(self, name: str, transaction_id: int, epoch: int, *, commit: bool) -> None:
-        """End a transaction; return when every partition knows, as its id is used again.
+    async def end_named(
+        self, name: str, claimed: tuple[int, int], spare_id: int, *, commit: bool, bump: bool
+    ) -> tuple[int, int]:
+        """Carry out `named_producers.end`; return the id and epoch of the next transaction.
 
         Raises:
-            RefusedError: The producer counts no more, or not all partitions know in time.
+            RefusedError: The producer is fenced, or as `_settle`.
         """
-        transactions.check_producer(self.known, transaction_id, epoch, name)
-        value = self.known.by_id.get(transaction_id)
-        if value is not None and value.state is State.OPEN:
-            now_ms = self._node.own_time_ms()
-            self._store(
-                transactions.end(self.known, transaction_id, now_ms, commit=commit, wrote=True)
-            )
+        now_ms = self._node.own_time_ms()
+        entries = named_producers.end(
+            self.known, name, claimed, spare_id, now_ms, commit=commit, bump=bump
+        )
+        return await self._settle(name, entries)
+
+    async def _settle(self, name: str, entries: Sequence[Entry]) -> tuple[int, int]:
+        """Store a decision, and wait for its markers: the next transaction has the same id.
+
+        Raises:
+            RefusedError: The decision or a marker was not committed in time; it may still be.
+        """
+        known = self.known
+        before = known.producers.get(name)
+        self._store(entries)
+        producer = known.producers[name]  # a successor may take the name during the wait
+        ending = (before or producer).transaction_id
         await self._coordinator.committed()
         ends_s = self._node.loop.time() + _TELL_S
-        while transaction_id in self.known.unsettled:
+        while ending in known.unsettled and known.by_id[ending].state is not State.OPEN:
             if self._node.loop.time() > ends_s or not self._coordinator.in_office:
                 detail = "the end of the transaction is on its way to partitions; ask again"
                 raise RefusedError(ErrorCode.TOO_BUSY, detail)
             await asyncio.sleep(_TURN_S)
+        return producer.transaction_id, producer.epoch
 
-    async def hold(self, group: str, producer: tuple[int, int], offsets: Sequence[Kept]) -> None:
-        """Keep offsets of a group that count once a transaction is committed.
-
-        This coordinator takes part in the transaction, as a partition does.
+    async def take_part(self, group: str, transaction_id: int, epoch: int, user: str) -> None:
+        """Enlist this coordinator in a transaction, as a partition does, before it holds offsets.
 
         Raises:
-            RefusedError: The producer counts no more, or it could not be stored.
+            RefusedError: The producer is fenced, ``user`` may not write in the transaction, or its
+                coordinator has not answered.
         """
-        transaction_id, epoch = producer
+        held = self.known.pending.get((group, transaction_id))
+        if held is not None and held.epoch == epoch:
+            return
         replica = self._coordinator.replica
-        leading = replica.leading
-        if (group, transaction_id) not in self.known.pending and leading is not None:
-            number = leading.announced.begin(transaction_id)
-            where = (replica.partition_id, replica.topic, replica.partition)
-            [answer] = await self._node.enlist(
-                [Enlistment(transaction_id, epoch, *where, client="", reused=True)]
-            )
-            accepted = not answer.error
-            in_time = leading.announced.answered(transaction_id, number, accepted=accepted)
-            if not accepted:
-                raise RefusedError(ErrorCode(answer.error), answer.detail or "")
-            if not in_time:
-                raise RefusedError(ErrorCode.TRANSACTION_ENDED, "the transaction has just ended")
-        self._coordinator.store(transactions.hold(self.known, group, transaction_id, offsets))
-        await self._coordinator.committed()
+        leading, _ = leading_of(self._node, replica)
+        number = leading.announced.begin(transaction_id)
+        where = (replica.partition_id, replica.topic, replica.partition)
+        [answer] = await self._node.enlist(
+            [Enlistment(transaction_id, epoch, *where, client="", reused=True, user=user)]
+        )
+        accepted = not answer.error
+        in_time = leading.announced.answered(transaction_id, number, epoch, accepted=accepted)
+        if not accepted:
+            raise RefusedError(ErrorCode(answer.error), answer.detail or "")
+        if not in_time or not self._coordinator.in_office:
+            raise RefusedError(ErrorCode.TOO_BUSY, "a marker or an election came first; ask again")
+
+    def hold(self, group: str, transaction_id: int, epoch: int, offsets: Sequence[Kept]) -> None:
+        """Keep offsets until their transaction ends. Call it right after `take_part`.
+
+        Raises:
+            RefusedError: They could not be stored.
+        """
+        entries = transactions.hold(self.known, group, transaction_id, epoch, offsets)
+        self._coordinator.store(entries)
 
     def release(self, marker: TransactionMarker) -> None:
         """A transaction has ended: the offsets that were held for it count, or are forgotten.
@@ -190,7 +240,8 @@ class Transactor:
             RefusedError: That could not be stored.
         """
         now_ms, entries = self._node.own_time_ms(), []
-        for name, offsets in transactions.held_for(self.known, marker.transaction_id).items():
+        held = transactions.held_for(self.known, marker.transaction_id, marker.epoch)
+        for name, offsets in held.items():
             if marker.commit:
                 group = self._coordinator.shard.groups.get(name)
                 entries += claims.keep(group, name, offsets, now_ms)
@@ -200,7 +251,7 @@ class Transactor:
     # --- operators -----------------------------------------------------------------------------
 
     def describe(self, wanted: Iterable[int] | None) -> list[TransactionDescription]:
-        """Say what is known of transactions: of these, or of those that are not settled."""
+        """Describe the given transactions, or else all unsettled transactions."""
         ids = self.known.unsettled if wanted is None else wanted
         now_s = self._node.loop.time()
         found = []
@@ -224,7 +275,7 @@ class Transactor:
     # --- time ----------------------------------------------------------------------------------
 
     def look(self, now_s: float) -> None:
-        """Abort what was open for too long, and tell partitions what they do not know yet.
+        """Abort timed-out transactions, and send outstanding markers.
 
         Raises:
             RefusedError: A decision could not be stored; the next look makes it again.
@@ -249,7 +300,7 @@ class Transactor:
             )
 
     def forget(self) -> None:
-        """Let go of what ended long ago.
+        """Drop transactions that ended long ago.
 
         Raises:
             RefusedError: That could not be stored.
@@ -257,7 +308,7 @@ class Transactor:
         self._coordinator.store(transactions.forget(self.known, self._node.own_time_ms()))
 
     def _expiry_s(self, transaction_id: int) -> float:
-        """When a transaction is to be aborted that begins now."""
+        """The deadline of a transaction that begins now."""
         name = self.known.names.get(transaction_id)
         timeout_ms = self._node.config.transaction_timeout_ms
         if name is not None:

@@ -1,7 +1,7 @@
-"""The demo's cluster: several broker processes, of which the one that leads most is killed.
+"""The demo's cluster: several broker processes; the broker with most leaderships is killed.
 
-It has the interface of the one broker's `ServerProcess`; `start` after a kill starts nothing at
-once, because the point is that the others go on alone. The killed one comes back at the end.
+It has the interface of `ServerProcess`. After a kill, `start` does not restart the broker at once:
+the demo shows that the others continue alone. The killed one comes back at the end.
 """
 
 from __future__ import annotations
@@ -20,24 +20,27 @@ from streambus_client.errors import ClientError
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
+    from streambus_client import Security
+
 _FORM_TIMEOUT_S = 60.0
 _POLL_S = 0.02
 _PORTS = range(10_000, 32_768)
 _PATIENT = ("--broker-timeout-ms", "6000")
-"""A machine that is busy with other things shall not look like death; a process that was killed
-loses its connections, and is noticed by that."""
+"""A busy machine must not look like a dead broker. A killed process is detected by its closed
+connections instead."""
 
 
 class ClusterProcesses:
-    """See the module.
+    """The broker processes of the demo's cluster.
 
     Args:
         directory: Where data and logs go.
-        addresses: Of the brokers, 3 or more; see `local_addresses`.
+        addresses: The brokers' addresses, 3 or more; see `local_addresses`.
         topic: Whose leaders decide which broker is killed.
         flags: Further flags, for each.
         own_flags: Further flags, by node id.
-        prefixes: What stands before the command of each, by node id.
+        prefixes: The prefix of each broker's command, by node id.
+        security: How to log in at brokers that have certificates.
 
     Attributes:
         address: Every broker's, comma-separated.
@@ -55,12 +58,14 @@ class ClusterProcesses:
         flags: Sequence[str] = (),
         own_flags: Mapping[int, Sequence[str]] | None = None,
         prefixes: Mapping[int, Sequence[str]] | None = None,
+        security: Security | None = None,
     ) -> None:
         voters = ",".join(f"{node}@{address}" for node, address in enumerate(addresses, 1))
         self.address = ",".join(addresses)
         self.started_s = 0.0
         self.killed_node = 0
         self._topic = topic
+        self._security = security
         self.servers = {
             node: ServerProcess(
                 f"{directory}/{node}",
@@ -97,7 +102,7 @@ class ClusterProcesses:
 
     def kill(self) -> None:
         """End the broker that leads most partitions of the topic with SIGKILL."""
-        with Admin(self.address) as admin:
+        with Admin(self.address, security=self._security) as admin:
             leaders = Counter(one.leader for one in admin.describe_topic(self._topic).partitions)
         self.killed_node = leaders.most_common(1)[0][0]
         self.started_s = time.monotonic()
@@ -121,7 +126,7 @@ class ClusterProcesses:
         self._wait("all replicas in sync", self._is_in_sync, timeout_s)
 
     def memory_bytes(self) -> int | None:
-        """Resident memory of the largest living broker."""
+        """Resident memory of the largest live broker."""
         known = [
             server.memory_bytes()
             for node, server in self.servers.items()
@@ -148,7 +153,7 @@ class ClusterProcesses:
         self, what: str, holds: Callable[[Admin], bool], timeout_s: float = _FORM_TIMEOUT_S
     ) -> None:
         ends_s = time.monotonic() + timeout_s
-        with Admin(self.address) as admin:
+        with Admin(self.address, security=self._security) as admin:
             while time.monotonic() < ends_s:
                 with contextlib.suppress(ClientError):
                     if holds(admin):

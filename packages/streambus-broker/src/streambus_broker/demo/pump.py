@@ -1,9 +1,8 @@
 """Send every line once, although the broker dies in the middle.
 
-The producer is idempotent, as it is by default: it numbers what it sends, the brokers remember the
-numbers, and what has no answer is sent again until it has one, without being doubled or
-overtaking. So there is nothing to do here about a death but to wait; what the second process reads
-tells whether that is true.
+The producer is idempotent, as it is by default. It numbers its batches and retries them until they
+are answered; the brokers remember the numbers, so none is duplicated or reordered. So this code
+only waits when a broker dies. The second process verifies the result.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ class _Sent(NamedTuple):
 
 
 class Pump:
-    """See the module.
+    """Sends every line exactly once, across a kill of the broker.
 
     Args:
         address: The broker, or several.
@@ -71,7 +70,7 @@ class Pump:
             self._under_way.popleft().future.result()
 
     def unanswered(self) -> int:
-        """How many lines are under way."""
+        """How many lines are in flight."""
         return sum(sent.lines for sent in self._under_way if not sent.future.done())
 
     def finish(self) -> None:
@@ -85,7 +84,7 @@ class Pump:
             self._under_way.popleft().future.result()
 
     def close(self) -> None:
-        """Give the connections back; what is under way is abandoned."""
+        """Close the connections; unacknowledged records are abandoned."""
         self._producer.close(timeout=0)
 
     def _count(self, lines: list[bytes]) -> None:

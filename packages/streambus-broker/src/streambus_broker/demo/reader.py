@@ -1,11 +1,11 @@
-"""The demo's second process: consume everything, and say what came.
+"""The demo's second process: consume everything, and report the result.
 
     python -m streambus_broker.demo.reader ADDRESS TOPIC
 
 It reads along while the topic is written, across the broker's death and return. A line on its
 standard input tells the number of records there will be. It then makes sure that nothing follows,
-reads everything once more at full speed, and writes one JSON object as its last line; lines before
-it are numbers of records read so far.
+reads everything once more at full speed, and writes one JSON object as its last line. Earlier lines
+count the records read so far.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _QUIET_S = 0.3  # how long nothing may come after the last record
 
 
 class Reading:
-    """What was read so far: a digest for each key, and whether offsets were without gaps."""
+    """The records read so far: a digest for each key, and whether offsets were without gaps."""
 
     def __init__(self) -> None:
         self.records = 0

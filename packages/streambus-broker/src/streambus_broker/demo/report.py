@@ -1,4 +1,4 @@
-"""What the demo found, as a table: figures, and for each check whether it held."""
+"""The demo's results as a table: figures, and for each check whether it held."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class Report:
     """Measured figures and checks; seconds and bytes unless said.
 
     Attributes:
-        checks: What was checked, and the problem found, empty where it held.
+        checks: Each check with the problem that it found; empty if it passed.
     """
 
     files: int = 0

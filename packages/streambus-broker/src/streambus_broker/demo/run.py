@@ -189,7 +189,7 @@ class Demo:
         return pump.bytes_sent / self._total_bytes
 
     def _kill(self, pump: Pump) -> None:
-        """SIGKILL with records under way; start again or fail over; wait for their answers."""
+        """SIGKILL with records in flight; start again or fail over; wait for their answers."""
         self._killed = True
         self._server.kill()
         self.report.unanswered = pump.unanswered()
@@ -198,7 +198,7 @@ class Demo:
         self.report.recovery_s = time.monotonic() - self._server.started_s
 
     def _count(self, pump: Pump) -> None:
-        """Have a group of workers count every line in transactions, though one of them dies."""
+        """Count every line with a group of transactional workers, one of which is killed."""
         counts = count(self._server.address, TOPIC, pump.records)
         missing = pump.records - (counts.lines - counts.twice)
         self.report.check(
@@ -240,7 +240,7 @@ def run_demo(files: Sequence[str], brokers: int = 1) -> bool:
     """Run the demo and print its table; True if everything held.
 
     Args:
-        files: What to stream.
+        files: The files to stream.
         brokers: 1, or 3 and more for a cluster whose leader is killed.
 
     Raises:

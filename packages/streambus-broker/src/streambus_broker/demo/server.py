@@ -26,7 +26,7 @@ class ServerProcess:
         directory: Where its data and its log go.
         address: Where it listens; port 0 takes a free one.
         flags: Further flags.
-        prefix: What stands before the command: ``nice``, ``ip netns exec NAME``.
+        prefix: A prefix for the command: ``nice``, ``ip netns exec NAME``.
 
     Attributes:
         address: ``host:port``; the same after a restart.
@@ -103,7 +103,7 @@ class ServerProcess:
         self._running().send_signal(signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Let it go on after `pause`."""
+        """Let it continue after `pause`."""
         self._running().send_signal(signal.SIGCONT)
 
     def ask_to_stop(self) -> None:

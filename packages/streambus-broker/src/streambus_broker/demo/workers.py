@@ -1,4 +1,4 @@
-"""A group of worker processes, one of which is killed, and what became of their results."""
+"""A group of worker processes, one of which is killed, and a check of their results."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Counted(NamedTuple):
 
 
 class Counts(NamedTuple):
-    """What all results say together.
+    """The totals of all results.
 
     Attributes:
         lines: Lines that were counted.
@@ -56,11 +56,11 @@ def summed(results: Iterable[Counted]) -> Counts:
 
 
 def count(address: str, topic: str, total: int) -> Counts:
-    """Have workers count the lines of a topic; kill one on the way.
+    """Count the lines of a topic with workers, and kill one worker meanwhile.
 
     Args:
         address: The brokers.
-        topic: What to count.
+        topic: The topic whose lines are counted.
         total: How many lines there are.
     """
     with Admin(address) as admin:

@@ -1,1 +1,1 @@
-"""Health and metrics over HTTP."""
+"""The HTTP port: health, metrics, the console and the schema registry."""

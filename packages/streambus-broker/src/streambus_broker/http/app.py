@@ -9,31 +9,59 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
 import anyio
 import uvicorn
 from starlette.applications import Starlette
+from starlette.requests import ClientDisconnect
+from starlette.responses import Response
 
+from streambus_broker.config.addresses import split_address
+from streambus_broker.http.console_mount import console_routes
 from streambus_broker.http.gate import gated
 from streambus_broker.http.health import health_routes
 from streambus_broker.http.metrics import metrics_routes
 from streambus_broker.http.protocol import HttpProtocol
+from streambus_broker.http.schemas import schema_routes
 from streambus_broker.http.secure_port import HttpsPort
+from streambus_broker.http.sites import OwnNames
+from streambus_broker.http.view import is_open
+from streambus_broker.jobs import set_or_later
 from streambus_broker.telemetry.logs import LibraryMessages
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import Generator
 
+    from starlette.requests import Request
+    from starlette.types import ASGIApp
+
     from streambus_broker.http.view import BrokerView, Mount
 
 
+_TICK_S = 1.0
+
+
 class _Server(uvicorn.Server):
-    """A uvicorn server that leaves the signals, and ports with TLS, to the broker."""
+    """A uvicorn server that leaves the signals, and ports with TLS, to the broker.
+
+    Attributes:
+        ending: Set with ``should_exit``, which this server does not look at ten times a second.
+    """
+
+    def __init__(self, config: uvicorn.Config) -> None:
+        super().__init__(config)
+        self.ending = asyncio.Event()
+
+    async def main_loop(self) -> None:
+        """Refresh the date header each second, until the server stops."""
+        while not await self.on_tick(0):
+            await set_or_later(self.ending, _TICK_S)
 
     def make_protocol(self) -> asyncio.Protocol:
-        """Make what serves a new client."""
+        """Create the protocol for a new connection."""
         kind: Any = self.config.http_protocol_class
         made: asyncio.Protocol = kind(
             config=self.config, server_state=self.server_state, app_state=self.lifespan.state
@@ -46,16 +74,28 @@ class _Server(uvicorn.Server):
         yield
 
 
-MOUNTS: tuple[Mount, ...] = (health_routes, metrics_routes)
+MOUNTS: tuple[Mount, ...] = (health_routes, metrics_routes, schema_routes, console_routes)
+
+
+def _gone(request: Request, error: Exception) -> Response:
+    """Send no answer: a disconnect in mid-request is not the broker's fault."""
+    del request, error
+    return Response(status_code=400)
 
 
 async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
     """Serve until cancelled."""
     credentials, audit = broker.node.server.credentials, broker.node.server.audit
-    if credentials is not None and credentials.optional:
-        credentials = None  # whoever watches the cluster changes over last
+    app: ASGIApp = Starlette(
+        routes=[route for mount in MOUNTS for route in mount(broker)],
+        exception_handlers={ClientDisconnect: _gone},
+    )
+    if is_open(broker):
+        credentials = None  # monitoring switches to TLS last
+        if ip_address(listener.getsockname()[0]).is_loopback:
+            app = OwnNames(app, split_address(broker.node.config.advertise or "localhost:0")[:1])
     config = uvicorn.Config(
-        Starlette(routes=[route for mount in MOUNTS for route in mount(broker)]),
+        app,
         log_config=None,
         access_log=False,
         lifespan="off",
@@ -83,6 +123,7 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
         await asyncio.shield(serving)
     finally:
         server.should_exit = server.force_exit = True
+        server.ending.set()
         if port is not None:
             port.close()
         with anyio.CancelScope(shield=True):

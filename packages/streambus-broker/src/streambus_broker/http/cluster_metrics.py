@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily
 
 from streambus_broker.controller.describe import member_state, troubles
+from streambus_broker.controller.levels import highest
 from streambus_broker.partitions.copying import copies
 from streambus_storage import StorageError
 
@@ -32,6 +33,13 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
     yield _gauge("raft_term", "Term of the metadata quorum.", status.term)
     yield _gauge("raft_commit_index", "Committed metadata entries.", status.commit)
     yield _gauge("raft_applied_index", "Metadata entries applied.", node.state.index)
+    level = "Which commands and formats the brokers may use."
+    yield _gauge("cluster_level", level, node.state.cluster.level)
+    yield _gauge(
+        "cluster_level_possible",
+        "The level that `streambus cluster upgrade --finalize` can reach.",
+        highest(node.state),
+    )
     states = Counter(member_state(each) for each in node.state.brokers.values())
     yield _labelled("brokers", "Brokers of the cluster.", "state", states, STATES)
     others = Counter(
@@ -73,7 +81,7 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
     )
     yield _gauge(
         "replication_throttle_bytes_per_second",
-        "What replicas that are not in sync may be sent; -1 for no limit.",
+        "The throttle for replicas that are not in sync; -1 for no limit.",
         node.sessions.throttle.bytes_per_s,
     )
     yield CounterMetricFamily(
@@ -87,11 +95,33 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
         value=node.fetchers.fetched_bytes,
     )
     yield from _reads(broker)
+    yield from _scrubbing(broker)
     yield CounterMetricFamily(
         "streambus_preferred_elections",
         "Leaders given back to preferred replicas by this broker as the controller.",
         value=broker.control.elections,
     )
+
+
+def _scrubbing(broker: BrokerView) -> Iterator[Metric]:
+    """Metrics of the scrubber, which reads all stored data to find and repair damage."""
+    scrubber = broker.scrubber
+    if scrubber is None:
+        return
+    age_s = (broker.node.clock_ms() - scrubber.done_ms) / 1000
+    yield _gauge(
+        "scrub_age_seconds",
+        "Since everything stored here was last read, checked and compared with other brokers.",
+        max(0.0, age_s),
+    )
+    yield _gauge("damaged_places", "Damage on disk that is not mended yet.", len(scrubber.wounds))
+    counters = {
+        "scrub_read_bytes": ("Bytes read to look for damage.", scrubber.read_bytes),
+        "damage_found": ("Damaged places that were found on disk.", scrubber.found),
+        "damage_mended": ("Damaged places repaired from other brokers.", scrubber.mended),
+    }
+    for name, (meaning, value) in counters.items():
+        yield CounterMetricFamily(f"streambus_{name}", meaning, value=value)
 
 
 def _reads(broker: BrokerView) -> Iterator[Metric]:
@@ -131,7 +161,7 @@ def partition_metrics(broker: BrokerView) -> Iterator[Metric]:
         "streambus_replica_copied_bytes", "Bytes that a copied replica has.", labels=labels
     )
     total = GaugeMetricFamily(
-        "streambus_replica_copy_bytes", "Bytes that it is to have.", labels=labels
+        "streambus_replica_copy_bytes", "Total bytes of the copy.", labels=labels
     )
     for place, each in _copies(broker):
         names = [place.topic, str(place.partition), str(each.broker_id)]
@@ -142,7 +172,7 @@ def partition_metrics(broker: BrokerView) -> Iterator[Metric]:
 
 
 def _copies(broker: BrokerView) -> list[tuple[PartitionReplicas, ReplicaProgress]]:
-    """What is copied from this broker; nothing while its log cannot be read."""
+    """The replicas that copy from this broker; none while its log cannot be read."""
     try:
         return list(copies(broker.node))
     except StorageError:

@@ -1,8 +1,9 @@
-"""Who may see what over HTTP with TLS: those who may see the cluster.
+"""Access control for HTTP with TLS: a caller needs the right to see the cluster.
 
 They show a certificate, or log in with name and password, or with a token.
 
-Only ``/health/live`` and ``/health/ready`` are free.
+Only ``/health/live``, ``/health/ready`` and ``/health/started`` are free. Parts with rights of
+their own (`OWN_RIGHTS`) learn who calls, and judge for themselves.
 """
 
 from __future__ import annotations
@@ -12,35 +13,38 @@ from typing import TYPE_CHECKING, cast
 from starlette.responses import PlainTextResponse
 
 from streambus_broker.controller.grants import may
-from streambus_broker.http.protocol import HttpProtocol
+from streambus_broker.http.protocol import FREE, HttpProtocol
 
 if TYPE_CHECKING:
     import asyncio
 
-    from starlette.types import ASGIApp, Receive, Scope, Send
+    from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
     from streambus_broker.controller.state import ClusterState
+    from streambus_broker.controller.users import Users
     from streambus_broker.requests.logins import Logins
     from streambus_broker.security.audit import AuditLog
     from streambus_broker.security.credentials import Credentials
     from streambus_broker.security.principal import Principal
 
-FREE = frozenset({"/health/live", "/health/ready"})
-"""Orchestrators ask for these, and have no certificate."""
-
+OWN_RIGHTS = frozenset(
+    {"", "compatibility", "config", "console", "contexts", "decode", "mode", "schemas", "subjects"}
+)
+"""Paths with these prefixes check rights themselves: ``scope["state"]["caller"]`` names the
+caller."""
 
 _ASK = {"WWW-Authenticate": 'Basic realm="streambus"'}
 
 
 class Gate:
-    """Answers 401 to a client that nobody knows, and 403 to one without the grant.
+    """Answers 401 to an unauthenticated client, and 403 to a client without the grant.
 
     Args:
         app: Serves the others.
         credentials: Say whose certificates count.
         state: The metadata, with the grants.
         transport: The connection.
-        audit: Told of refusals.
+        audit: Records logins and refusals.
         logins: Judges the header ``Authorization``.
     """
 
@@ -49,7 +53,7 @@ class Gate:
         app: ASGIApp,
         credentials: Credentials,
         state: ClusterState,
-        transport: asyncio.BaseTransport,
+        transport: asyncio.Transport,
         audit: AuditLog | None,
         logins: Logins,
     ) -> None:
@@ -60,36 +64,72 @@ class Gate:
         self._audit = audit
         self._logins = logins
         self._address = str((transport.get_extra_info("peername") or ("",))[0])
+        self._known: tuple[bytes, Users, Principal] | None = None  # the login that was good
+        self._noted: Principal | None = None
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one request."""
-        app, caller = self._app, self._caller()
-        is_free = scope.get("path") in FREE
+        app = self._app
+        if scope.get("path") in FREE:
+            await app(scope, receive, send)
+            return
         header = dict(scope.get("headers", ())).get(b"authorization")
-        if caller is None and header and not is_free:
-            caller = await self._logins.read_header(self._address, header.decode("latin-1"))
-        if is_free:
-            pass
-        elif caller is None:
+        caller = await self._identify(header)
+        if caller is None:
             detail = "show a client certificate of this cluster, or log in with a user's password\n"
             app = PlainTextResponse(detail, status_code=401, headers=_ASK)
             self._note("http without a login", None)
+        elif scope["path"].lstrip("/").partition("/")[0] in OWN_RIGHTS:
+            scope["state"] = {**scope.get("state", {}), "caller": caller}
         elif not may(self._state.grants, caller, "describe", "cluster"):
             detail = f"{caller.name} may not see this: `streambus grant {caller.name} monitor`\n"
             app = PlainTextResponse(detail, status_code=403)
             self._note("http describe cluster", caller)
-        await app(scope, receive, send)
+
+        async def send_while_known(message: Message) -> None:
+            """End a stream with its caller's certificate, password or token."""
+            if message.get("more_body") and await self._identify(header) != caller:
+                self._transport.abort()
+            else:
+                await send(message)
+
+        await app(scope, receive, send_while_known)
+
+    async def _identify(self, header: bytes | None) -> Principal | None:
+        """Identify the caller by certificate or login; audit each new name."""
+        caller = self._caller() or (await self._read(header) if header else None)
+        if self._audit is not None and caller not in (None, self._noted):
+            self._noted = caller
+            self._audit.note("login", caller, self._address, "http")
+        return caller
+
+    async def _read(self, header: bytes) -> Principal | None:
+        """The user that a login names.
+
+        A page has many requests, and judging a password is slow on purpose. So a verified password
+        stays valid for its connection, until any user or password changes.
+        """
+        users = self._state.users
+        if self._known is not None and self._known[0] == header and self._known[1] is users:
+            return self._known[2]
+        caller = await self._logins.read_header(self._address, header.decode("latin-1"))
+        if caller is not None and header[:6].lower() == b"basic ":  # a token ends by itself
+            self._known = (header, users, caller)
+        return caller
 
     def _caller(self) -> Principal | None:
-        """Whom the certificate names, as long as it counts."""
+        """The certificate's owner, while the certificate is valid."""
         certificate = self._transport.get_extra_info("peercert")
         caller = self._credentials.owner_of(certificate)
         if caller is None or caller.domain != self._credentials.own.domain:
             return None
+        if not self._credentials.trusts(self._transport.get_extra_info("sslcontext")):
+            self._transport.abort()  # an authority was dropped: a new handshake decides
+            return None
         return caller if self._credentials.left_s(certificate) > 0 else None
 
     def _note(self, what: str, caller: Principal | None) -> None:
-        """Have a refusal in the audit log; the path is the client's own text."""
+        """Write a refusal to the audit log; the path is the client's own text."""
         if self._audit is not None:
             self._audit.note("refusal", caller, self._address, what)
 

@@ -1,10 +1,12 @@
-"""Metrics of groups by kafka_exporter's names: each broker has those that it coordinates."""
+"""Metrics of the groups that this broker coordinates, under kafka_exporter's names."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 from prometheus_client.metrics_core import GaugeMetricFamily, Metric
+
+from streambus_broker.http.lag import lag_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -33,13 +35,11 @@ def group_metrics(broker: BrokerView) -> Iterator[Metric]:
                 continue
             key = [group.name, claim.topic, str(claim.partition)]
             offsets.add_metric(key, claim.offset)
-            end = broker.ends.of(claim.topic, claim.partition)
-            done = claim.offset + sum(stop - start for start, stop in claim.finished)
-            lag = 0 if end is None else max(end - done, 0)
-            if end is not None:
+            lag = lag_of(broker.ends, claim)
+            if lag is not None:
                 lags.add_metric(key, lag)
             offset_sum, lag_sum = sums.get(claim.topic, (0, 0))
-            sums[claim.topic] = offset_sum + claim.offset, lag_sum + lag
+            sums[claim.topic] = offset_sum + claim.offset, lag_sum + (lag or 0)
         for name, (offset_sum, lag_sum) in sums.items():
             offset_sums.add_metric([group.name, name], offset_sum)
             lag_sums.add_metric([group.name, name], lag_sum)

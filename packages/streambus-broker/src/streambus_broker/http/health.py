@@ -1,4 +1,9 @@
-"""``/health/live`` and ``/health/ready`` answer 200, or 503 with reasons; ``/health`` tells all."""
+"""``/health/live``, ``ready`` and ``started`` answer 200, or 503 with reasons; ``/health`` has all.
+
+A broker has started once its replicas are in sync: then the next one may be replaced. Where copying
+takes longer than ten minutes, it counts as started all the same. Kubernetes, which waits for that,
+would otherwise kill it, and the copy would start over.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +12,8 @@ from typing import TYPE_CHECKING
 
 from starlette.responses import JSONResponse
 from starlette.routing import Route
+
+from streambus_broker.http.view import is_open
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -18,10 +25,12 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.health import Health
 
 
+_COPYING_MS_MAX = 600_000
+
+
 def health_routes(broker: BrokerView) -> Sequence[Route]:
     """Make the routes."""
-    credentials = broker.node.server.credentials
-    for_all = credentials is None or credentials.optional
+    for_all = is_open(broker)
 
     async def live(_: Request) -> Response:
         judged = broker.health()
@@ -29,6 +38,18 @@ def health_routes(broker: BrokerView) -> Sequence[Route]:
 
     async def ready(_: Request) -> Response:
         judged = broker.health()
+        return _status(judged.ready, judged, for_all=for_all)
+
+    async def started(_: Request) -> Response:
+        judged, number = broker.health(), broker.node.config.node_id
+        behind = [
+            f"{each.topic}[{each.partition}]"
+            for each in broker.node.replicas.values()
+            if number not in each.record.in_sync
+        ]
+        if judged.ready and behind and judged.uptime_ms < _COPYING_MS_MAX:
+            reason = f"{len(behind)} replicas are not in sync yet" + f": {behind[0]}" * for_all
+            return JSONResponse({"ok": False, "reasons": [reason]}, status_code=503)
         return _status(judged.ready, judged, for_all=for_all)
 
     async def health(_: Request) -> Response:
@@ -39,12 +60,13 @@ def health_routes(broker: BrokerView) -> Sequence[Route]:
     return (
         Route("/health/live", live),
         Route("/health/ready", ready),
+        Route("/health/started", started),
         Route("/health", health),
     )
 
 
 def _status(good: bool, health: Health, *, for_all: bool) -> Response:
-    """Say whether it is good; where certificates count, strangers hear which part has failed."""
+    """Report the health; unless ``for_all``, name the failed parts without their reasons."""
     if good:
         return JSONResponse({"ok": True})
     failed = [one for one in health.components if one.status == "failed"]

@@ -8,9 +8,12 @@ kafka_exporter so that existing dashboards work.
 
 from __future__ import annotations
 
+import asyncio
 import platform
+import shutil
 from typing import TYPE_CHECKING
 
+import anyio
 from prometheus_client import (
     CONTENT_TYPE_LATEST,
     CollectorRegistry,
@@ -28,8 +31,10 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from streambus_broker._version import __version__
+from streambus_broker.http.backup_metrics import backup_metrics
 from streambus_broker.http.cluster_metrics import cluster_metrics, partition_metrics
 from streambus_broker.http.group_metrics import group_metrics
+from streambus_broker.http.link_metrics import link_metrics
 from streambus_broker.http.security_metrics import security_metrics
 from streambus_broker.http.transaction_metrics import transaction_metrics
 from streambus_protocol import ErrorCode
@@ -59,6 +64,8 @@ class _Small:
         yield from _storage(self._broker)
         yield from _broker(self._broker)
         yield from transaction_metrics(self._broker)
+        yield from backup_metrics(self._broker)
+        yield from link_metrics(self._broker)
         yield from cluster_metrics(self._broker)
         yield from security_metrics(self._broker)
 
@@ -76,7 +83,7 @@ class _Detail:
             "log_start_offset": "First offset that is kept.",
             "next_offset": "Offset that the next record will have.",
             "high_watermark": "First offset that consumers may not see yet.",
-            "stable_offset": "The same for readers of committed records.",
+            "stable_offset": "The end offset for readers of committed records.",
             "size_bytes": "Bytes of batches that are kept.",
             "leader_epoch": "Epoch of the leader.",
         }
@@ -132,10 +139,22 @@ class _Kafka:
         yield from group_metrics(self._broker)
 
 
+class _Read:
+    """The metrics that were collected from a broker."""
+
+    def __init__(self, families: list[Metric]) -> None:
+        self._families = families
+
+    def collect(self) -> list[Metric]:
+        """Give it once more."""
+        return self._families
+
+
 class Metrics:
     """The three pages as text."""
 
     def __init__(self, broker: BrokerView) -> None:
+        self._writing = asyncio.Lock()
         self._pages: dict[str, CollectorRegistry] = {}
         for name, collector in (
             ("small", _Small(broker)),
@@ -147,9 +166,16 @@ class Metrics:
             self._pages[name] = registry
         ProcessCollector(registry=self._pages["small"])
 
-    def page(self, name: str) -> bytes:
-        """Write one page: ``small``, ``detail`` or ``kafka``."""
-        return generate_latest(self._pages[name])
+    async def page(self, name: str) -> bytes:
+        """Write one page: ``small``, ``detail`` or ``kafka``.
+
+        Counters are read at once. Their text takes several times as long, half a second for 5,000
+        partitions: a thread writes it, one page after the other.
+        """
+        async with self._writing:
+            read = CollectorRegistry(auto_describe=False)
+            read.register(_Read(list(self._pages[name].collect())))
+            return await anyio.to_thread.run_sync(generate_latest, read)
 
 
 def _counter(name: str, text: str, value: float) -> Metric:
@@ -246,6 +272,9 @@ def _storage(broker: BrokerView) -> Iterator[Metric]:
     )
     failed = float(node.storage.error is not None)
     yield _gauge("storage_failed", "1 while writes fail.", failed)
+    disk = shutil.disk_usage(node.config.data_dir)
+    yield _gauge("disk_free_bytes", "Room that is left on the disk of the records.", disk.free)
+    yield _gauge("disk_bytes", "Size of that disk.", disk.total)
     yield from _trees(broker)
 
 
@@ -321,7 +350,7 @@ def metrics_routes(broker: BrokerView) -> Sequence[Route]:
 
     def page(name: str) -> Route:
         async def serve(_: Request) -> Response:
-            return Response(metrics.page(name), media_type=CONTENT_TYPE_LATEST)
+            return Response(await metrics.page(name), media_type=CONTENT_TYPE_LATEST)
 
         path = "/metrics" if name == "small" else f"/metrics/{name}"
         return Route(path, serve)

@@ -1,23 +1,42 @@
 """HTTP/1.1 connections that nobody can occupy: a new one takes the place of the oldest idle one.
 
 uvicorn answers 503 to everybody while too many connections are open, and closes none that has never
-sent a request. A few idle clients would make an orchestrator believe that the broker is dead.
+sent a request. A few idle clients would make an orchestrator believe that the broker is dead. So
+would clients that never send the rest of a request, or never read an answer. If no connection is
+idle, the oldest of these stalled connections is closed. Where all are served, only orchestrators
+are answered.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, cast
 
+from uvicorn.protocols.http.flow_control import service_unavailable
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 if TYPE_CHECKING:
     import asyncio
 
+    from starlette.types import ASGIApp, Receive, Scope, Send
     from uvicorn.protocols.http.h11_impl import RequestResponseCycle
+
+FREE = frozenset({"/health/live", "/health/ready", "/health/started"})
+"""Orchestrators ask for these: without a certificate, and however busy the port is."""
+
+
+class _Standing:
+    """Serves a connection that found no place."""
+
+    def __init__(self, app: ASGIApp) -> None:
+        self._app = app
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        app: Any = self._app if scope["path"] in FREE else service_unavailable
+        await app(scope, receive, send)
 
 
 class HttpProtocol(H11Protocol):
-    """See the module."""
+    """An HTTP/1.1 connection that gives way to a new one when the port is full."""
 
     _opened_s = 0.0
 
@@ -25,16 +44,25 @@ class HttpProtocol(H11Protocol):
         """Make room where there is none."""
         super().connection_made(transport)
         self._opened_s = self.loop.time()
-        if self.limit_concurrency is not None and len(self.connections) >= self.limit_concurrency:
-            others = (each for each in self.connections if isinstance(each, HttpProtocol))
-            idle = [each for each in others if each is not self and each.is_idle]
-            if idle:
-                oldest = min(idle, key=lambda each: each._opened_s)
-                self.connections.discard(oldest)
-                oldest.transport.abort()
+        places, self.limit_concurrency = self.limit_concurrency, None  # uvicorn knows no exceptions
+        if places is None or len(self.connections) < places:
+            return
+        others = (each for each in self.connections if isinstance(each, HttpProtocol))
+        held = [each for each in others if each is not self and each.waits_for_client]
+        if held:
+            oldest = min(held, key=lambda each: (not each.is_idle, each._opened_s))
+            self.connections.discard(oldest)
+            oldest.transport.abort()
+        else:
+            self.app = cast("Any", _Standing(cast("ASGIApp", self.app)))
 
     @property
     def is_idle(self) -> bool:
         """Whether no request is being answered."""
         cycle: RequestResponseCycle | None = self.cycle
         return cycle is None or cycle.response_complete
+
+    @property
+    def waits_for_client(self) -> bool:
+        """Whether the broker waits for the client to send a request or to read an answer."""
+        return self.is_idle or self.cycle.more_body or self.flow.write_paused

@@ -1,7 +1,7 @@
 """The HTTP port with TLS: as the data port, but for those whom it lets wait.
 
-An orchestrator has to get through whatever strangers do. So nobody is turned away: where too many
-do not finish their handshake, the one that has taken longest is dropped.
+An orchestrator's probe must succeed even under hostile traffic. So the port refuses no connection.
+If too many handshakes are unfinished, it drops the oldest.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ _REFUSAL = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Length: %d
 
 
 class HttpsPort(TlsPort):
-    """See the module.
+    """The HTTP port with TLS.
 
     Args:
         server: The data port, with which the handshakes are shared.
         listener: Bound, and closed with the port.
-        credentials: The certificates; looked at anew for each client.
-        make: Makes what serves a new client.
+        credentials: The certificates; each new client gets the current ones.
+        make: Creates the protocol for a new connection.
         timeout_s: For the whole TLS handshake.
     """
 
@@ -71,7 +71,7 @@ class HttpsPort(TlsPort):
         return self._make()
 
     def protocol_without_tls(self, accepted: socket.socket, address: str) -> None:
-        """Say what is wrong: a browser shows it."""
+        """Answer a plaintext request with an error that a browser can show."""
         del address
-        accepted.recv(64 * 1024)  # what is left unread would turn the answer into a reset
+        accepted.recv(64 * 1024)  # unread bytes would turn the answer into a reset
         accepted.send(_REFUSAL % (len(_PLAIN), _PLAIN))

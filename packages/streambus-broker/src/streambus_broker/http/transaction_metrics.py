@@ -1,4 +1,4 @@
-"""Metrics of transactions: each broker has those that it coordinates."""
+"""Metrics of the transactions that this broker coordinates."""
 
 from __future__ import annotations
 

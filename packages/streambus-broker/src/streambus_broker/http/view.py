@@ -1,4 +1,4 @@
-"""What the pages over HTTP may see of the broker, and how they are mounted."""
+"""The view of the broker that HTTP pages get, and how the pages are mounted."""
 
 from __future__ import annotations
 
@@ -8,15 +8,21 @@ from typing import TYPE_CHECKING, Protocol
 from starlette.routing import BaseRoute
 
 if TYPE_CHECKING:
+    from streambus_broker.backup.conducting import Conductor
     from streambus_broker.coordinators.ends import Ends
     from streambus_broker.coordinators.office import Coordinators
+    from streambus_broker.http.history import History
     from streambus_broker.jobs import Jobs
     from streambus_broker.liveness.control import Control
     from streambus_broker.network.connection import ApiStats
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
+    from streambus_broker.requests.links import LinksApi
     from streambus_broker.requests.logins import Logins
+    from streambus_broker.requests.pipeline import Pipeline
     from streambus_broker.requests.table import Handlers
+    from streambus_broker.schemas.registry import Registry
+    from streambus_broker.scrubbing.rounds import Scrubber
     from streambus_broker.telemetry.health import Health
     from streambus_broker.telemetry.lag import LoopLag
     from streambus_broker.telemetry.logs import Logger
@@ -29,24 +35,36 @@ class BrokerView(Protocol):
     Attributes:
         node: Its partitions, and the metadata.
         quorum: The metadata quorum.
-        control: What it does as the controller.
+        control: The broker's role as controller.
+        pipeline: The way of every request; `http.visitor` sends requests through it.
         handlers: Request handlers with counters.
-        coordinators: Of groups.
+        coordinators: The group coordinators.
         ends: Where the partitions that groups read end.
         logins: Judges logins.
+        schemas: The schema registry.
+        conductor: The broker's role in backups.
+        links: The service that runs links between clusters.
         jobs: The background work.
+        scrubber: Looks for damage on the disk.
         lag: How late the event loop is.
+        history: The broker's activity in the last ten minutes.
     """
 
     node: Node
     quorum: MetadataQuorum
     control: Control
+    pipeline: Pipeline
     handlers: Handlers
     coordinators: Coordinators
     ends: Ends
     logins: Logins
+    schemas: Registry
+    conductor: Conductor
+    links: LinksApi
     jobs: Jobs
+    scrubber: Scrubber | None
     lag: LoopLag
+    history: History
 
     @property
     def api_stats(self) -> Mapping[str, ApiStats]:
@@ -69,3 +87,12 @@ class BrokerView(Protocol):
 
 Mount = Callable[[BrokerView], Sequence[BaseRoute]]
 """Makes the routes of one part of the HTTP port."""
+
+
+def is_open(broker: BrokerView) -> bool:
+    """Whether the HTTP port requires no authentication.
+
+    So it is without certificates, and while a cluster changes over to them.
+    """
+    credentials = broker.node.server.credentials
+    return credentials is None or credentials.optional

@@ -1,7 +1,8 @@
-"""DescribeAcls, CreateAcls and DeleteAcls: grants for those who know Kafka's tools."""
+"""DescribeAcls, CreateAcls and DeleteAcls: grants, managed with Kafka's tools."""
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
@@ -10,7 +11,7 @@ from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.kafka.acls import Acl, acls_of, fits, listed, wanted
 from streambus_broker.kafka.group_requests import GroupRequest
 from streambus_broker.kafka.translation import kafka_code
-from streambus_protocol import ApiKey, ErrorCode
+from streambus_protocol import AlterGrantsRequest, ApiKey, ErrorCode
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import create_acls, delete_acls, describe_acls
 
@@ -27,7 +28,7 @@ _DISABLED: _Refusal = (
 
 
 class _AclRequest(GroupRequest):
-    """What the three have in common."""
+    """The base of the three ACL requests."""
 
     api = ApiKey.ALTER_GRANTS
 
@@ -41,13 +42,13 @@ class _AclRequest(GroupRequest):
         return self.node.server.credentials is None
 
     async def change(
-        self, user: str, add: tuple[Grant, ...] = (), remove: tuple[Grant, ...] = ()
+        self, call: Any, user: str, add: tuple[Grant, ...] = (), remove: tuple[Grant, ...] = ()
     ) -> _Refusal:
-        """Change the grants of a user, and say what became of it."""
+        """Change the grants of a user, and return the outcome."""
+        native = AlterGrantsRequest(user, tuple(map(str, add)), tuple(map(str, remove)))
+        command = AlterGrants(user, tuple(map(tuple, add)), tuple(map(tuple, remove)))
         try:
-            await self.node.propose(
-                AlterGrants(user, tuple(map(tuple, add)), tuple(map(tuple, remove)))
-            )
+            await self.pipeline.carry_out(call, native, partial(self.node.propose, command))
         except RefusedError as error:
             return kafka_code(error.code), error.detail
         except UncertainError as error:
@@ -55,18 +56,18 @@ class _AclRequest(GroupRequest):
         return _DONE
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Say why nobody is answered; who may do what is a matter of the cluster in Kafka."""
+        """Refuse the whole request. In Kafka, ACL requests need a right on the cluster."""
         found = kafka_code(code)
         if code == ErrorCode.NOT_ALLOWED:
             found = KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED
         return self.said(found, detail)
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response that says an error."""
+        """Build the response for an error."""
         return self.said(code, None)
 
     def said(self, code: KafkaErrorCode, detail: str | None) -> Any:
-        """Build the response that says the same of everything in the request."""
+        """Build a response with the same result for every item of the request."""
         raise NotImplementedError
 
 
@@ -92,7 +93,7 @@ class DescribeAcls(_AclRequest):
         return describe_acls.DescribeAclsResponse(error_message=None, resources=resources)
 
     def said(self, code: KafkaErrorCode, detail: str | None) -> Any:
-        """Build the response that says an error."""
+        """Build the response for an error."""
         return describe_acls.DescribeAclsResponse(error_code=code, error_message=detail)
 
 
@@ -101,7 +102,6 @@ class CreateAcls(_AclRequest):
 
     async def serve(self, call: Any) -> Any:
         """Make the grants of one user after the other."""
-        del call
         if self.is_disabled:
             return self.said(*_DISABLED)
         acls = [
@@ -112,7 +112,8 @@ class CreateAcls(_AclRequest):
         ]
         grants, refused = wanted(acls)
         outcomes = {
-            f"User:{user}": await self.change(user, tuple(each)) for user, each in grants.items()
+            f"User:{user}": await self.change(call, user, tuple(each))
+            for user, each in grants.items()
         }
         results = (
             (KafkaErrorCode.INVALID_REQUEST, refused[place])
@@ -125,17 +126,16 @@ class CreateAcls(_AclRequest):
         )
 
     def said(self, code: KafkaErrorCode, detail: str | None) -> Any:
-        """Say the same of every rule."""
+        """Give every rule the same result."""
         result = create_acls.AclCreationResult(code, detail)
         return create_acls.CreateAclsResponse(results=(result,) * len(self.request.creations))
 
 
 class DeleteAcls(_AclRequest):
-    """Rules to be deleted: those that filters ask for."""
+    """Deletes the rules that match the filters."""
 
     async def serve(self, call: Any) -> Any:
-        """Take the grants back of which every rule is asked for."""
-        del call
+        """Remove each grant whose rules all match the filters."""
         if self.is_disabled:
             return self.said(*_DISABLED)
         results = []
@@ -153,7 +153,7 @@ class DeleteAcls(_AclRequest):
                     f"it is a part of the grant {str(grant)!r}: delete all of that",
                 )
                 if len(acls) == len(list(acls_of(holder, grant))):
-                    outcome = await self.change(holder, remove=(grant,))
+                    outcome = await self.change(call, holder, remove=(grant,))
                 code, detail = outcome
                 matching += [delete_acls.DeleteAclsMatchingAcl(code, detail, *acl) for acl in acls]
             results.append(
@@ -164,7 +164,7 @@ class DeleteAcls(_AclRequest):
         return delete_acls.DeleteAclsResponse(filter_results=tuple(results))
 
     def said(self, code: KafkaErrorCode, detail: str | None) -> Any:
-        """Say the same of every filter."""
+        """Give every filter the same result."""
         result = delete_acls.DeleteAclsFilterResult(code, detail)
         return delete_acls.DeleteAclsResponse(filter_results=(result,) * len(self.request.filters))
 

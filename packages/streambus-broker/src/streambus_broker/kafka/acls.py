@@ -1,18 +1,21 @@
 """Grants as access rules of Kafka, and the way back. Pure.
 
-A grant is written as the rules that together allow what it allows: ``manage`` is to create, to
-delete and to alter. So a rule makes a grant only together with all others that this stands for.
-Nobody gets more than a rule says. Rules that deny, or that are for one host, have no counterpart.
+A grant is written as an equivalent set of rules: ``manage`` means create, delete and alter. So a
+rule makes a grant only together with all others that this stands for. No user gets more than the
+rules allow. Rules that deny, or that are for one host, have no counterpart.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_broker.controller.grants import ADMIN, ROLE, Grant, is_holder
+from streambus_broker.controller.grants import ADMIN, ROLE, Grant, is_holder, may_also
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
+
+    from streambus_broker.controller.grants import Grants
+    from streambus_broker.security.principal import Principal
 
 _ANY = 1
 _MATCH, _LITERAL, _PREFIXED = 2, 3, 4
@@ -30,10 +33,25 @@ _RIGHTS = {
 }
 _IMPLIED = {_DESCRIBE, _DESCRIBE_CONFIGS}
 _FREE = {_CLUSTER_ACTION, _IDEMPOTENT_WRITE}
-"""Of a cluster: brokers have certificates, and every producer may be idempotent."""
+"""Cluster operations that need no grant: brokers have certificates, and every producer may be
+idempotent."""
 _WHOLE_CLUSTER = {"monitor": _DESCRIBE, "operate": _ALTER, ADMIN: _ALL}
 _CLUSTER_NAME = "kafka-cluster"
 _USER = "User:"
+_AUTHORIZED = {
+    "topic": {
+        **_OPERATIONS,
+        "manage": {*_OPERATIONS["manage"], _ALTER_CONFIGS},
+        "describe": _IMPLIED,
+    },
+    "group": {"read": {_READ}, "manage": {_DELETE}, "describe": {_DESCRIBE}},
+    "cluster": {
+        "operate": {_ALTER, _ALTER_CONFIGS},
+        "manage": {_CREATE, *_FREE},
+        "describe": _IMPLIED,
+    },
+}
+"""Kind of resource → StreamBus's operation → Kafka's operations."""
 
 
 class Acl(NamedTuple):
@@ -49,11 +67,11 @@ class Acl(NamedTuple):
 
 
 class Wanted(NamedTuple):
-    """What rules to be made become.
+    """The grants that a set of new rules translates to.
 
     Attributes:
-        grants: By user.
-        refused: By the place of a rule, why it becomes none.
+        grants: The grants, by user.
+        refused: For each rule that gives no grant, the reason, by the rule's index.
     """
 
     grants: dict[str, list[Grant]]
@@ -74,6 +92,16 @@ def acls_of(holder: str, grant: Grant) -> Iterator[Acl]:
             yield Acl(_KINDS[grant.kind], name, pattern, principal, "*", each, _ALLOW)
 
 
+def authorized_operations(grants: Grants, caller: Principal | None, kind: str, name: str) -> int:
+    """A bit for each of Kafka's operations that the caller may perform on a resource (KIP-430)."""
+    return sum(
+        1 << number
+        for operation, numbers in _AUTHORIZED[kind].items()
+        if may_also(grants, caller, operation, kind, name)
+        for number in numbers
+    )
+
+
 def listed(grants: Mapping[str, Iterable[Grant]]) -> Iterator[tuple[Acl, str, Grant]]:
     """Every rule, with the user and the grant behind it."""
     for holder, each in sorted(grants.items()):
@@ -83,7 +111,7 @@ def listed(grants: Mapping[str, Iterable[Grant]]) -> Iterator[tuple[Acl, str, Gr
 
 
 def fits(asked: Acl, acl: Acl) -> bool:
-    """Whether a rule is among those that a filter asks for; empty texts stand for any."""
+    """Whether a rule matches a filter; an empty text matches anything."""
     for wanted, value in (
         (asked.resource_type, acl.resource_type),
         (asked.operation, acl.operation),

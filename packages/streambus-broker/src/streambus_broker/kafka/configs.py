@@ -99,7 +99,7 @@ class DescribeConfigsTranslation(Translation):
             if setting is None:
                 continue
             if setting.value == str(_AS_NOW) and one.name == "min_insync_replicas" and record:
-                # Kafka's clients know no word for "a majority": say how many that are.
+                # Kafka has no value for "a majority": give the actual number.
                 minimum = min_in_sync_of(record.partitions[0], record.overrides)
                 setting = setting._replace(value=str(minimum))
             yield setting, _SOURCES[one.source]
@@ -107,6 +107,9 @@ class DescribeConfigsTranslation(Translation):
     def _of_broker(self) -> Iterator[KafkaSetting]:
         config, node = self.node.config, self.node
         yield KafkaSetting("node.id", str(config.node_id), ConfigType.INT)
+        scheme = "PLAINTEXT" if node.server.credentials is None else "SASL_SSL"
+        host, port = node.kafka_advertised
+        yield KafkaSetting("advertised.listeners", f"{scheme}://{host}:{port}", ConfigType.LIST)
         yield KafkaSetting("num.partitions", str(node.default_partitions()), ConfigType.INT)
         factor = node.default_replication_factor()
         yield KafkaSetting("default.replication.factor", str(factor), ConfigType.INT)
@@ -150,15 +153,15 @@ class ChangeConfigsTranslation(Translation):
         """The settings to change; None resets one.
 
         Raises:
-            RefusedError: It asks for what cannot be done.
+            RefusedError: The requested change is not possible.
         """
         return to_native((each.name, self._value(one.resource_name, each)) for each in one.configs)
 
     def _value(self, topic: str, change: Any) -> str | None:
-        """What a setting is to be; None resets it.
+        """A setting's new value; None resets it.
 
         Raises:
-            RefusedError: It is no list, and was to get or lose an item.
+            RefusedError: The request appends to, or subtracts from, a setting that is not a list.
         """
         if change.config_operation in (_SET, _DELETE):
             return None if change.config_operation == _DELETE else change.value
@@ -172,7 +175,7 @@ class ChangeConfigsTranslation(Translation):
         return ",".join(sorted(items + (named if change.config_operation == _APPEND else [])))
 
     def answer(self, found: Any, throttle_ms: int) -> Any:
-        """Say what became of each resource."""
+        """Report the outcome for each resource."""
         outcomes = iter(found.topics)
         answers = []
         for place, one in enumerate(self.request.resources):
@@ -189,14 +192,14 @@ class ChangeConfigsTranslation(Translation):
         return self._response(throttle_ms, tuple(answers))
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Refuse every topic; who may not change one does not hear what else is wrong."""
+        """Refuse every topic. An unauthorised caller learns nothing of other problems."""
         everyone = range(len(self.request.resources))
         self._refused = dict.fromkeys(everyone, (kafka_code(code), detail))
         return AlterTopicsResponse(())
 
 
 class ReplaceConfigsTranslation(ChangeConfigsTranslation):
-    """Sets all settings of topics: what is not named goes back to its default."""
+    """Sets all settings of topics: a setting that is not named goes back to its default."""
 
     _messages = alter_configs
     _response = alter_configs.AlterConfigsResponse

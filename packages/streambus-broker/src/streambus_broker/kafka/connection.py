@@ -2,9 +2,9 @@
 
 Rules:
 
-- Kafka's clients take each answer for that of their oldest request, whatever it says. Requests are
-  served as they come, and an answer that is ready early waits for those before it.
-- A client that sends what nobody here can read is disconnected, as Kafka does it: an error would be
+- Kafka's clients match each answer to their oldest pending request. Requests are served as they
+  come, and an answer that is ready early waits for those before it.
+- A client that sends an unreadable request is disconnected, as Kafka does it: an error would be
   read as an answer. ApiVersions alone is answered in every version.
 - Everything else is as with native clients: see `network.connection`.
 """
@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group_requests import GroupRequest
+from streambus_broker.kafka.offsets_topic import may_name_it, renamed
 from streambus_broker.kafka.parts import Refused, split
 from streambus_broker.kafka.produce import has_failed
 from streambus_broker.kafka.sasl import (
@@ -32,7 +33,7 @@ from streambus_broker.kafka.table import API_VERSIONS, SERVED, answer_versions
 from streambus_broker.kafka.topic_ids import with_names
 from streambus_broker.network.calls import Call
 from streambus_broker.network.connection import ApiStats, Connection
-from streambus_protocol import ErrorCode, ProtocolError, kafka
+from streambus_protocol import ApiKey, ErrorCode, ProtocolError, kafka
 from streambus_protocol.kafka.messages.sasl_authenticate import SaslAuthenticateRequest
 
 if TYPE_CHECKING:
@@ -44,8 +45,15 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.pipeline import Pipeline
 
+_PRODUCE_HEADS = frozenset(
+    version.to_bytes(4) for version in range(SERVED[0].version_min, SERVED[0].version_max + 1)
+)
+"""API key 0 and a version: the first bytes of a frame that may be large."""
 _ANSWERS_MAX = 100
-"""Requests of a connection under way; further ones are not read until some are answered."""
+"""Requests of a connection in flight; further ones are not read until some are answered."""
+
+_RECORD_APIS = (ApiKey.PRODUCE, ApiKey.FETCH)
+"""Their responses name only the topics of the request."""
 
 
 class KafkaCall(Call):
@@ -53,12 +61,13 @@ class KafkaCall(Call):
 
     Attributes:
         frame: The answer's frame as soon as there is one; empty where the client wants none.
-        size_bytes: Of the request.
-        client_id: What the client calls itself.
-        refusals: Puts what the rules refuse of the request into its response.
+        size_bytes: The size of the request.
+        client_id: The name that the client reports.
+        refusals: Merges the refused parts of the request into its response.
+        is_renamed: Whether the request was renamed: see `offsets_topic`.
     """
 
-    __slots__ = ("_size_bytes", "client_id", "frame", "refusals", "translation")
+    __slots__ = ("_size_bytes", "client_id", "frame", "is_renamed", "refusals", "translation")
 
     def __init__(
         self,
@@ -75,6 +84,7 @@ class KafkaCall(Call):
         self._size_bytes = size_bytes
         self.client_id = header.client_id or ""
         self.refusals: Callable[[Any], Any] | None = None
+        self.is_renamed = False
 
     @property
     def size_bytes(self) -> int:
@@ -88,7 +98,7 @@ class KafkaCall(Call):
         self.connection.server.dirty.append(self.connection)
 
     def refusal(self, code: int, detail: str) -> bytes:
-        """Build the answer that says the same of everything in the request."""
+        """Build an answer with the same error for every item of the request."""
         found = self.translation.refused(ErrorCode(code), detail)
         return self._frame(self.translation.answer(found, self.throttle_ms))
 
@@ -104,7 +114,10 @@ class KafkaCall(Call):
         if self.refusals is not None:
             response = self.refusals(response)
         if not self.translation.is_silent:
-            return kafka.encode_response(response, self.version, self.correlation_id)
+            frame = kafka.encode_response(response, self.version, self.correlation_id)
+            if self.is_renamed or (self.api not in _RECORD_APIS and may_name_it(response, frame)):
+                return kafka.encode_response(renamed(response), self.version, self.correlation_id)
+            return frame
         if has_failed(response):
             detail = "a batch without acknowledgement was refused"
             self.connection.server.close_for(self.connection, "unacknowledged", detail)
@@ -132,7 +145,7 @@ def _encode(found: Any, call: Call) -> bytes:
 
 
 class KafkaConnection(Connection):
-    """See the module. Made by the listener, one for each client."""
+    """One Kafka client's connection, created by the listener."""
 
     __slots__ = (
         "_crowded",
@@ -144,6 +157,7 @@ class KafkaConnection(Connection):
         "speaks_tokens",
     )
     offers_binding = False
+    hears_refusals = False
 
     def __init__(self, node: Node, pipeline: Pipeline, groups: KafkaGroups) -> None:
         super().__init__(node.server)
@@ -157,8 +171,10 @@ class KafkaConnection(Connection):
         self.speaks_tokens = False  # the login's messages come without headers
 
     def data_received(self, data: bytes) -> None:
-        """Decode what came, serve every whole request."""
+        """Decode the bytes, and serve every whole request."""
         self.take_note(len(data))
+        if not self.is_greeted and data[4:8] in _PRODUCE_HEADS:
+            self.greet()  # some clients ask one broker for versions, and then produce to all
         self.take(data)
         vigil = self.server.vigil
         vigil.last_ns = perf_counter_ns()
@@ -224,7 +240,7 @@ class KafkaConnection(Connection):
         return self._pipeline.stats_of("kafka_sasl_handshake")
 
     def _translate(self, frame: bytes, header: kafka.RequestHeader) -> ApiStats:
-        """Have the pipeline serve a request as a native one.
+        """Translate a request into a native request, and pass it to the pipeline.
 
         Raises:
             ProtocolError: It cannot be read, or is none that is served.
@@ -236,7 +252,9 @@ class KafkaConnection(Connection):
         if header is TOKEN_HEADER:
             request: Any = SaslAuthenticateRequest(bytes(frame))
         else:
-            request = with_names(self._node, key, version, kafka.decode_request(frame, header))
+            request = kafka.decode_request(frame, header)
+        is_renamed = may_name_it(request, frame)
+        request = with_names(self._node, key, version, renamed(request) if is_renamed else request)
         refused: Refused | RefusedError | None = None
         if self._pipeline.has_rules:
             judge = partial(self._pipeline.judge_one, self, served.translation.api)
@@ -245,10 +263,12 @@ class KafkaConnection(Connection):
             except RefusedError as error:
                 refused = error
         translation = served.translation(request, version, self._node)
+        translation.caller = self.principal
         if isinstance(translation, SaslAuthenticate):
             translation.use_mechanism(self._mechanism)
         make = TokenCall if header is TOKEN_HEADER else KafkaCall
         call = make(self, header, translation, len(frame))
+        call.is_renamed = is_renamed
         self._order.append(call)
         stats = self._pipeline.stats_of(served.name)
         try:
@@ -258,7 +278,7 @@ class KafkaConnection(Connection):
                 call.refusals = self._refusals(served, refused, version)
             if isinstance(translation, GroupRequest):
                 self._pipeline.admit(call, translation.native)
-                translation.groups = self._groups
+                translation.groups, translation.pipeline = self._groups, self._pipeline
                 found = translation.serve(call)
                 if type(found) is CoroutineType:
                     self._pipeline.find(call, found)
@@ -267,6 +287,8 @@ class KafkaConnection(Connection):
             else:
                 translation.check()
                 call.frame = self._pipeline.pass_on(call, translation.native, translation.named)
+                if call.frame is None:
+                    translation.release()
         except RefusedError as error:
             stats.errors += 1
             call.frame = call.refusal(error.code, error.detail)

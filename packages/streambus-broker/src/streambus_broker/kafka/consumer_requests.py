@@ -1,7 +1,7 @@
-"""Groups whose coordinator deals the partitions (KIP-848): `group.protocol=consumer`.
+"""Groups whose coordinator assigns the partitions (KIP-848): `group.protocol=consumer`.
 
 StreamBus's own groups work like this. So members of KIP-848 are ordinary members of them, beside
-clients of the other kind. What differs is the language: see `holdings`.
+clients of the other kind. Only the messages differ: see `holdings`.
 
 While a group has members of the older protocol, the newer ones are told to wait. So a rolling
 restart changes a group over: the last of the old members hands it to the new ones.
@@ -44,14 +44,14 @@ _CODES = {
 
 
 class _Subscription(NamedTuple):
-    """What a member is about, for the rules of the pipeline."""
+    """A member's group and topics, for authorisation."""
 
     group: str
     topics: tuple[str, ...]
 
 
 class ConsumerHeartbeat(GroupRequest):
-    """A member says that it lives, and hears what it may read."""
+    """A member's heartbeat, which is answered with its assignment."""
 
     api = ApiKey.GROUP_HEARTBEAT
 
@@ -62,7 +62,7 @@ class ConsumerHeartbeat(GroupRequest):
         self._group: KafkaGroup | None = None
 
     def serve(self, call: Any) -> Any:
-        """Answer once what the member hears is committed."""
+        """Answer once the member's assignment is committed."""
         request, epoch = self.request, self.request.member_epoch
         if request.server_assignor not in (None, *_ASSIGNORS):
             return self.failed(KafkaErrorCode.UNSUPPORTED_ASSIGNOR)
@@ -102,7 +102,7 @@ class ConsumerHeartbeat(GroupRequest):
         return None
 
     def _note(self, holding: Holding) -> None:
-        """Take in what the request says; None means that it has not changed."""
+        """Store the request's fields; None means that a field has not changed."""
         request = self.request
         if request.rebalance_timeout_ms >= 0:
             holding.rebalance_s = request.rebalance_timeout_ms / 1000
@@ -119,7 +119,7 @@ class ConsumerHeartbeat(GroupRequest):
         """The names of the topics that a member reads now.
 
         Raises:
-            PatternError: Its regular expression is none.
+            PatternError: Its regular expression is invalid.
         """
         if not holding.pattern:
             return holding.topics or (_NOTHING,)
@@ -170,23 +170,23 @@ class ConsumerHeartbeat(GroupRequest):
         )
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Say why, in words too."""
+        """Build the error response, with its message."""
         found = _CODES.get(ErrorCode(code)) or group_code(code)
         return self.failed(found)._replace(error_message=detail)
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response that says an error."""
+        """Build the response for an error."""
         return consumer_group_heartbeat.ConsumerGroupHeartbeatResponse(error_code=code)
 
 
 def epoch_of(group: Group | None) -> int:
-    """What members are told as their epoch: it rises whenever a partition changes hands."""
+    """The epoch reported to members: it rises whenever a partition changes its owner."""
     value = None if group is None else group.value
     return 1 if value is None else min(max(1, value.epoch), _EPOCH_MAX)
 
 
 class DescribeConsumerGroups(GroupRequest):
-    """Who is in groups whose coordinator deals the partitions."""
+    """Describes the groups whose coordinator assigns the partitions."""
 
     api = ApiKey.DESCRIBE_GROUPS
 
@@ -197,7 +197,13 @@ class DescribeConsumerGroups(GroupRequest):
     def serve(self, call: Any) -> Any:
         """Describe each group."""
         del call
-        groups = tuple(map(self._one, self.request.group_ids))
+        asked = self.request.include_authorized_operations
+        groups = tuple(
+            self._one(name)._replace(
+                authorized_operations=self.operations("group", name, asked=asked)
+            )
+            for name in self.request.group_ids
+        )
         return consumer_group_describe.ConsumerGroupDescribeResponse(groups=groups)
 
     def _one(self, name: str) -> consumer_group_describe.DescribedGroup:
@@ -240,7 +246,7 @@ class DescribeConsumerGroups(GroupRequest):
         )  # fmt: skip
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response that says an error of every group."""
+        """Build a response with the same error for every group."""
         kind = consumer_group_describe.DescribedGroup
         groups = tuple(kind(code, group_id=name) for name in self.request.group_ids)
         return consumer_group_describe.ConsumerGroupDescribeResponse(groups=groups)

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.kafka.offsets_topic import FETCH_BYTES_MAX, OffsetRecords
 from streambus_broker.kafka.successors import Successors
-from streambus_broker.kafka.translation import Translation, kafka_code
+from streambus_broker.kafka.translation import READ_COMMITTED, Translation, kafka_code
 from streambus_protocol import (
+    COORDINATION_TOPIC,
     ApiKey,
     BatchFlags,
     FetchPartition,
@@ -28,7 +30,6 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_protocol import ErrorCode
 
-_READ_COMMITTED = 1
 _LEADERS_FROM = 16
 _CONTROL = int(BatchFlags.CONTROL)
 
@@ -46,15 +47,18 @@ class FetchTranslation(Translation):
                 one.partition,
                 one.fetch_offset,
                 one.current_leader_epoch,
-                max(0, one.partition_max_bytes),
+                _bytes_max(topic.topic, one.partition_max_bytes),
             )
             for topic in request.topics
             for one in topic.partitions
         )
-        committed = request.isolation_level == _READ_COMMITTED
+        committed = request.isolation_level == READ_COMMITTED
+        bytes_min = max(0, request.min_bytes)
+        if bytes_min > 1 and any(topic.topic == COORDINATION_TOPIC for topic in request.topics):
+            bytes_min = 1  # under `FETCH_BYTES_MAX`, even a long backlog might not reach it
         self.native = FetchRequest(
             max(0, request.max_wait_ms),
-            max(0, request.min_bytes),
+            bytes_min,
             max(0, request.max_bytes),
             partitions,
             request.rack_id or None,
@@ -62,27 +66,34 @@ class FetchTranslation(Translation):
         )
 
     def answer(self, found: Any, throttle_ms: int) -> FetchResponse:
-        """Put what was read into the request's order."""
+        """Put the fetched records into the request's order."""
         outcomes = iter(found)
-        # What was aborted is left out already. Null says that nobody has looked for it.
+        # Aborted batches are already filtered out. Null means that they were not searched for.
         aborted = () if self.native.committed else None
         topics = []
         successors = Successors(self.node)
         for topic in self.request.topics:
             answers = []
+            offsets = OffsetRecords(self.node.state) if topic.topic == COORDINATION_TOPIC else None
             for one in topic.partitions:
                 error, _, watermark, log_start, batches, replica, next_offset = next(outcomes)
                 try:
+                    if offsets is not None:
+                        batches, next_offset = offsets.translate(batches)
                     records = _records(batches)
                     if next_offset >= 0:
                         records += _records(_skip_to(next_offset))
                 except BatchError as damage:
                     error, records = damage.code, b""
+                stable_offset = watermark
+                log = None if error else self.node.logs.get((topic.topic, one.partition))
+                if log is not None and log.transactions.matters:
+                    watermark, stable_offset = log.high_watermark, log.stable_offset
                 answer = PartitionData(
                     one.partition,
                     0,
                     watermark,
-                    watermark,
+                    stable_offset,
                     log_start,
                     aborted_transactions=aborted,
                     preferred_read_replica=replica,
@@ -107,8 +118,12 @@ class FetchTranslation(Translation):
         return [(code, detail, -1, -1, b"", -1, -1)] * len(self.native.partitions)
 
 
+def _bytes_max(topic: str, asked: int) -> int:
+    return max(0, min(asked, FETCH_BYTES_MAX) if topic == COORDINATION_TOPIC else asked)
+
+
 def _skip_to(next_offset: int) -> bytes:
-    """A batch without records for consumers: they go on behind it, and behind what was left out."""
+    """An empty batch that moves a consumer's position past omitted batches."""
     return encode_batch([b""], base_timestamp_ms=0, flags=_CONTROL, base_offset=next_offset - 1)
 
 

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.grants import may_also
-from streambus_broker.coordinators.claims import NewOffset
+from streambus_broker.coordinators.claims import Kept, keep
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group_requests import GroupRequest, NamedGroups
 from streambus_broker.kafka.groups import group_code
 from streambus_broker.kafka.membership import ClassicGroup, State
-from streambus_broker.network.calls import Later
-from streambus_protocol import NO_OFFSET, ApiKey
+from streambus_protocol import NO_OFFSET, AlterGroupRequest, ApiKey, GroupOffset
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import (
     delete_groups,
@@ -27,13 +27,13 @@ if TYPE_CHECKING:
 
 _CONSUMER = "consumer"
 _CLASSIC, _OWN = "Classic", "Consumer"
-"""Who deals the partitions: the members, or their coordinator."""
+"""The group types: either the members or their coordinator assign the partitions."""
 _DEAD = "Dead"
 _NOT_FOUND_FROM = 6
 
 
 class DescribeGroups(GroupRequest):
-    """Who is in groups."""
+    """Describes groups and their members."""
 
     api = ApiKey.DESCRIBE_GROUPS
 
@@ -44,9 +44,14 @@ class DescribeGroups(GroupRequest):
     def serve(self, call: Any) -> Any:
         """Describe each group."""
         del call
-        return describe_groups.DescribeGroupsResponse(
-            groups=tuple(map(self._one, self.request.groups))
+        asked = self.request.include_authorized_operations
+        groups = tuple(
+            self._one(name)._replace(
+                authorized_operations=self.operations("group", name, asked=asked)
+            )
+            for name in self.request.groups
         )
+        return describe_groups.DescribeGroupsResponse(groups=groups)
 
     def _one(self, name: str) -> describe_groups.DescribedGroup:
         try:
@@ -54,7 +59,7 @@ class DescribeGroups(GroupRequest):
         except RefusedError as error:
             return describe_groups.DescribedGroup(group_code(error.code), group_id=name)
         classic, native = group.classic, group.coordinator.shard.groups.get(name)
-        if native is not None and native.members:  # they deal by StreamBus's own protocol
+        if native is not None and native.members:  # members of StreamBus's own group protocol
             members = tuple(
                 describe_groups.DescribedGroupMember(member_id, one.name, one.client_id, one.host)
                 for member_id, one in native.members.items()
@@ -78,7 +83,7 @@ class DescribeGroups(GroupRequest):
         )
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response that says an error of every group."""
+        """Build a response with the same error for every group."""
         groups = tuple(
             describe_groups.DescribedGroup(code, group_id=one) for one in self.request.groups
         )
@@ -103,8 +108,9 @@ class ListGroups(GroupRequest):
         super().__init__(request, version, node)
         self.native = NamedGroups(None)
 
-    def serve(self, call: Any) -> Any:
+    async def serve(self, call: Any) -> Any:
         """List the groups that the caller may see: of both kinds, and those of offsets alone."""
+        await self.groups.coordinators.all()  # after a start, they read their logs first
         grants, caller = self.node.state.grants, call.connection.principal
         found: dict[str, list_groups.ListedGroup] = {}
         for group in self.groups.coordinators.groups():
@@ -126,7 +132,7 @@ class ListGroups(GroupRequest):
         )
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response that says an error."""
+        """Build the response for an error."""
         return list_groups.ListGroupsResponse(error_code=code)
 
 
@@ -139,66 +145,82 @@ class DeleteGroups(GroupRequest):
         super().__init__(request, version, node)
         self.native = NamedGroups(tuple(request.groups_names))
 
-    def serve(self, call: Any) -> Any:
-        """Delete each."""
-        del call
+    async def serve(self, call: Any) -> Any:
+        """Delete each; answer when that is committed."""
         results = []
         for name in self.request.groups_names:
             code = KafkaErrorCode.NONE
+            native = AlterGroupRequest(name, (), delete=True, validate_only=False)
             try:
-                group = self.groups.of(name)
-                group.coordinator.delete(name, dry_run=False)
+                await self.pipeline.carry_out(call, native, partial(self._delete, name))
             except RefusedError as error:
                 code = group_code(error.code)
             results.append(delete_groups.DeletableGroupResult(name, code))
         return delete_groups.DeleteGroupsResponse(results=tuple(results))
 
+    async def _delete(self, name: str) -> None:
+        coordinator = self.groups.of(name).coordinator
+        coordinator.delete(name, dry_run=False)
+        await coordinator.committed()
+
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response that says an error of every group."""
+        """Build a response with the same error for every group."""
         names = self.request.groups_names
         results = tuple(delete_groups.DeletableGroupResult(name, code) for name in names)
         return delete_groups.DeleteGroupsResponse(results=results)
 
 
 class DeleteOffsets(GroupRequest):
-    """Forgets offsets of a group without members."""
+    """Forgets a group's offsets of topics that none of its members reads (KIP-496)."""
 
     api = ApiKey.ALTER_GROUP
 
-    def serve(self, call: Any) -> Any:
+    async def serve(self, call: Any) -> Any:
         """Answer when they are forgotten."""
+        offsets = tuple(
+            GroupOffset(topic.name, one.partition_index, NO_OFFSET)
+            for topic in self.request.topics
+            for one in topic.partitions
+        )
+        native = AlterGroupRequest(
+            self.request.group_id, offsets, delete=False, validate_only=False
+        )
+        return await self.pipeline.carry_out(call, native, self._forget)
+
+    async def _forget(self) -> Any:
         name, topics = self.request.group_id, self.request.topics
         group = self.groups.of(name)
         known = group.coordinator.shard.groups.get(name)
         if known is None:
             return self.failed(KafkaErrorCode.GROUP_ID_NOT_FOUND)
-        there = {(claim.topic, claim.partition): key for key, claim in known.claims.items()}
-        wanted = [(topic.name, one.partition_index) for topic in topics for one in topic.partitions]
+        read = group.classic.subscribed_topics()
+        if read is None:
+            return self.failed(KafkaErrorCode.NON_EMPTY_GROUP)
+        read.update(topic for member in known.members.values() for topic in member.topics)
+        wanted = {(topic.name, one.partition_index) for topic in topics for one in topic.partitions}
         offsets = [
-            NewOffset(there[each], *each, NO_OFFSET) for each in dict.fromkeys(wanted)
-            if each in there
-        ]  # fmt: skip
-        group.coordinator.reset(name, offsets, dry_run=False)
-        later = Later(call)
-        response = offset_delete.OffsetDeleteResponse(
+            Kept(partition_id, claim.topic, claim.partition, NO_OFFSET, -1, "")
+            for partition_id, claim in known.claims.items()
+            if (claim.topic, claim.partition) in wanted and claim.topic not in read
+        ]
+        group.coordinator.store(keep(known, name, offsets, self.node.own_time_ms()))
+        refusal = KafkaErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
+        await group.coordinator.committed()
+        return offset_delete.OffsetDeleteResponse(
             topics=tuple(
                 offset_delete.OffsetDeleteResponseTopic(
                     topic.name,
                     tuple(
-                        offset_delete.OffsetDeleteResponsePartition(one.partition_index)
+                        offset_delete.OffsetDeleteResponsePartition(
+                            one.partition_index, refusal if topic.name in read else 0
+                        )
                         for one in topic.partitions
                     ),
                 )
                 for topic in topics
             )
         )
-        group.coordinator.when_committed(
-            lambda problem: later.answer(
-                self.failed(KafkaErrorCode.NOT_COORDINATOR) if problem else response
-            )
-        )
-        return None
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response that says an error."""
+        """Build the response for an error."""
         return offset_delete.OffsetDeleteResponse(error_code=code)

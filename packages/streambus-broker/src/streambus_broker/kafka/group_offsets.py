@@ -97,7 +97,7 @@ class OffsetCommit(GroupRequest):
         return None
 
     def _chosen(self, call: Any, known: Group | None) -> tuple[list[int], list[Kept]]:
-        """Give an error code for each partition, and the offsets that are to be stored."""
+        """Return an error code for each partition, and the offsets to store."""
         request = self.request
         codes: list[int] = []
         kept = []
@@ -146,7 +146,9 @@ class OffsetCommit(GroupRequest):
             busy = classic.members or (native is not None and native.members)
             return KafkaErrorCode.UNKNOWN_MEMBER_ID if busy else 0
         if native is not None and request.member_id in native.members:
-            return 0  # its coordinator knows what it reads: see `serve`
+            return 0  # its coordinator knows its partitions: see `serve`
+        if classic.is_replaced(request.member_id, request.group_instance_id):
+            return KafkaErrorCode.FENCED_INSTANCE_ID
         problem: int = classic.check(request.member_id, generation)
         if not problem:
             classic.members[request.member_id].heard_s = self.groups.now_s
@@ -191,7 +193,7 @@ class OffsetFetch(GroupRequest):
             self.native = NamedGroups(tuple(each.group_id for each in request.groups))
 
     def serve(self, call: Any) -> Any:
-        """Answer once what is known is committed."""
+        """Answer once the current state is committed."""
         if self.version < _GROUPS_FROM:
             group = self.groups.of(self.request.group_id)
             later = Later(call)

@@ -16,6 +16,7 @@ from streambus_protocol.kafka.messages import heartbeat, join_group, leave_group
 if TYPE_CHECKING:
     from streambus_broker.kafka.groups import KafkaGroups
     from streambus_broker.partitions.node import Node
+    from streambus_broker.requests.pipeline import Pipeline
     from streambus_protocol import ErrorCode
 
 _REBALANCE_FROM = 1
@@ -35,10 +36,12 @@ class GroupRequest(Translation):
 
     Attributes:
         groups: The groups of this broker; set before it is served.
+        pipeline: Authorises and audits its changes; set before it is served.
     """
 
     api = ApiKey.COMMIT_OFFSETS
     groups: KafkaGroups
+    pipeline: Pipeline
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
@@ -70,7 +73,7 @@ class GroupRequest(Translation):
 
 
 class JoinGroup(GroupRequest):
-    """A member joins, or joins anew."""
+    """A member joins or rejoins."""
 
     def serve(self, call: Any) -> Any:
         """Answer when all members have joined."""
@@ -127,6 +130,8 @@ class SyncGroup(GroupRequest):
         """Answer when the leader has dealt."""
         request = self.request
         group = self.groups.of(request.group_id)
+        if group.classic.is_replaced(request.member_id, request.group_instance_id):
+            return self.failed(KafkaErrorCode.FENCED_INSTANCE_ID)
         classic = group.classic
         if request.protocol_name not in (None, classic.protocol) and classic.protocol:
             return self.failed(KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL)
@@ -158,7 +163,7 @@ class SyncGroup(GroupRequest):
 
     def failed(self, code: KafkaErrorCode) -> Any:
         """Build the response that says an error."""
-        if code is KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS:  # a round under way is lost
+        if code is KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS:  # a round in progress is lost
             code = KafkaErrorCode.REBALANCE_IN_PROGRESS
         return sync_group.SyncGroupResponse(error_code=code)
 
@@ -167,10 +172,12 @@ class Heartbeat(GroupRequest):
     """A member says that it lives."""
 
     def serve(self, call: Any) -> Any:
-        """Tell it whether it has to join anew."""
+        """Tell the member whether it must rejoin."""
         del call
         request = self.request
         group = self.groups.of(request.group_id)
+        if group.classic.is_replaced(request.member_id, request.group_instance_id):
+            return self.failed(KafkaErrorCode.FENCED_INSTANCE_ID)
         code = group.classic.heartbeat(request.member_id, request.generation_id, self.groups.now_s)
         return heartbeat.HeartbeatResponse(error_code=code)
 

@@ -1,7 +1,7 @@
 """The groups of Kafka's clients on this broker: their members here, their offsets in the log.
 
-Offsets are those of StreamBus's own groups: whoever takes a group over, with clients of the other
-kind, goes on where it was. While a group has members of one kind, the other kind is refused.
+Offsets are those of StreamBus's own groups: clients of the other kind can take a group over and
+continue at its offsets. While a group has members of one kind, the other kind is refused.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from streambus_broker.coordinators.groups import check_name
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.holdings import Holding
 from streambus_broker.kafka.membership import ClassicGroup
+from streambus_broker.kafka.offsets_topic import other_name
 from streambus_broker.kafka.patterns import Pattern
 from streambus_broker.requests.producer_ids import ProducerIds
 from streambus_protocol import ErrorCode
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 SESSION_S = 45.0
-"""Kafka's own: its programs pause for longer than StreamBus's."""
+"""Kafka's default session timeout: its programs pause for longer than StreamBus's."""
 BROKEN_S = 6.0
 """Time to connect again: the next heartbeat does so, and waits longer after each failure."""
 _PATTERNS_MAX = 1_000
@@ -46,7 +47,7 @@ _CODES = {
 
 
 def group_code(code: int) -> KafkaErrorCode:
-    """What a refusal by a coordinator is called: most often, that another broker is it."""
+    """Kafka's code for a coordinator's refusal; NOT_COORDINATOR by default."""
     return _CODES.get(ErrorCode(code), KafkaErrorCode.NOT_COORDINATOR)
 
 
@@ -54,8 +55,8 @@ class KafkaGroup(NamedTuple):
     """A group and its coordinator.
 
     Attributes:
-        coordinator: has the offsets.
-        name: of the group.
+        coordinator: the group's coordinator, which stores the offsets.
+        name: the group's name.
         classic: its members.
     """
 
@@ -65,14 +66,14 @@ class KafkaGroup(NamedTuple):
 
 
 class KafkaGroups:
-    """See the module.
+    """Keeps the membership and the timers of Kafka clients' groups.
 
     Args:
         node: This broker.
-        coordinators: Those of this broker.
+        coordinators: This broker's coordinators.
 
     Attributes:
-        coordinators: As given.
+        coordinators: This broker's coordinators.
         producer_ids: Gives ids to producers.
     """
 
@@ -106,7 +107,7 @@ class KafkaGroups:
         """The group of this name.
 
         Raises:
-            RefusedError: Another broker coordinates it, or the name is none.
+            RefusedError: Another broker coordinates it, or the name is invalid.
         """
         check_name(name)
         coordinator = self.coordinators.of(name)
@@ -114,7 +115,7 @@ class KafkaGroups:
         return KafkaGroup(coordinator, name, classic)
 
     def _meet(self, coordinator: Coordinator) -> dict[str, ClassicGroup]:
-        """Go on with the groups that a new coordinator has found in its log."""
+        """Continue with the groups that a new coordinator has found in its log."""
         known = self._known.get(coordinator)
         if known is None:
             known = self._known[coordinator] = {}
@@ -132,11 +133,11 @@ class KafkaGroups:
                 yield from list(groups.items())
 
     def answer_later(self, answer: Callable[[str | None], None]) -> None:
-        """Answer once the next change is stored; the answer hears why that is unknown, or None."""
+        """Call back once the next change is stored: with None, or with why that is unknown."""
         self._answers.append(answer)
 
     def changed(self, group: KafkaGroup) -> None:
-        """Take note that a group has changed: store it, keep it as long as it has members."""
+        """Store a changed group, and keep it as long as it has members."""
         coordinator, name, classic = group
         known = self._known.setdefault(coordinator, {})
         answers, self._answers = self._answers, []
@@ -165,7 +166,10 @@ class KafkaGroups:
     # --- members of KIP-848 --------------------------------------------------------------------
 
     def holding(self, group: KafkaGroup, member_id: str) -> Holding:
-        """What a member holds; of one that came from another coordinator only what it reads."""
+        """A member's claims.
+
+        After a change of coordinator, these are only the partitions that it reads.
+        """
         known = self._holdings.setdefault(group.coordinator, {})
         holding = known.get((group.name, member_id))
         if holding is None:
@@ -177,13 +181,13 @@ class KafkaGroups:
         return holding
 
     def give_time(self, group: KafkaGroup, member_id: str, rebalance_s: float) -> None:
-        """A member of Kafka's has the time that its program expects."""
+        """Give a Kafka member the timeouts that its program expects."""
         presence = group.coordinator.attendance(group.name).present.get(member_id)
         if presence is not None:
             presence.patience = Patience(SESSION_S, BROKEN_S, rebalance_s)
 
     def deal_by(self, group: KafkaGroup, *, by_range: bool) -> None:
-        """Choose how the partitions of a group are dealt; the last member to ask decides."""
+        """Choose a group's assignor; the last member to ask decides."""
         attendance = group.coordinator.attendance(group.name)
         if attendance.by_range is not by_range:
             attendance.by_range, attendance.settled = by_range, False
@@ -200,10 +204,10 @@ class KafkaGroups:
         self.forget(group, member_id)
 
     def matching(self, pattern: str) -> list[str]:
-        """The topics that a regular expression stands for, without internal ones.
+        """The topics that a regular expression matches; internal ones too, as in Kafka.
 
         Raises:
-            PatternError: It is none.
+            PatternError: The pattern is invalid.
         """
         catalogue = self.coordinators.catalogue()
         known = self._patterns.get(pattern)
@@ -211,7 +215,7 @@ class KafkaGroups:
             if len(self._patterns) >= _PATTERNS_MAX:
                 self._patterns.clear()
             matches = Pattern(pattern).matches
-            found = [name for name in catalogue.topics if name[:2] != "__" and matches(name)]
+            found = [name for name in catalogue.topics if matches(other_name(name))]
             known = self._patterns[pattern] = (catalogue, found)
         return known[1]
 
@@ -227,7 +231,7 @@ class KafkaGroups:
         self.changed(group)
 
     def _store_round(self, group: KafkaGroup) -> None:
-        """Store who is in a group now, unless that is known.
+        """Store the group's current generation, if it has changed.
 
         Raises:
             RefusedError: It could not be stored.

@@ -1,8 +1,10 @@
-"""What a member of KIP-848 holds, as its coordinator knows it. Pure.
+"""The partitions of a member under KIP-848 (server-side assignment), as its coordinator sees them.
+
+Pure.
 
 Such a member speaks of partitions, and StreamBus's own groups of claims: each ownership has its own
-epoch. The broker keeps a member's claims for it, so that both kinds of client are members of
-the same groups. A successor of the coordinator begins without them, and learns them anew.
+epoch. The broker keeps a member's claims for it, so that both kinds of client are members of the
+same groups. A successor of the coordinator begins without them, and learns them again.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ Partition = tuple[str, int]
 
 
 class Epochs(NamedTuple):
-    """What a heartbeat says of claims: see `GroupHeartbeatRequest`."""
+    """The claims that a heartbeat reports: see `GroupHeartbeatRequest`."""
 
     held: tuple[int, ...]
     returning: tuple[int, ...]
@@ -50,13 +52,13 @@ class Holding:
         self._told: frozenset[Partition] | None = None
 
     def begin(self) -> None:
-        """It joins, or joins again: it holds nothing."""
+        """Drop all claims: the member joins or rejoins."""
         self._claims.clear()
         self._asked.clear()
         self._told = None
 
     def epochs(self, owned: Collection[Partition] | None) -> Epochs:
-        """Translate what it owns; None: the same as last time.
+        """Translate the member's partitions into claim epochs; None means unchanged.
 
         It gives a claim back when it was asked to, and does not name the partition any more.
         """
@@ -71,9 +73,9 @@ class Holding:
     def learn(
         self, answer: GroupHeartbeatResponse, *, wants_all: bool
     ) -> frozenset[Partition] | None:
-        """Take in what its group says; give the partitions that it may read from now on.
+        """Apply the coordinator's answer; return the partitions that the member may now read.
 
-        None where they are those that it was told last, unless it ``wants_all``.
+        Returns None if the assignment is unchanged, unless the member ``wants_all``.
         """
         for claim in answer.gained:
             self._claims[claim.epoch] = (claim.topic, claim.partition)

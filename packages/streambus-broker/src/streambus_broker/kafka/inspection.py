@@ -1,7 +1,7 @@
-"""What consoles ask about topics and disks.
+"""Requests with which Kafka's consoles inspect topics and disks.
 
 DescribeTopicPartitions gives topics in pages, DescribeLogDirs the size of each replica, and
-ListConfigResources the names of what has settings.
+ListConfigResources the names of the resources that have settings.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from streambus_broker.kafka.translation import Translation, kafka_code
 from streambus_protocol import ApiKey, ErrorCode, MetadataRequest
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import (
+    alter_replica_log_dirs,
     describe_log_dirs,
     describe_topic_partitions,
     list_config_resources,
@@ -65,6 +66,7 @@ class DescribeTopicPartitions(Translation):
                 describe_topic_partitions.DescribeTopicPartitionsResponseTopic(
                     topic.error_code, topic.name, topic.topic_id, topic.is_internal,
                     tuple(_partition(row) for row in rows),
+                    self.operations("topic", topic.name or "", asked=not topic.error_code),
                 )
             )  # fmt: skip
             if begins + len(rows) < len(topic.partitions):
@@ -89,7 +91,7 @@ def _partition(
 
 
 class DescribeLogDirs(GroupRequest):
-    """What this broker holds, and how much room is left for it."""
+    """This broker's replicas and its free disk space."""
 
     api = ApiKey.DESCRIBE_REPLICAS
 
@@ -116,8 +118,37 @@ class DescribeLogDirs(GroupRequest):
         return describe_log_dirs.DescribeLogDirsResponse(results=(result,))
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response that says an error."""
+        """Build the response for an error."""
         return describe_log_dirs.DescribeLogDirsResponse(error_code=code)
+
+
+class AlterReplicaLogDirs(GroupRequest):
+    """Moves replicas between directories. A broker has one, so every other target is an error."""
+
+    api = ApiKey.DESCRIBE_REPLICAS
+
+    def serve(self, call: Any) -> Any:
+        """Confirm each replica that is where it is wanted."""
+        del call
+        return self.failed(KafkaErrorCode.NONE)
+
+    def _outcome(self, path: str, topic: str, partition: int) -> KafkaErrorCode:
+        if Path(path) != Path(self.node.config.data_dir).absolute():
+            return KafkaErrorCode.LOG_DIR_NOT_FOUND
+        is_here = (topic, partition) in self.node.logs
+        return KafkaErrorCode.NONE if is_here else KafkaErrorCode.REPLICA_NOT_AVAILABLE
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Build the response with this error for every replica, or with its own outcome."""
+        row = alter_replica_log_dirs.AlterReplicaLogDirPartitionResult
+        results = tuple(
+            alter_replica_log_dirs.AlterReplicaLogDirTopicResult(
+                name, tuple(row(one, code or self._outcome(path, name, one)) for one in numbers)
+            )
+            for path, topics in self.request.dirs
+            for name, numbers in topics
+        )
+        return alter_replica_log_dirs.AlterReplicaLogDirsResponse(0, results)
 
 
 class ListConfigResources(Translation):

@@ -1,4 +1,4 @@
-"""The classic group protocol of Kafka: who is in a group, and when its partitions are dealt anew.
+"""Kafka's classic group protocol: membership and rebalances.
 
 The broker only counts members and passes bytes on: one member, the leader, deals the partitions. So
 groups of any kind work, also those of Connect and of schema registries. A group goes round::
@@ -7,13 +7,14 @@ groups of any kind work, also those of Connect and of schema registries. A group
 
 Everything here is pure: time comes in, answers leave through the functions that requests bring.
 Each whole round is kept in the coordination log (`last_round`). So members of a stable group notice
-nothing when their coordinator changes: their heartbeats go on at the next one.
+nothing when their coordinator changes: their heartbeats continue at the next one.
 
 Source: KIP-62 (session and rebalance timeouts), KIP-345 (static members), KIP-394 (member ids).
 """
 
 from __future__ import annotations
 
+import struct
 from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple, Self
 
@@ -30,7 +31,7 @@ MEMBERS_MAX = 10_000
 
 
 class State(StrEnum):
-    """What a group is at; the names are those that Kafka's tools show."""
+    """A group's state, under the names that Kafka's tools show."""
 
     EMPTY = "Empty"
     PREPARING = "PreparingRebalance"
@@ -43,7 +44,7 @@ class Joined(NamedTuple):
 
     Attributes:
         error: 0, or why not.
-        member_id: its id, also where it is to ask again with it.
+        member_id: the member's id, even if it must repeat the request with that id.
         generation: number of this round; -1 with an error.
         protocol: the way of dealing that all members know.
         leader: who deals.
@@ -66,16 +67,16 @@ class Synced(NamedTuple):
 
 
 class Joining(NamedTuple):
-    """What a member says of itself when it joins.
+    """The fields of a member's request to join.
 
     Attributes:
         member_id: empty the first time.
         name: a fixed name (``group.instance.id``), or None.
-        client_id: what the client calls itself.
+        client_id: the name that the client reports.
         host: where it comes from.
         session_s: silence after which it counts as dead.
-        rebalance_s: how long the others wait for it when partitions are dealt anew.
-        kind: what the group is for, such as "consumer".
+        rebalance_s: how long a rebalance waits for this member.
+        kind: the group's protocol type, such as "consumer".
         protocols: ways of dealing that it knows, with its metadata for each; the best first.
     """
 
@@ -90,7 +91,7 @@ class Joining(NamedTuple):
 
 
 class Member:
-    """A member: what it said, when it was heard of last, and the requests that it waits for."""
+    """A member: its request to join, its last contact, and its pending requests."""
 
     def __init__(self, said: Joining, now_s: float) -> None:
         self.said = said
@@ -100,7 +101,7 @@ class Member:
         self.syncs: Callable[[Synced], None] | None = None
 
     def dies_at(self) -> float:
-        """When it counts as dead; whoever waits for an answer lives."""
+        """When the member expires; it does not expire while it waits for an answer."""
         waits = self.joins is not None or self.syncs is not None
         return float("inf") if waits else self.heard_s + self.said.session_s
 
@@ -109,13 +110,13 @@ class ClassicGroup:
     """One group.
 
     Attributes:
-        state: what it is at.
-        kind: what its members do; empty before the first.
+        state: the group's state.
+        kind: the members' protocol type; empty before the first member joins.
         generation: number of the last round.
         protocol: the chosen way of dealing.
         leader: the member that deals.
         members: by id.
-        has_news: whether the last round is another one than what was kept.
+        has_news: whether the last round differs from the stored round.
     """
 
     def __init__(self) -> None:
@@ -132,7 +133,7 @@ class ClassicGroup:
 
     @classmethod
     def restored(cls, kind: str, last: ClassicValue, now_s: float) -> Self:
-        """Go on after the last round that was kept; each member has its whole session again."""
+        """Continue after the last round that was kept; each member has its whole session again."""
         group = cls()
         group.state, group.kind = State.STABLE, kind
         group.generation, group.protocol, group.leader, members = last
@@ -146,7 +147,7 @@ class ClassicGroup:
         return group
 
     def last_round(self) -> ClassicValue | None:
-        """What a successor needs to go on; None where nobody is left."""
+        """The state that the next coordinator needs; None if the group is empty."""
         members = tuple(
             ClassicMember(
                 member_id,
@@ -178,12 +179,12 @@ class ClassicGroup:
         """Take a member in; it is answered when all have joined.
 
         Args:
-            said: what it says of itself.
+            said: the member's request to join.
             now_s: the time.
             answer: called once.
-            new_id: an id that nobody has, for a new member.
-            asks_twice: whether a new member is told its id first, and joins with it (KIP-394): so
-                one that never reads its answer leaves no ghost.
+            new_id: an unused id, for a new member.
+            asks_twice: whether a new member first gets its id, and then joins with it (KIP-394). A
+                client that never reads the answer then leaves no ghost member.
         """
         member_id = said.member_id
         problem = self._problem(said)
@@ -252,7 +253,7 @@ class ClassicGroup:
                 self._answer_syncs(0, now_s)
 
     def heartbeat(self, member_id: str, generation: int, now_s: float) -> int:
-        """Hear that a member lives; tell it whether it has to join anew."""
+        """Record a member's heartbeat; tell it whether it must rejoin."""
         problem = self.check(member_id, generation)
         if problem:
             return problem
@@ -268,6 +269,30 @@ class ClassicGroup:
         if found in self.members:
             self._remove([found], now_s)
         return 0
+
+    def subscribed_topics(self) -> set[str] | None:
+        """The topics that the members read; None where they are no ordinary consumers."""
+        if self.members and self.kind != "consumer":
+            return None
+        topics = set()
+        try:
+            for member in self.members.values():
+                # Every version of a subscription begins with its number, and the topics.
+                metadata, at = bytes(next(iter(member.said.protocols.values()))), 6
+                for _ in range(struct.unpack_from(">2xI", metadata)[0]):
+                    (size,) = struct.unpack_from(">H", metadata, at)
+                    at += 2 + size
+                    topics.add(metadata[at - size : at].decode())
+        except (struct.error, UnicodeDecodeError):
+            return None
+        return topics
+
+    def is_replaced(self, member_id: str, name: str | None) -> bool:
+        """Whether another member has taken over this fixed name (KIP-345).
+
+        The replaced member must stop. If it joined again, the two would replace each other forever.
+        """
+        return member_id not in self.members and self._named(name) is not None
 
     def check(self, member_id: str, generation: int) -> int:
         """Say why a member may not speak for this generation; 0 where it may."""
@@ -285,7 +310,7 @@ class ClassicGroup:
         return min([*times, *self._invited.values()], default=float("inf"))
 
     def tick(self, now_s: float) -> None:
-        """Let go of who is silent, and go on without those that do not join in time."""
+        """Remove members that are silent or do not rejoin in time."""
         self._invited = {each: until for each, until in self._invited.items() if until > now_s}
         silent = [each for each, member in self.members.items() if member.dies_at() <= now_s]
         if silent:
@@ -342,7 +367,8 @@ class ClassicGroup:
             self.leader = new_id
         if self.state is State.STABLE and old.said.protocols == said.protocols:
             self.has_news = True
-            # Nothing is dealt anew. It is told of another leader, so that it only asks.
+            # No rebalance is needed. The answer names another leader, so that the member only
+            # fetches its assignment.
             answer(Joined(0, new_id, self.generation, self.protocol, old_id))
             return
         member.joins = answer
@@ -366,7 +392,8 @@ class ClassicGroup:
         if self.state is not State.PREPARING:
             return
         missing = [each for each, member in self.members.items() if member.joins is None]
-        if now_s < self._deadline_s and (missing or self._waits_for_more or self._invited):
+        # Nobody waits for an id that was only given out: it may never be used (librdkafka#5570).
+        if now_s < self._deadline_s and (missing or self._waits_for_more):
             return
         for member_id in missing:
             del self.members[member_id]

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 def _reachable(node: Node) -> Iterator[BrokerRecord]:
-    """The living brokers that listen for Kafka's clients."""
+    """The live brokers that listen for Kafka's clients."""
     for broker in node.state.brokers.values():
         if broker.kafka_port and not broker.fenced:
             yield broker
@@ -44,20 +44,17 @@ class MetadataTranslation(Translation):
         if request.topics is None or (version == 0 and not request.topics):
             self.native = MetadataRequest(None)
             return
-        known = node.state.topics
         by_id = names_by_id(node)
         for topic in request.topics:
             name = topic.name or by_id.get(topic.topic_id)
             self._names.append((name, topic.topic_id))
-        # A native request creates what is missing, where the broker is set to; this one may not.
         wanted = [name for name, _ in self._names if name is not None]
         self.named = MetadataRequest(tuple(wanted))
-        if not request.allow_auto_topic_creation:
-            wanted = [name for name in wanted if name in known]
-        self.native = MetadataRequest(tuple(dict.fromkeys(wanted)))
+        create = request.allow_auto_topic_creation
+        self.native = MetadataRequest(tuple(dict.fromkeys(wanted)), create)
 
     def answer(self, found: Any, throttle_ms: int) -> metadata.MetadataResponse:
-        """Say who leads what, and where the brokers listen for Kafka's clients."""
+        """Report the partitions' leaders, and the brokers' addresses for Kafka's clients."""
         brokers = {one.broker_id: one for one in _reachable(self.node)}
         topics = {one.name: one for one in found.topics}
         if self.native.topics is None:
@@ -78,8 +75,9 @@ class MetadataTranslation(Translation):
                 for one in brokers.values()
             ),
             found.cluster_id,
-            self.node.config.node_id,  # every broker takes what Kafka's clients ask a controller
+            self.node.config.node_id,  # every broker serves the requests meant for a controller
             tuple(answers),
+            self.operations("cluster", asked=self.request.include_cluster_authorized_operations),
         )
 
     def _topic(self, topic: TopicInfo, reachable: set[int]) -> metadata.MetadataResponseTopic:
@@ -104,12 +102,17 @@ class MetadataTranslation(Translation):
             topic.topic_id or NO_ID,
             is_internal=topic.name == COORDINATION_TOPIC,  # patterns pass over it
             partitions=tuple(partitions),
+            topic_authorized_operations=self.operations(
+                "topic",
+                topic.name,
+                asked=self.request.include_topic_authorized_operations and not code,
+            ),
         )
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Say the error of every topic; the brokers' addresses stay true.
+        """Give every topic the error; the brokers' addresses stay true.
 
-        Who may not see a topic does not learn its name by its id, nor whether it exists.
+        A caller that may not see a topic does not learn its name by its id, nor whether it exists.
         """
         del detail
         if code is ErrorCode.NOT_ALLOWED:
@@ -119,7 +122,7 @@ class MetadataTranslation(Translation):
 
 
 def _unknown(name: str) -> KafkaErrorCode:
-    """Say whether a topic may still come; producers give up at once where it cannot."""
+    """Report whether a topic may still come; producers give up at once where it cannot."""
     try:
         check_topic_name(name)
     except RefusedError as error:
@@ -156,6 +159,9 @@ class DescribeClusterTranslation(Translation):
             cluster_id=found.cluster_id,
             controller_id=self.node.config.node_id,
             brokers=brokers,
+            cluster_authorized_operations=self.operations(
+                "cluster", asked=self.request.include_cluster_authorized_operations
+            ),
         )
 
     def refused(self, code: ErrorCode, detail: str) -> Any:

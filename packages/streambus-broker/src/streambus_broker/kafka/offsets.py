@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.kafka.translation import Translation, kafka_code
+from streambus_broker.kafka.translation import READ_COMMITTED, Translation, kafka_code
 from streambus_protocol import (
     ApiKey,
     EpochEndOffset,
@@ -31,7 +31,7 @@ _ELSEWHERE = (-5, -6)
 class ListOffsetsTranslation(Translation):
     """Offsets by time. The special times have the same numbers for both.
 
-    Newer ones ask what lies in another store (KIP-405): everything is local here.
+    Newer ones ask about tiered storage (KIP-405): everything is local here.
     """
 
     api = ApiKey.LIST_OFFSETS
@@ -47,7 +47,8 @@ class ListOffsetsTranslation(Translation):
                 )
                 for topic in request.topics
                 for one in topic.partitions
-            )
+            ),
+            committed=request.isolation_level == READ_COMMITTED,
         )
 
     def answer(self, found: Any, throttle_ms: int) -> list_offsets.ListOffsetsResponse:

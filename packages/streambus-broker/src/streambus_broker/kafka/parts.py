@@ -1,7 +1,7 @@
-"""What the rules say of each topic, group or broker that a Kafka client's request names.
+"""Access checks for each topic, group or broker that a Kafka client's request names.
 
 A native request is refused as a whole. Kafka answers for each part: a producer that may write to
-one of two topics does so, and hears of the other one only.
+one of two topics does so, and gets an error only for the other.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Parts(NamedTuple):
     Attributes:
         asked: The field of the request.
         answered: The field of the response; it has an item for each of the request's.
-        resource: What an item of the request is about.
+        resource: Returns the resource that an item of the request names.
     """
 
     asked: str
@@ -65,7 +65,7 @@ class Refused(NamedTuple):
 def split(
     key: int, request: Any, state: ClusterState, judge: Callable[[Resource], RefusedError | None]
 ) -> tuple[Any, Refused | None]:
-    """Divide a request into what may be served and what is refused.
+    """Split a request into its allowed and its refused parts.
 
     Args:
         key: Kafka's number of the API.
@@ -104,7 +104,7 @@ def _topic(item: Any, _: ClusterState) -> Resource:
 
 
 def _identified(item: Any, state: ClusterState) -> Resource:
-    """A topic by its name or its id; one that is unknown is nobody's."""
+    """A topic by its name or its id; an unknown id names no topic."""
     name = item.name
     if not name:
         known = (each.name for each in state.topics.values() if each.topic_id == item.topic_id)
@@ -140,6 +140,7 @@ _PARTS: dict[int, tuple[Parts, ...]] = {
     33: (Parts("resources", "responses", _setting),),
     37: (Parts("topics", "results", _topic),),
     42: (Parts("groups_names", "results", _group),),
+    61: (Parts("topics", "topics", _topic),),
     69: (Parts("group_ids", "groups", _group),),
     75: (Parts("topics", "topics", _topic),),
     44: (Parts("resources", "responses", _setting),),

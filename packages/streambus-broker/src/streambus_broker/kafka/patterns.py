@@ -1,8 +1,8 @@
 r"""Regular expressions that cannot be made to take long: clients send them for their topics.
 
-Python's own go back and try again, for hours where somebody has written one with bad intent. These
-follow all ways at once, so a name costs its length times the size of the pattern at most (Thompson
-1968). They know what RE2 knows of plain text: ``. [] [^] \d \w \s ( ) (?: ) | * + ? {m,n} ^ $``.
+Python's own backtrack, for hours on a malicious pattern. These follow all ways at once, so a name
+costs its length times the size of the pattern at most (Thompson 1968). They support RE2's syntax
+for plain text: ``. [] [^] \d \w \s ( ) (?: ) | * + ? {m,n} ^ $``.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _CLASSES = {"d": _DIGITS, "w": _WORD, "s": frozenset(" \t\n\r\f\v")}
 
 
 class PatternError(ValueError):
-    """The text is no pattern, or one that is too large."""
+    """The text is not a valid pattern, or the pattern is too large."""
 
 
 class _Characters(NamedTuple):
@@ -33,14 +33,14 @@ class _Characters(NamedTuple):
 
 
 class _Fork(NamedTuple):
-    """Go on at both places; distances from here."""
+    """Continue at both places; distances from here."""
 
     first: int
     second: int
 
 
 class _Edge(NamedTuple):
-    """Go on at the beginning of the text, or at its end."""
+    """Continue at the beginning of the text, or at its end."""
 
     at_end: bool
 
@@ -56,7 +56,7 @@ class Pattern:
         text: The regular expression.
 
     Raises:
-        PatternError: See there.
+        PatternError: The text is not a valid pattern, or the pattern is too large.
     """
 
     def __init__(self, text: str) -> None:

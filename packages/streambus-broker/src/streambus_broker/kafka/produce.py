@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
 
+from streambus_broker.errors import RefusedError
+from streambus_broker.kafka.first_batches import FirstBatches, Stream
 from streambus_broker.kafka.successors import Successors
 from streambus_broker.kafka.translation import Translation, kafka_code
 from streambus_protocol import (
@@ -17,6 +20,7 @@ from streambus_protocol import (
 from streambus_protocol.errors import BatchError, UnsupportedBatchError
 from streambus_protocol.kafka import (
     KafkaErrorCode,
+    check_produced_records,
     decode_record_batch,
     kafka_code_of,
     read_record_batch_header,
@@ -33,13 +37,16 @@ from streambus_protocol.kafka.messages.produce import (
 
 if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
+    from streambus_protocol.kafka import RecordBatchHeader
 
 _LEADERS_FROM = 10
-_EXPANSION_MAX = 4  # as for native batches: consumers take memory for what a batch expands to
+_TRANSACTIONS_V2_FROM = 12
+_FIRST_BATCHES: WeakKeyDictionary[Node, FirstBatches] = WeakKeyDictionary()
+_EXPANSION_MAX = 4  # as for native batches: consumers allocate the decompressed size
 
 
 class ProduceTranslation(Translation):
-    """A produce request. A batch that is no batch is refused here, the others go on."""
+    """A produce request. A batch that is no batch is refused here, the others continue."""
 
     api = ApiKey.PRODUCE
 
@@ -47,6 +54,7 @@ class ProduceTranslation(Translation):
         super().__init__(request, version, node)
         self.is_silent = request.acks == ACKS_NONE
         self._refused: dict[tuple[int, int], tuple[KafkaErrorCode, str]] = {}
+        self._firsts: dict[tuple[str, int], Stream] = {}
         partitions = []
         for place, topic in enumerate(request.topic_data):
             for number, data in enumerate(topic.partition_data):
@@ -56,32 +64,68 @@ class ProduceTranslation(Translation):
                     unknown = isinstance(error, UnsupportedBatchError)
                     code = KafkaErrorCode.INVALID_RECORD if unknown else kafka_code_of(error.code)
                     self._refused[place, number] = (code, str(error))
+                except RefusedError as error:
+                    self._refused[place, number] = (kafka_code(error.code), error.detail)
                 else:
                     partitions.append(ProducePartition(topic.name, data.partition_index, batch))
-        # Whoever asks for no answer hears of a failure by the end of the connection.
+        # A producer with acks=0 learns of a failure when the connection closes.
         acks = ACKS_LEADER if self.is_silent else request.acks
         self.native = ProduceRequest(acks, max(0, request.timeout_ms), tuple(partitions))
-        if self._refused:  # what is wrong with a batch is only told to those who may write
+        if self._refused:  # only authorised producers learn why a batch is invalid
             named = tuple(ProducePartition(topic.name, 0, b"") for topic in request.topic_data)
             self.named = self.native._replace(partitions=named)
 
     def _stored(self, topic: str, partition: int, records: memoryview | None) -> bytes:
-        """Check what was sent for a partition, and put StreamBus's header before it.
+        """Validate a partition's batch, and prepend StreamBus's header.
 
         Raises:
             BatchError: It is not exactly one good batch.
+            RefusedError: It would overtake its producer's first batch.
         """
         if not records:
             raise UnsupportedBatchError("a partition without a batch")
-        if read_record_batch_header(records).size != len(records):
+        header = read_record_batch_header(records)
+        if header.size != len(records):
             raise UnsupportedBatchError("a partition takes one batch from each request")
         stored = wrap_record_batch(records)
-        if self.node.config.kafka_check_records:
-            log = self.node.logs.get((topic, partition))
-            if log is not None:
-                limit = _EXPANSION_MAX * log.settings.max_message_bytes
-                decode_record_batch(records, decompressed_bytes_max=limit, verify=False)
+        log = self.node.logs.get((topic, partition))
+        if log is not None and self.node.config.kafka_check_records:
+            limit = _EXPANSION_MAX * log.settings.max_message_bytes
+            check_produced_records(records, decompressed_bytes_max=limit)
+        producer_id = header.producer_id
+        if producer_id >= 0 and (log is None or log.producers.epoch_of(producer_id) < 0):
+            stream = Stream(topic, partition, producer_id, header.producer_epoch)
+            self._check_unknown(stream, header, leads=log is not None and log.leads)
         return stored
+
+    def _check_unknown(self, stream: Stream, header: RecordBatchHeader, *, leads: bool) -> None:
+        """Judge a batch of a producer that the partition does not know; see `first_batches`.
+
+        Raises:
+            RefusedError: The producer's first batch is still missing.
+        """
+        firsts = _FIRST_BATCHES.setdefault(self.node, FirstBatches())
+        is_v2 = self.version >= _TRANSACTIONS_V2_FROM and self.request.transactional_id
+        if header.base_sequence == 0:
+            firsts.arrived(stream)
+            self._firsts[stream.topic, stream.partition] = stream
+        elif leads and (is_v2 or stream in firsts):
+            detail = f"producer {stream.producer_id} has to send sequence number 0 first"
+            raise RefusedError(ErrorCode.OUT_OF_ORDER_SEQUENCE, detail)
+
+    def release(self) -> None:
+        """Drop the batches: a producer may have a hundred requests waiting for the disk."""
+
+        def kept(topic: str, data: Any) -> Any:
+            log = self.node.logs.get((topic, data.partition_index))
+            may_lack_keys = log is not None and "compact" in log.settings.cleanup_policy
+            return data if may_lack_keys else data._replace(records=None)
+
+        topics = tuple(
+            topic._replace(partition_data=[kept(topic.name, one) for one in topic.partition_data])
+            for topic in self.request.topic_data
+        )
+        self.request, self.native = self.request._replace(topic_data=topics), None
 
     def answer(self, found: Any, throttle_ms: int) -> ProduceResponse:
         """Put the outcomes into the request's order."""
@@ -100,13 +144,16 @@ class ProduceTranslation(Translation):
                 if error:
                     code = kafka_code(error) if topic.name else KafkaErrorCode.UNKNOWN_TOPIC_ID
                     failed = _failed(data.partition_index, code, detail)
-                    if error == ErrorCode.MISSING_KEY:
+                    if error == ErrorCode.MISSING_KEY and data.records:
                         failed = failed._replace(record_errors=_without_key(data.records))
                     leader = successors.of(topic.name, data.partition_index, code)
                     if leader is not None and self.version >= _LEADERS_FROM:
                         failed = failed._replace(current_leader=LeaderIdAndEpoch(*leader))
                     answers.append(failed)
                 else:
+                    first = self._firsts.get((topic.name, data.partition_index))
+                    if first is not None:
+                        _FIRST_BATCHES[self.node].stored(first)
                     answers.append(
                         PartitionProduceResponse(
                             data.partition_index, 0, base_offset, append_time_ms, log_start
@@ -121,7 +168,7 @@ class ProduceTranslation(Translation):
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
         """Refuse every batch."""
-        count = len(self.native.partitions) + len(self._refused)
+        count = sum(len(topic.partition_data) for topic in self.request.topic_data)
         self._refused.clear()
         return [(code, detail, -1, -1, -1)] * count
 

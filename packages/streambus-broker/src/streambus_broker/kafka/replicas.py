@@ -1,6 +1,6 @@
 """Moves replicas and leaders: the APIs for reassignments and elections.
 
-What names a partition that does not exist, or asks for what makes no sense, is refused by itself.
+An item that names a partition that does not exist, or is otherwise invalid, is refused by itself.
 The rest of a request is one change of the cluster: all or none of it.
 """
 
@@ -82,7 +82,7 @@ class AlterReassignments(Translation):
         return None
 
     def answer(self, found: ReassignResponse, throttle_ms: int) -> Any:
-        """Say what became of each partition."""
+        """Report the outcome for each partition."""
         code = kafka_code(found.error)
         detail = found.detail if found.error else None
         return alter_partition_reassignments.AlterPartitionReassignmentsResponse(
@@ -148,12 +148,12 @@ class ListReassignments(GroupRequest):
                 )
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response that says an error."""
+        """Build the response for an error."""
         return list_partition_reassignments.ListPartitionReassignmentsResponse(error_code=code)
 
 
 class ElectLeaders(Translation):
-    """Gives partitions back to their preferred leaders, or has anybody lead who lives."""
+    """Elects the preferred leaders or, if unclean, any live replica."""
 
     api = ApiKey.ELECT_LEADERS
 
@@ -193,8 +193,10 @@ class ElectLeaders(Translation):
             code, detail = self._outcome(topic, partition, found)
             result = elect_leaders.PartitionResult(partition, code, detail)
             topics.setdefault(topic, []).append(result)
+        is_denied = found.error == ErrorCode.NOT_ALLOWED
         return elect_leaders.ElectLeadersResponse(
             throttle_ms,
+            KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED if is_denied and self.version else 0,
             replica_election_results=tuple(
                 elect_leaders.ReplicaElectionResult(topic, tuple(results))
                 for topic, results in topics.items()
@@ -220,4 +222,6 @@ class ElectLeaders(Translation):
     def refused(self, code: ErrorCode, detail: str) -> ElectLeadersResponse:
         """Refuse every election."""
         self._needless.clear()
+        if code is ErrorCode.NOT_ALLOWED and self.request.topic_partitions is None:
+            self._asked = []  # the caller has not named these topics, and may not see them
         return ElectLeadersResponse(code, detail, 0, ())

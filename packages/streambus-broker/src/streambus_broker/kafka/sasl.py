@@ -59,5 +59,5 @@ def choose(connection: Connection, mechanism: str) -> SaslHandshakeResponse:
 
 
 def is_login(api_key: int) -> bool:
-    """Whether an API is for those who have not logged in yet."""
+    """Whether an API is for clients that have not logged in yet."""
     return api_key in (SASL_HANDSHAKE, SASL_AUTHENTICATE)

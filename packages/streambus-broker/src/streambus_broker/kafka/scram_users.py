@@ -1,11 +1,12 @@
 """Users with passwords, as Kafka's tools show and change them (KIP-554).
 
-A user has one password here. What a request says of one mechanism replaces what was kept for the
-others, so that no old password stays good beside a new one. Grants stay where a password goes.
+A user has one password here. A credential for one mechanism replaces those for the others, so that
+no old password stays good beside a new one. Grants stay where a password goes.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.commands import SetPassword
@@ -61,7 +62,7 @@ class DescribeScramUsers(GroupRequest):
         return DescribeUserScramCredentialsResponse(0, 0, None, tuple(results))
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Say the error of the request as a whole."""
+        """Build the error response for the whole request."""
         return DescribeUserScramCredentialsResponse(error_code=code)
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
@@ -70,7 +71,7 @@ class DescribeScramUsers(GroupRequest):
 
 
 class AlterScramUsers(GroupRequest):
-    """New passwords, and passwords that go."""
+    """Sets and deletes passwords."""
 
     api = ApiKey.ALTER_USER
 
@@ -84,12 +85,12 @@ class AlterScramUsers(GroupRequest):
 
     async def serve(self, call: Any) -> Any:
         """Change one user after the other; each has a result of its own."""
-        del call
         results = []
         for name in self._names:
             code, text = KafkaErrorCode.NONE, None
+            native = AlterUserRequest("password", name, ())
             try:
-                await self._change(name)
+                await self.pipeline.carry_out(call, native, partial(self._change, name))
             except RefusedError as error:
                 code, text = _code(error.code), error.detail
             except UncertainError as error:
@@ -98,7 +99,7 @@ class AlterScramUsers(GroupRequest):
         return AlterUserScramCredentialsResponse(0, tuple(results))
 
     async def _change(self, name: str) -> None:
-        """Propose what the request says of a user.
+        """Propose the requested change of a user.
 
         Raises:
             RefusedError: A mechanism is unknown, or the metadata says no.
@@ -130,7 +131,7 @@ class AlterScramUsers(GroupRequest):
         await self.node.propose(SetPassword(name, is_new, keys, secret))
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Say the error of every user."""
+        """Give every user the same error."""
         results = tuple(AlterUserScramCredentialsResult(name, code, None) for name in self._names)
         return AlterUserScramCredentialsResponse(0, results)
 

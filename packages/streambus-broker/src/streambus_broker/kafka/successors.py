@@ -1,4 +1,4 @@
-"""Who leads a partition instead of this broker: clients need not ask for it then (KIP-951)."""
+"""Names a partition's new leader in responses, which saves clients a lookup (KIP-951)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Successors:
         node: This broker.
 
     Attributes:
-        endpoints: Where they are.
+        endpoints: The addresses of those leaders.
     """
 
     def __init__(self, node: Node) -> None:

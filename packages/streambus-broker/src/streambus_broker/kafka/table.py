@@ -1,7 +1,7 @@
 """Which of Kafka's APIs are served, and in which versions.
 
-What is offered is what clients need, not all that the codec knows: a version brings duties with it
-(topic ids, transactions of KIP-890), and clients take the highest one on offer.
+The listener offers the versions that clients need, not all that the codec knows. Clients take the
+highest version on offer, and each version brings duties (topic ids, transactions of KIP-890).
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from streambus_broker.kafka.group_admin import (
 from streambus_broker.kafka.group_offsets import FindCoordinator, OffsetCommit, OffsetFetch
 from streambus_broker.kafka.group_requests import Heartbeat, JoinGroup, LeaveGroup, SyncGroup
 from streambus_broker.kafka.inspection import (
+    AlterReplicaLogDirs,
     DescribeLogDirs,
     DescribeTopicPartitions,
     ListConfigResources,
@@ -33,6 +34,7 @@ from streambus_broker.kafka.inspection import (
 from streambus_broker.kafka.metadata import DescribeClusterTranslation, MetadataTranslation
 from streambus_broker.kafka.offsets import EpochEndsTranslation, ListOffsetsTranslation
 from streambus_broker.kafka.produce import ProduceTranslation
+from streambus_broker.kafka.quorum import DescribeQuorum
 from streambus_broker.kafka.replicas import AlterReassignments, ElectLeaders, ListReassignments
 from streambus_broker.kafka.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE, SaslAuthenticate
 from streambus_broker.kafka.scram_users import AlterScramUsers, DescribeScramUsers
@@ -40,6 +42,11 @@ from streambus_broker.kafka.topics import (
     CreatePartitionsTranslation,
     CreateTopicsTranslation,
     DeleteTopicsTranslation,
+)
+from streambus_broker.kafka.transaction_admin import (
+    DescribeProducers,
+    DescribeTransactions,
+    ListTransactions,
 )
 from streambus_broker.kafka.transactions import (
     AddOffsetsToTxn,
@@ -49,7 +56,12 @@ from streambus_broker.kafka.transactions import (
     TxnOffsetCommit,
 )
 from streambus_protocol.kafka import KafkaErrorCode
-from streambus_protocol.kafka.messages.api_versions import ApiVersion, ApiVersionsResponse
+from streambus_protocol.kafka.messages.api_versions import (
+    ApiVersion,
+    ApiVersionsResponse,
+    FinalizedFeatureKey,
+    SupportedFeatureKey,
+)
 
 if TYPE_CHECKING:
     from streambus_broker.kafka.translation import Translation
@@ -66,7 +78,7 @@ class Served(NamedTuple):
         name: Its name in metrics.
         version_min: The first version that is served.
         version_max: The last version that is served.
-        translation: What makes a native request of it.
+        translation: Translates the request into a native request.
         offered_min: The first version that clients are told of.
     """
 
@@ -95,7 +107,7 @@ SERVED: dict[int, Served] = {
     for row in (
         # Old versions of librdkafka compress only where version 0 is on offer (KAFKA-18659).
         _row(0, "kafka_produce", 3, 13, ProduceTranslation, 0),
-        # librdkafka 2.6.0 sends 12 to whoever offers less (librdkafka#4870).
+        # librdkafka 2.6.0 sends version 12 to a broker that offers less (librdkafka#4870).
         _row(1, "kafka_fetch", 4, 18, FetchTranslation),
         _row(2, "kafka_list_offsets", 1, 11, ListOffsetsTranslation),
         _row(3, "kafka_metadata", 0, 13, MetadataTranslation),
@@ -111,11 +123,14 @@ SERVED: dict[int, Served] = {
         _row(19, "kafka_create_topics", 2, 7, CreateTopicsTranslation),
         _row(20, "kafka_delete_topics", 1, 6, DeleteTopicsTranslation),
         _row(21, "kafka_delete_records", 0, 2, DeleteRecords),
-        _row(22, "kafka_init_producer_id", 0, 4, InitProducerId),
+        _row(22, "kafka_init_producer_id", 0, 5, InitProducerId),
         _row(24, "kafka_add_partitions_to_txn", 0, 3, AddPartitionsToTxn),
-        _row(25, "kafka_add_offsets_to_txn", 0, 3, AddOffsetsToTxn),
-        _row(26, "kafka_end_txn", 0, 3, EndTxn),
-        _row(28, "kafka_txn_offset_commit", 0, 3, TxnOffsetCommit),
+        _row(25, "kafka_add_offsets_to_txn", 0, 4, AddOffsetsToTxn),
+        _row(26, "kafka_end_txn", 0, 5, EndTxn),
+        _row(28, "kafka_txn_offset_commit", 0, 5, TxnOffsetCommit),
+        _row(61, "kafka_describe_producers", 0, 0, DescribeProducers),
+        _row(65, "kafka_describe_transactions", 0, 0, DescribeTransactions),
+        _row(66, "kafka_list_transactions", 0, 2, ListTransactions),
         _row(SASL_AUTHENTICATE, "kafka_sasl_authenticate", 0, 2, SaslAuthenticate),
         _row(23, "kafka_offset_for_leader_epoch", 2, 4, EpochEndsTranslation),
         _row(32, "kafka_describe_configs", 1, 4, DescribeConfigsTranslation),
@@ -127,6 +142,8 @@ SERVED: dict[int, Served] = {
         _row(29, "kafka_describe_acls", 1, 3, DescribeAcls),
         _row(30, "kafka_create_acls", 1, 3, CreateAcls),
         _row(31, "kafka_delete_acls", 1, 3, DeleteAcls),
+        _row(34, "kafka_alter_replica_log_dirs", 1, 2, AlterReplicaLogDirs),
+        _row(55, "kafka_describe_quorum", 0, 2, DescribeQuorum),
         _row(35, "kafka_describe_log_dirs", 1, 5, DescribeLogDirs),
         _row(43, "kafka_elect_leaders", 0, 2, ElectLeaders),
         _row(45, "kafka_alter_partition_reassignments", 0, 1, AlterReassignments),
@@ -146,14 +163,22 @@ _OFFERED = (
     ApiVersion(API_VERSIONS, 0, _API_VERSIONS_MAX),
     ApiVersion(SASL_HANDSHAKE, 0, 1),
 )
+_FEATURES = {"transaction.version": 2, "group.version": 1}
+"""Clients switch to transactions v2 by this feature, not by the versions of APIs (KIP-890)."""
+_VERSIONS = ApiVersionsResponse(
+    api_keys=_OFFERED,
+    supported_features=tuple(SupportedFeatureKey(name, n, n) for name, n in _FEATURES.items()),
+    finalized_features_epoch=1,
+    finalized_features=tuple(FinalizedFeatureKey(name, n, n) for name, n in _FEATURES.items()),
+)
 
 
 def answer_versions(version: int) -> tuple[ApiVersionsResponse, int]:
-    """Say what is served, and in which version to say it.
+    """Return the supported versions, and the version in which to encode them.
 
-    Who asks in a version from the future hears in version 0 which ones there are (KIP-511).
+    A client that uses an unknown version gets the list in version 0 (KIP-511).
     """
     if 0 <= version <= _API_VERSIONS_MAX:
-        return ApiVersionsResponse(api_keys=_OFFERED), version
+        return _VERSIONS, version
     code = KafkaErrorCode.UNSUPPORTED_VERSION
     return ApiVersionsResponse(code, (ApiVersion(API_VERSIONS, 0, _API_VERSIONS_MAX),)), 0

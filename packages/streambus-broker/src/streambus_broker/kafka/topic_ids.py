@@ -1,7 +1,7 @@
 """Topics by their ids: newer versions of some requests name them in no other way (KIP-516).
 
-A topic that was created again under an old name has another id. So a client that asks for the old
-one by id hears that it is gone, where by its name it would go on in the new one.
+A topic that was created again under an old name has another id. So a client that asks by the old id
+learns that the topic is gone. By name, it would silently continue in the new topic.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 NO_ID = bytes(16)
 UNKNOWN = ""
-"""The name of a topic whose id nobody has."""
+"""The topic name for an unknown id."""
 
 
 class _Topics(NamedTuple):
@@ -39,7 +39,7 @@ _KNOWN: WeakKeyDictionary[Node, tuple[int, dict[bytes, str]]] = WeakKeyDictionar
 
 
 def names_by_id(node: Node) -> Mapping[bytes, str]:
-    """The name of each topic by its id. Made anew whenever the metadata has changed."""
+    """The name of each topic by its id. Rebuilt whenever the metadata has changed."""
     index = node.state.index
     known = _KNOWN.get(node)
     if known is None or known[0] != index:
@@ -54,7 +54,7 @@ def with_names(node: Node, key: int, version: int, request: Any) -> Any:
     Args:
         node: This broker.
         key: Kafka's number of the API.
-        version: That of the request.
+        version: The request's version.
         request: Kafka's request.
     """
     where = _BY_ID.get(key)

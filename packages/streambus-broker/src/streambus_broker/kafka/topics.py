@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class CreateTopicsTranslation(Translation):
-    """Topics to create. One that asks for something unknown is refused, the others go on."""
+    """Creates topics. A topic with an unknown option is refused; the others are created."""
 
     api = ApiKey.CREATE_TOPICS
 
@@ -77,7 +77,7 @@ class CreateTopicsTranslation(Translation):
         )
 
     def answer(self, found: Any, throttle_ms: int) -> create_topics.CreateTopicsResponse:
-        """Say what became of each topic."""
+        """Report the outcome for each topic."""
         outcomes, ids = iter(found.topics), iter(self._ids)
         return create_topics.CreateTopicsResponse(
             throttle_ms,
@@ -95,7 +95,7 @@ class CreateTopicsTranslation(Translation):
         if result.error:
             return _failed(name, kafka_code(result.error), result.detail)
         topic = self.node.state.topics.get(name)
-        if topic is None:  # it was only to be judged, or is deleted already
+        if topic is None:  # it was only validated, or is already deleted
             return create_topics.CreatableTopicResult(name, NO_ID, error_message=None)
         return create_topics.CreatableTopicResult(
             name,
@@ -106,7 +106,7 @@ class CreateTopicsTranslation(Translation):
         )
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Refuse every topic; who may not create one does not hear what else is wrong with it."""
+        """Refuse every topic. An unauthorised caller learns nothing of other problems."""
         everyone = range(len(self.request.topics))
         self._refused = dict.fromkeys(everyone, (kafka_code(code), detail))
         return CreateTopicsResponse(())
@@ -132,7 +132,7 @@ class CreatePartitionsTranslation(Translation):
         self.native = AlterTopicsRequest(changes, max(0, request.timeout_ms), request.validate_only)
 
     def answer(self, found: Any, throttle_ms: int) -> create_partitions.CreatePartitionsResponse:
-        """Say what became of each topic."""
+        """Report the outcome for each topic."""
         return create_partitions.CreatePartitionsResponse(
             throttle_ms,
             tuple(
@@ -171,7 +171,7 @@ class DeleteTopicsTranslation(Translation):
         )
 
     def answer(self, found: Any, throttle_ms: int) -> delete_topics.DeleteTopicsResponse:
-        """Say what became of each topic."""
+        """Report the outcome for each topic."""
         outcomes = iter(found.topics)
         answers = []
         for name, topic_id in self._topics:
@@ -184,7 +184,7 @@ class DeleteTopicsTranslation(Translation):
         return delete_topics.DeleteTopicsResponse(throttle_ms, tuple(answers))
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Refuse every topic; who may not see one does not learn its name by its id."""
+        """Refuse every topic. An unauthorised caller does not learn a name from an id."""
         if code is ErrorCode.NOT_ALLOWED:
             self._topics = [
                 (None if topic_id != NO_ID else name, topic_id) for name, topic_id in self._topics

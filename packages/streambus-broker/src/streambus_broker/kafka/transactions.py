@@ -1,8 +1,8 @@
 """Transactions of Kafka's clients: a ``transactional.id``, its producer, and what it writes.
 
-The leader of a partition announces a transaction by itself, for clients of both kinds. So what
-these clients announce beforehand is checked, and no more. A producer has one id for all its
-transactions, and gets a new one each time it begins: that fences the one before it.
+The leader of a partition announces a transaction by itself, for clients of both kinds. Clients of
+transactions v2 (KIP-890) rely on that. Older clients announce partitions beforehand, and the
+coordinator only checks their epoch. `coordinators.named_producers` has the rules for epochs.
 """
 
 from __future__ import annotations
@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.config.table import DAY_MS
 from streambus_broker.controller.grants import may_also
+from streambus_broker.coordinators.named_producers import EPOCHS_END
 from streambus_broker.coordinators.transactions import check_producer
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group_offsets import OffsetCommit
 from streambus_broker.kafka.group_requests import GroupRequest
 from streambus_broker.kafka.groups import group_code
 from streambus_broker.requests.producer_ids import ProducerIdentity
+from streambus_broker.security.principal import user_of
 from streambus_protocol import ApiKey, ErrorCode, coordination_partition, transaction_id
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import (
@@ -40,12 +42,20 @@ _CODES = {
     ErrorCode.UNKNOWN_PRODUCER_ID: KafkaErrorCode.UNKNOWN_PRODUCER_ID,
     ErrorCode.INVALID_REQUEST: KafkaErrorCode.INVALID_REQUEST,
 }
+_OFFSET_CODES: dict[int, int] = {
+    KafkaErrorCode.PRODUCER_FENCED: KafkaErrorCode.INVALID_PRODUCER_EPOCH,
+    KafkaErrorCode.CONCURRENT_TRANSACTIONS: KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+    KafkaErrorCode.STALE_MEMBER_EPOCH: KafkaErrorCode.ILLEGAL_GENERATION,
+}
+"""Clients do not expect the first codes from TxnOffsetCommit, and would give up."""
+_BUMPS_FROM = 5
 
 
 class TransactionRequest(GroupRequest):
     """A request that the coordinator of a ``transactional.id`` serves."""
 
     api = ApiKey.INIT_PRODUCER_ID
+    _fenced_from = 2  # the first version that knows PRODUCER_FENCED (KIP-588)
 
     @property
     def name(self) -> str:
@@ -62,9 +72,16 @@ class TransactionRequest(GroupRequest):
         check_name(self, call, self.name)
         return self.groups.coordinators.of(self.name)
 
+    async def spare_id(self) -> int:
+        """Take an unused id that belongs to the coordinator of this name."""
+        identity = await self.groups.producer_ids.take()
+        return transaction_id(identity.producer_id, 0, coordination_partition(self.name))
+
     def refused(self, code: ErrorCode, detail: str) -> Any:
         """Say the error of the request as a whole."""
         del detail
+        if code is ErrorCode.INVALID_PRODUCER_EPOCH and self.version < self._fenced_from:
+            return self.failed(KafkaErrorCode.INVALID_PRODUCER_EPOCH)
         return self.failed(_CODES.get(code) or group_code(code))
 
 
@@ -83,27 +100,23 @@ def check_name(translation: GroupRequest, call: Any, name: str) -> None:
 class InitProducerId(TransactionRequest):
     """Every Java producer asks for an id, idempotence is its default (KIP-679)."""
 
-    async def serve(self, call: Any) -> Any:
-        """Give an id, or the next epoch of one; to a transactional producer a new id."""
-        request, ids = self.request, self.groups.producer_ids
-        if request.transactional_id is not None:
-            return await self._named(self.coordinator(call))
-        before = ProducerIdentity(request.producer_id, request.producer_epoch)
-        identity = await (ids.after(before) if before != (-1, -1) else ids.take())
-        return init_producer_id.InitProducerIdResponse(0, 0, *identity)
+    _fenced_from = 4
 
-    async def _named(self, coordinator: Coordinator) -> Any:
-        request, name = self.request, self.request.transactional_id
-        known, transactor = coordinator.shard.transactions, coordinator.transactor
-        if not 0 < request.transaction_timeout_ms <= DAY_MS:
+    async def serve(self, call: Any) -> Any:
+        """Give an id, or the next epoch of one."""
+        request, ids = self.request, self.groups.producer_ids
+        claimed = None
+        if (request.producer_id, request.producer_epoch) != (-1, -1):
+            claimed = ProducerIdentity(request.producer_id, request.producer_epoch)
+        if request.transactional_id is None:
+            identity = await (ids.take() if claimed is None else ids.after(claimed))
+            return init_producer_id.InitProducerIdResponse(0, 0, *identity)
+        timeout_ms, spare_id = request.transaction_timeout_ms, await self.spare_id()
+        transactor = self.coordinator(call).transactor
+        if not 0 < timeout_ms <= DAY_MS:
             return self.failed(KafkaErrorCode.INVALID_TRANSACTION_TIMEOUT)
-        if request.producer_id >= 0 and known.names.get(request.producer_id) != name:
-            return self.failed(KafkaErrorCode.PRODUCER_FENCED)
-        identity = await self.groups.producer_ids.take()
-        number = transaction_id(identity.producer_id, 0, coordination_partition(name))
-        transactor.name_producer(name, number, request.transaction_timeout_ms)
-        await coordinator.committed()
-        return init_producer_id.InitProducerIdResponse(0, 0, number, 0)
+        given = await transactor.initialize(self.name, claimed, spare_id, timeout_ms)
+        return init_producer_id.InitProducerIdResponse(0, 0, *given)
 
     def failed(self, code: KafkaErrorCode) -> Any:
         """Give no id."""
@@ -111,10 +124,10 @@ class InitProducerId(TransactionRequest):
 
 
 class AddPartitionsToTxn(TransactionRequest):
-    """A producer says where it is about to write; the leaders there say so, too."""
+    """A producer announces the partitions that it will write; their leaders do so, too."""
 
     def serve(self, call: Any) -> Any:
-        """Tell whether the producer counts."""
+        """Report whether the producer counts."""
         request = self.request
         check_producer(
             self.coordinator(call).shard.transactions,
@@ -151,7 +164,7 @@ class AddOffsetsToTxn(TransactionRequest):
     """A producer says of which group it is about to commit offsets."""
 
     def serve(self, call: Any) -> Any:
-        """Tell whether the producer counts."""
+        """Report whether the producer counts."""
         request = self.request
         known = self.coordinator(call).shard.transactions
         check_producer(known, request.producer_id, request.producer_epoch, request.transactional_id)
@@ -168,11 +181,13 @@ class EndTxn(TransactionRequest):
     async def serve(self, call: Any) -> Any:
         """End it; answer when every partition knows, as the next one has the same id."""
         request = self.request
-        await self.coordinator(call).transactor.end_named(
-            request.transactional_id, request.producer_id, request.producer_epoch,
-            commit=request.committed,
-        )  # fmt: skip
-        return self.failed(KafkaErrorCode.NONE)
+        claimed = (request.producer_id, request.producer_epoch)
+        # Taking an id may need the controller, so an ordinary commit does without.
+        spare_id = await self.spare_id() if request.producer_epoch + 1 >= EPOCHS_END else -1
+        following = await self.coordinator(call).transactor.end_named(
+            self.name, claimed, spare_id, commit=request.committed, bump=self.version >= _BUMPS_FROM
+        )
+        return end_txn.EndTxnResponse(0, 0, *following)
 
     def failed(self, code: KafkaErrorCode) -> Any:
         """Say an error."""
@@ -186,19 +201,24 @@ class TxnOffsetCommit(OffsetCommit):
         """Hold them until then."""
         request = self.request
         check_name(self, call, request.transactional_id)
+        producer = (request.producer_id, request.producer_epoch)
+        coordinator = self.groups.of(request.group_id).coordinator
+        user = user_of(call.connection.principal)
+        await coordinator.transactor.take_part(request.group_id, *producer, user)
+        # The member is checked after the wait: a successor may have read the offsets meanwhile.
         group = self.groups.of(request.group_id)
-        known = group.coordinator.shard.groups.get(group.name)
-        if request.member_id:
+        known = coordinator.shard.groups.get(group.name)
+        if request.member_id or request.generation_id_or_member_epoch >= 0:
             problem = self._problem(group.classic, known)
-            if problem:
+            if problem not in (0, KafkaErrorCode.REBALANCE_IN_PROGRESS):
                 return self.failed(KafkaErrorCode(problem))
         codes, kept = self._chosen(call, known)
-        producer = (request.producer_id, request.producer_epoch)
-        await group.coordinator.transactor.hold(group.name, producer, kept)
+        coordinator.transactor.hold(group.name, *producer, kept)
+        await coordinator.committed()
         return self._response(codes)
 
     def _response(self, codes: Iterable[int]) -> Any:
-        code = iter(codes)
+        code = (_OFFSET_CODES.get(each, each) for each in codes)
         topics = tuple(
             txn_offset_commit.TxnOffsetCommitResponseTopic(
                 topic.name,

@@ -1,16 +1,22 @@
-"""What all translations have in common: one request of a Kafka client, and the way back."""
+"""The base of all translations: one request of a Kafka client, and its response."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from streambus_broker.kafka.acls import authorized_operations
 from streambus_protocol import ErrorCode
 from streambus_protocol.kafka import kafka_code_of
 
 if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
+    from streambus_broker.security.principal import Principal
     from streambus_protocol import ApiKey
     from streambus_protocol.kafka import KafkaErrorCode
+
+_NOT_ASKED = -(2**31)
+READ_COMMITTED = 1
+"""The isolation level of a consumer that reads only committed transactions."""
 
 
 class Translation:
@@ -27,24 +33,35 @@ class Translation:
         named: A request with every resource that the client names, for the rules; None where
             ``native`` is one.
         is_silent: Whether the client waits for no answer.
+        caller: The authenticated caller; set before the request is served.
     """
 
     api: ClassVar[ApiKey]
     native: Any
     named: Any = None
     is_silent = False
+    caller: Principal | None = None
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         self.request = request
         self.version = version
         self.node = node
 
+    def operations(self, kind: str, name: str = "", *, asked: bool) -> int:
+        """The response field that lists the caller's authorised operations on a resource."""
+        if not asked:
+            return _NOT_ASKED
+        return authorized_operations(self.node.state.grants, self.caller, kind, name)
+
     def check(self) -> None:
-        """Refuse what this version cannot do; most requests have nothing of the kind.
+        """Refuse features that this version lacks; most requests use none.
 
         Raises:
             RefusedError: The request as a whole is refused.
         """
+
+    def release(self) -> None:
+        """Free what the answer does not need; called when the answer has to wait."""
 
     def answer(self, found: Any, throttle_ms: int) -> tuple[Any, ...]:
         """Make Kafka's response of the native answer."""

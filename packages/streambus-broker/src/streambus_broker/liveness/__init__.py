@@ -1,1 +1,1 @@
-"""Who lives: this broker's registration and lease, and how the controller watches the others."""
+"""Liveness: this broker's registration and lease, and how the controller watches the others."""

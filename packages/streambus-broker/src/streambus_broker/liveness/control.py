@@ -1,6 +1,6 @@
-"""What the controller does: watch who lives, grant leases, end registrations, balance leaders.
+"""The controller's work: track heartbeats, grant leases, fence brokers, balance leaders.
 
-Nothing here ends the broker. What fails is tried again in the next round.
+Nothing here ends the broker. A failed step is retried in the next round.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from streambus_broker.controller.lease import Office
 from streambus_broker.controller.living import Living
 from streambus_broker.controller.votes import answers, strangers
 from streambus_broker.errors import BrokerError, RefusedError, UncertainError
-from streambus_broker.liveness.pause import set_or_later
+from streambus_broker.jobs import set_or_later
+from streambus_broker.liveness.finalizing import Finalizing
 from streambus_protocol import BrokerHeartbeatRequest, BrokerHeartbeatResponse, ErrorCode
 from streambus_raft.errors import RaftError
 
@@ -22,21 +23,22 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
 
-HEARTBEAT_S = 0.15
+HEARTBEAT_S = 0.2
+"""The longest pause between two heartbeats; most go with Raft's, every 0.15 s."""
 REQUEST_TIMEOUT_S = 1.0
-_LOOK_S_MIN, _LOOK_S_MAX = 0.05, 0.2
-"""Between two looks of the controller; a registration that may be over is looked at in time."""
-_IDLE_S = 1.0
-"""Between two looks of another broker: it is woken when the quorum's leader changes."""
+_LOOK_S_MIN = 0.05
 _STEP_S = 0.5
+"""The interval of the controller's checks, unless a heartbeat deadline comes earlier."""
+_IDLE_S = 1.0
+"""The check interval on other brokers, and on a lone one. A change of controller wakes them."""
 _AWAY_S = 5.0
-"""A removed broker that joins anew has answered by then; it must not be taken for its old self."""
+"""A removed broker that rejoins answers within this time, and must not be dropped again."""
 _SUSPECT_S = 0.4
-"""After a process went: a broker that lives after all is heard within two heartbeats."""
+"""The timeout of a suspected broker: if it is alive after all, two heartbeats fit in."""
 
 
 class Control:
-    """See the module.
+    """The controller role, active while this broker leads the metadata quorum.
 
     Args:
         node: This broker.
@@ -44,7 +46,7 @@ class Control:
 
     Attributes:
         living: When each broker was last heard of, while this broker is the controller.
-        office: Since when this broker is known to be the controller.
+        office: When a majority last confirmed this broker as the controller.
         elections: Preferred leaders that this broker restored as the controller.
     """
 
@@ -53,22 +55,28 @@ class Control:
         self.elections = 0
         self.living = Living(timeout_s, min(_SUSPECT_S, timeout_s / 4))
         self.office = Office(timeout_s)
+        self._finalizing = Finalizing(node)
         self.heartbeat_s = min(HEARTBEAT_S, timeout_s / 10)
         self._node = node
         self._quorum = quorum
         self._term = 0
-        self._confirmed_term = 0  # in which a majority was asked, and everything before applied
+        self._confirmed_term = 0  # confirmed by a majority, with all earlier entries applied
         self._predecessor: tuple[int | None, int] = (None, 0)
         self._away_since_s: dict[int, float] = {}
-        self._gone_in: dict[int, int] = {}  # broker to the registration that it died in
+        self._gone_in: dict[int, int] = {}  # by broker: the epoch in which it died
         self._due = asyncio.Event()
 
     def look_now(self) -> None:
         """Look at the brokers at once: the quorum's leader has changed, or a broker has died."""
         self._due.set()
 
+    @property
+    def is_only_broker(self) -> bool:
+        """Whether this cluster has no other broker, which would need to hear of this one."""
+        return self._quorum.is_alone and len(self._node.state.brokers) <= 1
+
     async def confirm(self) -> float | None:
-        """Learn since when a majority takes this broker for the controller; None for not at all."""
+        """Return when a majority last confirmed this controller; None if it does not."""
         node, quorum = self._node, self._quorum
         try:
             term = quorum.term
@@ -83,14 +91,14 @@ class Control:
         return known_s
 
     async def _known_in_office_s(self, term: int) -> float:
-        """When this broker was the controller, as a majority has said in this term.
+        """Return the last time at which a majority followed this controller, in this term.
 
-        The answers to the group's own heartbeats tell. A majority is asked where those are older
-        than another broker's heartbeat may be, and at first in a term: then all that was decided
-        before it is applied here, too.
+        Usually the answers to Raft's own heartbeats tell. This asks the majority explicitly in two
+        cases: those answers are older than a broker's heartbeat may be, or the term has just begun.
+        In the second case everything that earlier controllers decided is applied here afterwards.
 
         Raises:
-            TimeoutError, RaftError: It does not say so.
+            TimeoutError, RaftError: No majority confirms it.
         """
         now_s, server = self._node.steady_s(), self._quorum.server
         if term == self._confirmed_term:
@@ -117,14 +125,14 @@ class Control:
             return BrokerHeartbeatResponse(error.code, error.detail)
         now_s = node.steady_s()
         node.common_time.heard(request.broker_id, request.time_ms, now_s)
-        # A registration whose end is decided gets no lease any more, although the metadata does not
-        # say so yet: others are elected once it does.
+        # A broker that is being fenced gets no lease, even before the metadata shows the fencing:
+        # other leaders are elected as soon as it does.
         goes_on = self.living.heard(request.broker_id, now_s)
         grant_s = self.office.grant_s(now_s) if goes_on else 0.0
         return BrokerHeartbeatResponse(0, None, int(grant_s * 1000), self._common_time_ms())
 
     def _common_time_ms(self) -> int:
-        """As the controller: what most brokers take for the time."""
+        """As the controller: the median time of all brokers."""
         node, now_s = self._node, self._node.steady_s()
         node.common_time.heard(node.config.node_id, node.own_time_ms(), now_s)
         return node.common_time.agreed_ms(set(node.state.brokers), now_s)
@@ -144,10 +152,10 @@ class Control:
         node, quorum = self._node, self._quorum
         balanced_s = stepped_s = node.steady_s()
         while True:
-            pause_s = _IDLE_S
+            pause_s = _IDLE_S if self.is_only_broker or not quorum.is_controller else _STEP_S
             if quorum.is_controller:
                 left_s = self.living.next_end_s() - node.steady_s()
-                pause_s = min(max(left_s, _LOOK_S_MIN), _LOOK_S_MAX)
+                pause_s = min(max(left_s, _LOOK_S_MIN), pause_s)
             await set_or_later(self._due, pause_s)
             now_s = node.steady_s()
             if not quorum.is_controller:
@@ -166,12 +174,13 @@ class Control:
                 self._suspect_at_first(now_s)
             if self.office.holds(now_s):
                 await self._fence_dead(now_s)
-                if now_s - stepped_s > _STEP_S:
+                if now_s - stepped_s >= _STEP_S:
                     stepped_s = now_s
                     self._watch_removed(now_s)
                     await quorum.take_step(
                         {each for each, s in self._away_since_s.items() if now_s - s > _AWAY_S}
                     )
+                    await self._finalizing.look(now_s)
             if now_s - balanced_s > node.config.leader_balance_ms / 1000:
                 balanced_s = now_s
                 await self._balance()
@@ -186,27 +195,28 @@ class Control:
             self._term = 0
             self._predecessor = (None, 0)
             self.living.clear()
+            self._finalizing.left()
             self._node.common_time.left()
             self.office.left()
 
     def _suspect_at_first(self, now_s: float) -> None:
-        """Of whom a new controller need not wait for a whole registration.
+        """Shorten the timeout of brokers that are likely dead when this controller starts.
 
-        Whoever it has heard of already has a lease from it, and is not what it was before: it has
-        come back.
+        A broker that this controller has heard of is exempt: it has come back, and has a lease from
+        this controller.
         """
         for gone in self._quorum.transport.gone:
             record = self._node.state.brokers.get(gone)
             dead = record is not None and record.epoch == self._gone_in.get(gone)
-            if dead and self.living.is_silent(gone):  # else it has registered anew since
+            if dead and self.living.is_silent(gone):  # else it has registered again since
                 self.living.suspect(gone, now_s)
         broker_id, former = self._predecessor
         if broker_id is None or not self.living.is_silent(broker_id):
             return
         if self._quorum.nobody_was_sure_between(former, self._term):
-            # It was silent for an election timeout. Had anybody been in office between the two,
-            # it could hold a lease as an ordinary broker, which lasts longer; a term in which
-            # nobody won the vote was nobody's.
+            # The predecessor was silent for an election timeout, and holds a controller's short
+            # lease at most. If another controller had been in office between the two, that one
+            # could have granted the predecessor an ordinary lease, which lasts longer.
             self.living.suspect(broker_id, now_s, self.office.own_lease_s)
 
     def _watch_removed(self, now_s: float) -> None:
@@ -232,9 +242,9 @@ class Control:
                 "fence", event, category="cluster", broker=broker_id, epoch=record.epoch
             )
             try:
-                # In this term or not at all: sent on to a successor, it could be carried out after
-                # that one has granted the broker a lease. What is in the log already is applied
-                # before a successor makes sure of its office, and until then it grants nothing.
+                # Propose it in this term or not at all. A successor that got it later could already
+                # have granted the broker a lease. A command that is in the log is safe: a successor
+                # applies it before it grants anything.
                 command = c.FenceBroker(broker_id, record.epoch)
                 await self._quorum.propose(command, term=self._term)
             except RefusedError as error:
@@ -263,4 +273,4 @@ class Control:
             try:
                 self.elections += await self._quorum.propose(c.ElectLeaders(due, unclean=False))
             except (RefusedError, UncertainError):
-                return  # in the next round
+                return  # retried in the next round

@@ -8,19 +8,36 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.telemetry.logs import Logger
 
 LOOK_S = 1.0
 PATIENCE_S = 5.0
-"""Elections and restarts take less than this, and are nobody's alarm."""
+"""Elections and restarts take less than this, and should raise no alarm."""
+
+
+def why_apart(node: Node, quorum: MetadataQuorum) -> str | None:
+    """Why a broker that works cannot take its part in the cluster, or None."""
+    if quorum.full is not None:
+        return f"no room for metadata: {quorum.full}"
+    if not quorum.has_quorum:
+        return quorum.why_no_quorum()
+    if node.me is None:
+        return "this broker is not registered with the controller"
+    if node.me.read_only:
+        return "its storage takes no writes, or is not known to yet"
+    if node.lapsed():
+        return "the controller has not answered for too long"
+    return None
 
 
 class Outage:
-    """See the module.
+    """Logs the start and the end of each outage.
 
     Args:
         problem: Gives why this broker cannot take its part now, or None.
-        logger: Told once when an outage has lasted ``PATIENCE_S``, and once when it is over.
+        logger: Logs once when an outage has lasted ``PATIENCE_S``, and once when it is over.
         clock: Seconds, monotonic.
     """
 

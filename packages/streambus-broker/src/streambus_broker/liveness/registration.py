@@ -1,7 +1,7 @@
 """This broker's registration: it registers, sends heartbeats, and leads within its lease.
 
-What fails is tried again. A refusal that no trying mends (another broker has this node id) ends the
-broker with its reason.
+Failures are retried. A permanent refusal, such as a duplicate node id, ends the broker with its
+reason.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from streambus_broker.controller import commands as c
 from streambus_broker.controller.describe import ANSWERING
 from streambus_broker.controller.lease import Lease
 from streambus_broker.errors import BrokerError, RefusedError, UncertainError
+from streambus_broker.jobs import set_or_later
 from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
-from streambus_broker.liveness.pause import set_or_later
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
     BrokerHeartbeatRequest,
@@ -28,18 +28,26 @@ from streambus_protocol import (
 from streambus_raft.errors import StoppedError
 
 if TYPE_CHECKING:
+    from random import Random
+
     from streambus_broker.controller.brokers import BrokerRecord
     from streambus_broker.liveness.control import Control
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
 
 _PAUSE_S = 0.05
+_BEAT_EARLY = 0.6
+"""From this share of the usual pause on, a heartbeat may be sent."""
 _DUPLICATE_PATIENCE = 4
-"""In time-outs: how long another broker may have this node id, in case it is the former life."""
+"""How many timeouts a duplicate node id is tolerated: it may be this broker's previous process."""
+
+
+def _founding(random: Random) -> c.FormCluster:
+    return c.FormCluster(f"{random.getrandbits(88):022x}", c.LEVEL_MAX)
 
 
 class DuplicateBrokerError(BrokerError):
-    """Another living broker of the cluster has this node id; give each its own."""
+    """Another live broker of the cluster has this node id; give each its own."""
 
 
 class IncompatibleReleaseError(BrokerError):
@@ -47,7 +55,7 @@ class IncompatibleReleaseError(BrokerError):
 
 
 class RemovedBrokerError(BrokerError):
-    """This broker was removed from its cluster; empty its directory and have it join anew.
+    """This broker was removed from its cluster; empty its directory and have it join again.
 
     Attributes:
         broker_id: Its node id.
@@ -62,7 +70,7 @@ class RemovedBrokerError(BrokerError):
 
 
 class Registration:
-    """See the module.
+    """Keeps this broker registered, and renews its lease.
 
     Args:
         node: This broker.
@@ -86,6 +94,7 @@ class Registration:
         self._refused_since_s: float | None = None
         self._look_at_s = 0.0
         self._due = asyncio.Event()  # set when the quorum's leader changes
+        self._beat_s = 0.0
 
     async def run(self) -> None:
         """Keep this broker's registration, for ever.
@@ -97,22 +106,34 @@ class Registration:
         """
         node = self._node
         if self._quorum.is_alone and self._quorum.controller is None:
-            # It elects itself in a moment. What is proposed before then waits for a tick, 50 ms.
+            # This broker elects itself in a moment. An earlier proposal would wait for a tick.
             await set_or_later(self._due, _PAUSE_S)
         while True:
             if node.state.removed.get(node.config.node_id) == self._storage_id:
                 raise RemovedBrokerError(node.config.node_id)
             if self._quorum.is_controller:
-                # Whatever becomes of its own registration: others lead by what it grants them.
+                # Even without a registration of its own: other brokers lead by its grants.
                 await self._lead_by_office()
             if node.me is None and not node.closing and not self._storage_failed():
                 await self._try_to_register()
                 continue
             await self._heartbeat()
-            await set_or_later(self._due, self._control.heartbeat_s)
+            pause_s = self._control.heartbeat_s
+            self._beat_s = node.loop.time() + pause_s * _BEAT_EARLY
+            if self._control.is_only_broker:
+                pause_s = self._timeout_s / 4
+            await set_or_later(self._due, pause_s)
+
+    def beat(self) -> None:
+        """Send the next heartbeat now if it is nearly due: Raft's heartbeat has just come.
+
+        So an idle broker wakes up once for both.
+        """
+        if self._node.loop.time() >= self._beat_s:
+            self._due.set()
 
     async def _try_to_register(self) -> None:
-        """Register, or wait a moment; raises as `run` where no trying mends a refusal."""
+        """Register, or wait a moment; raises as `run` on a permanent refusal."""
         try:
             await self._register()
             self._refused_since_s = None
@@ -131,10 +152,10 @@ class Registration:
         await asyncio.sleep(_PAUSE_S)
 
     def _refuse_double(self, detail: str) -> None:
-        """Another broker seems to have this node id: for long, or it was this one's former life.
+        """Tolerate a duplicate node id for a while: it may be this broker's previous process.
 
         Raises:
-            DuplicateBrokerError: It has for longer than a registration lasts.
+            DuplicateBrokerError: The duplicate has outlasted `_DUPLICATE_PATIENCE` timeouts.
         """
         now_s = self._node.steady_s()
         if self._refused_since_s is None:
@@ -144,14 +165,14 @@ class Registration:
             raise DuplicateBrokerError(detail)
 
     async def _look_around(self) -> None:
-        """See whether the others talk to another broker under this node id, or to none at all.
+        """Ask the other brokers whether they know this one, another one under its id, or neither.
 
-        One that has no part in the metadata quorum because another one has its place, or because it
-        was removed while it was away, is never told so: nobody sends it the log any more, and its
-        proposals reach nobody.
+        The metadata quorum may have given this broker's place to another one, or removed it while
+        it was away. It cannot hear of that: it gets no log any more, and its proposals reach no
+        leader.
 
         Raises:
-            DuplicateBrokerError: They talk to another one.
+            DuplicateBrokerError: The cluster has another live broker with this id.
             RemovedBrokerError: This one was removed.
         """
         node = self._node
@@ -179,15 +200,15 @@ class Registration:
         self._refused_since_s = None
 
     def own_record(self) -> BrokerRecord | None:
-        """What the metadata here says of this broker with this directory; None: not registered."""
+        """This broker's record, if it registered with this data directory; else None."""
         record = self._node.state.brokers.get(self._node.config.node_id)
         return None if record is None or record.storage_id != self._storage_id else record
 
     def _was_removed(self, found: DescribeClusterResponse) -> bool:
-        """Whether this broker had registered, with this directory, and does not exist any more.
+        """Whether the cluster has removed this broker since it registered with this directory.
 
-        Somebody who knows the metadata at least up to that registration would know of it. One that
-        has never registered, as it joins or forms a cluster only now, is not judged here.
+        The answer counts only if the other broker has applied the metadata at least up to that
+        registration. A broker that has never registered was not removed: it joins only now.
         """
         number = self._node.config.node_id
         mine = self.own_record()
@@ -200,29 +221,30 @@ class Registration:
         )
 
     def _storage_failed(self) -> bool:
-        """Whether this broker's log has stopped, or its metadata has no room: it is let go."""
+        """Whether the data tree has failed or the metadata log is full: heartbeats stop then."""
         return self._node.storage.is_final or self._quorum.full is not None
 
     async def _register(self) -> None:
         node, quorum = self._node, self._quorum
+        forming: list[c.Command] = []
         if not node.state.cluster.cluster_id:
-            await quorum.propose(c.FormCluster(f"{node.random.getrandbits(88):022x}"))
+            forming.append(_founding(node.random))
         host, port = node.advertised
         rack = node.config.rack or None
-        epoch = await quorum.propose(
-            c.RegisterBroker(
-                node.config.node_id,
-                node.incarnation,
-                self._storage_id,
-                host,
-                port,
-                rack,
-                c.LEVEL_MIN,
-                c.LEVEL_MAX,
-                quorum.is_alone,
-                *node.kafka_advertised,
-            )
+        command = c.RegisterBroker(
+            node.config.node_id,
+            node.incarnation,
+            self._storage_id,
+            host,
+            port,
+            rack,
+            c.LEVEL_MIN,
+            c.LEVEL_MAX,
+            quorum.is_alone,
+            *node.kafka_advertised,
         )
+        # Proposed together, they share one write to the disk.
+        *_, epoch = await asyncio.gather(*map(quorum.propose, [*forming, command]))
         quorum.follow_addresses()
         node.cluster_logger.info("register", "broker registered", epoch=epoch)
 
@@ -243,15 +265,15 @@ class Registration:
             answer = await link.request(request, BrokerHeartbeatResponse, REQUEST_TIMEOUT_S)
         except PeerError:
             # The controller may have gone: the quorum will name another one. Or the connection is
-            # dead and neither end was told: it is made anew.
+            # dead and neither end was told: reconnect.
             link.close()
             return
         if not answer.error and node.me is me:
             node.common_time.told(answer.time_ms, node.steady_s())
             told = answer.lease_ms >= 0  # a controller of an earlier version does not say
             lease_s = answer.lease_ms / 1000 if told else self._timeout_s
-            # Whose successor this broker has become meanwhile grants it nothing more: its own
-            # successor does not wait so long.
+            # Ignore the grant if this broker has become the controller meanwhile: its successor
+            # would not wait for a lease that long.
             self._use_lease(asked_s, 0.0 if quorum.controller == me.broker_id else lease_s)
         if answer.error == ErrorCode.STALE_BROKER_EPOCH and node.me is me:
             self.lease.ended()
@@ -275,10 +297,10 @@ class Registration:
         self._node.leads_until_s = self.lease.until_s
 
     async def _lead_by_office(self) -> None:
-        """As the controller, have this broker's own lease from the majority that follows it.
+        """As the controller, renew this broker's own lease by a majority's confirmation.
 
-        A controller whose records cannot be written goes on as the controller: its metadata can.
-        But its own registration and its lease end, as those of another such broker do.
+        A controller whose data tree has failed stays the controller, because it can still write
+        metadata. But its own registration and lease end, as any other broker's would.
         """
         node, control = self._node, self._control
         known_s = await control.confirm()
@@ -295,15 +317,16 @@ class Registration:
         """Lead by an ordinary lease from now on: another broker is about to get a vote."""
         self.lease.shortened(self._node.steady_s(), self._control.office.own_lease_s)
         self._node.leads_until_s = self.lease.until_s
+        self._due.set()  # to renew the lease in time
 
     async def watch_office(self) -> None:
-        """Shorten this broker's lease at once when it becomes the controller, for ever.
+        """Act at once when the controller changes, for ever.
 
-        Whoever the controller is, it has to be told that this broker lives, and a new one has to
-        know that it is in office before it can fence anybody: neither waits for its usual turn.
+        A broker that becomes the controller shortens its own lease, and has a majority confirm it:
+        before that it can fence no broker. Every other broker sends the new controller a heartbeat.
         """
         node = self._node
-        with contextlib.suppress(StoppedError):  # others see to what that means for this broker
+        with contextlib.suppress(StoppedError):  # `Broker` handles a stopped Raft server
             async with contextlib.aclosing(self._quorum.server.watch_leadership()) as changes:
                 async for leadership in changes:
                     if leadership.is_leader and not self._quorum.is_alone:

@@ -1,14 +1,15 @@
 """Whether this broker's storage takes writes, and what that means for its leadership.
 
-A broker whose disk is full or hangs, whose log has stopped, or which cannot read what it has to
-know of producers, could only refuse what is written to the partitions that it leads, while others
-hold the same and have room. So it tells the metadata quorum (SetReadOnly), which elects others; it
-goes on as a follower that falls behind. It does not rely on what happens to be written to find out
-that there is room again: it tries, with as much as a batch may have, and more and more seldom where
-that succeeded and writes failed again soon after.
+A leader whose storage refuses writes can only refuse its producers, while its followers may have
+room. The disk may be full or hang, the log may have stopped, or the state of producers may be
+unreadable. Such a broker tells the metadata quorum (SetReadOnly), which elects other leaders. It
+continues as a follower that falls behind.
 
-Damage that a merge in the background finds ends the broker's part, as any other does: it would go
-on merging in vain, and stop to take records once too much waits for that.
+The broker finds out by itself when there is room again: it writes as much as a batch may have. If
+that succeeds and writes fail again soon after, it tries less often.
+
+A merge in the background may find damage. The broker treats that like any other damage. Otherwise
+the merge would keep failing, and the tree would eventually refuse records.
 """
 
 from __future__ import annotations
@@ -27,13 +28,15 @@ if TYPE_CHECKING:
     from streambus_storage import LSMTree
 
 LOOK_S = 0.1
+_REST_S = 1.0
+"""The check interval while no write waits for the disk and none has failed."""
 _PAUSE_S_MIN, _PAUSE_S_MAX = 1.0, 32.0
 _SOUND_S = 60.0
 _TRIAL_BYTES_MAX = 1 << 20
 
 
 class Trials:
-    """When a storage that refused writes is tried, and whether it is known to take them. Pure.
+    """When to send a trial write to failed storage, and whether it has recovered. Pure.
 
     Attributes:
         sound: A trial has passed since the last failure, or since the start.
@@ -58,14 +61,14 @@ class Trials:
         self._due_s = now_s + self._pause_s
 
     def begin(self, now_s: float) -> bool:
-        """Whether to try now; if so, nothing more is tried before this trial has an end."""
+        """Whether to start a trial now. Only one trial runs at a time."""
         if self.sound or self._trying or now_s < self._due_s:
             return False
         self._trying = True
         return True
 
     def ended(self, now_s: float, *, passed: bool) -> None:
-        """A trial has its end."""
+        """Record the result of a trial."""
         self._trying = False
         self.sound = passed
         if passed:
@@ -75,12 +78,12 @@ class Trials:
 
 
 class StorageWatch:
-    """See the module.
+    """Marks this broker read-only while its storage refuses writes.
 
     Args:
-        node: Whose storage.
-        quorum: Whom to tell.
-        trees: In which a merge may find damage.
+        node: This broker.
+        quorum: The metadata quorum, to which changes are reported.
+        trees: The trees whose background merges may find corruption.
     """
 
     def __init__(self, node: Node, quorum: MetadataQuorum, *trees: LSMTree) -> None:
@@ -92,8 +95,12 @@ class StorageWatch:
         self._looks = 0
         self._learns_s = -math.inf
 
-    async def look(self) -> None:
-        """See whether storage takes writes; tell the metadata quorum where that has changed."""
+    async def look(self) -> float | None:
+        """See whether storage takes writes; tell the metadata quorum where that has changed.
+
+        Returns:
+            Seconds until the next check is needed; None while something is wrong or being synced.
+        """
         node, trials = self._node, self.trials
         self._look_for_damage()
         now_s, me, error, hangs = node.loop.time(), node.me, node.storage.error, self._hangs()
@@ -103,7 +110,7 @@ class StorageWatch:
         if suspect and not node.storage.is_final and trials.begin(now_s):
             self._try()
         if me is None:
-            return
+            return None
         refuses = (
             node.storage.is_final
             or isinstance(error, DiskFullError)
@@ -112,9 +119,13 @@ class StorageWatch:
         )
         if refuses != me.read_only and (refuses or trials.sound):
             await self._tell(c.SetReadOnly(me.broker_id, me.epoch, refuses))
+            return None
+        if refuses or suspect or self._sync is not None:
+            return None
+        return min(_REST_S, node.config.replica_lag_ms_max / 10_000)
 
     def _look_for_damage(self) -> None:
-        """Tell of damage that a merge has found: nobody may have read there, and nobody would."""
+        """Report corruption that a merge has found: no read may ever touch that range."""
         for tree in self._trees:
             if isinstance(tree.background_error, CorruptionError):
                 self._node.storage.damaged(tree.background_error)
@@ -122,7 +133,7 @@ class StorageWatch:
     def _hangs(self) -> bool:
         """Whether a sync takes longer than a leader allows its followers.
 
-        Looks are counted, not time: a process that was stopped finds its sync done.
+        This counts checks, not time, so a paused process does not mistake the pause for a hang.
         """
         sync, before = self._node.durability.under_way, self._sync
         self._sync = sync
@@ -130,7 +141,7 @@ class StorageWatch:
         return self._looks * LOOK_S * 1000 >= self._node.config.replica_lag_ms_max
 
     def _knows_too_little(self, now_s: float) -> bool:
-        """Whether there are producers that it cannot find out; tried again once a second."""
+        """Whether some partition's producer state is unreadable; retry it once a second."""
         unlearnt = self._node.unlearnt
         if unlearnt and now_s >= self._learns_s:
             self._learns_s = now_s + _PAUSE_S_MIN
@@ -145,7 +156,7 @@ class StorageWatch:
         failures = node.storage.error_count
 
         def ended(error: Exception | None) -> None:
-            # What failed meanwhile may have been larger.
+            # A write that failed meanwhile may have been larger than the trial.
             passed = error is None and node.storage.error_count == failures
             self.trials.ended(node.loop.time(), passed=passed)
             if passed:
@@ -161,7 +172,7 @@ class StorageWatch:
             node.durability.when_durable(sequence, ended)
 
     async def _tell(self, command: c.SetReadOnly) -> None:
-        """Have others lead, or be one of those who may; what fails is tried again."""
+        """Propose the change of the read-only mark; the next check retries a failure."""
         logger = self._node.cluster_logger
         try:
             await self._quorum.propose(command)

@@ -1,4 +1,4 @@
 """Partition logs: pure cores (state, tail, waits, retention) and one shell over the data tree.
 
-Start with `partition` (what a log is), `keys` (how it lies in the tree), then `store`.
+Start with `partition` (a log's state), `keys` (its layout in the tree), then `store`.
 """

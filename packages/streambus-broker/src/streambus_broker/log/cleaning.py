@@ -1,7 +1,7 @@
-"""Carry out a compaction mark on the data tree, in slices: between them others have their turn.
+"""Compact a log up to its mark, in slices that leave the event loop free in between.
 
 A batch is one entry of the tree, so cleaning is ``put`` of a smaller batch, or ``delete``. Readers
-have their snapshots. A run that is cut off anywhere is begun again, with the same result.
+have their snapshots. An interrupted run is repeated, with the same result.
 
 Older records go before newer ones, and deletions last of all. So a key that was deleted does not
 come back at any moment.
@@ -44,10 +44,10 @@ if TYPE_CHECKING:
     from streambus_storage import LSMTree
 
 SLICE_COST = 600
-"""What one slice may cost, in records of 100 bytes: well under a millisecond on a free core."""
+"""The work limit of one slice, in records of 100 bytes: well under a millisecond on a free core."""
 _PART_SLICES = 20
-_BATCH_COST = 20  # of its header, its place in the tree, and what is written for it
-_BYTES_PER_RECORD = 500  # so many cost as much as a record does
+_BATCH_COST = 20  # for a batch's header, its lookup and its write
+_BYTES_PER_RECORD = 500  # this many bytes cost as much as one record
 _ASIDE_COST = 2_000
 """A batch that costs more is worked on by a thread: no slice can be shorter than a batch."""
 _RANGE_BATCHES = 128
@@ -57,14 +57,14 @@ _RANGE_BATCHES = 128
 T = TypeVar("T")
 Work = Callable[[], Any]
 Run: TypeAlias = Generator[Work | None, Any, T]
-"""Yields None after each slice, for others to have their turn, or work for a thread. The caller has
-that work done, and sends back what it returns."""
+"""Yields None after each slice, for others to have their turn, or work for a thread. The caller
+runs that work, and sends back its result."""
 
 
 def clean(tree: LSMTree, log: PartitionLog) -> Run[None]:
-    """Carry out what is due of a log's compaction.
+    """Run the compaction that is due on a log.
 
-    The caller ends it (``close``) when the log is truncated, begun anew or no longer held.
+    The caller ends it (``close``) when the log is truncated, reset or no longer held.
 
     Raises:
         StorageError: The tree cannot be read or written; the run can be begun again.
@@ -87,7 +87,7 @@ def clean(tree: LSMTree, log: PartitionLog) -> Run[None]:
         sweep = _Sweep(tree, log, partial(without_deletions, stop=stop), forgets=True)
         if log.compaction.deletions:
             log.compaction = log.compaction._replace(forgetting_to=stop)
-            yield from _save(tree, log)  # before anything goes: see `Copies`
+            yield from _save(tree, log)  # before any removal: see `Copies`
             yield from sweep.run(start, stop)
         known = log.compaction
         log.compaction = known._replace(
@@ -107,19 +107,19 @@ class _Found(NamedTuple):
 
     @property
     def cost(self) -> int:
-        """What it takes to look at it, in records."""
+        """The cost of examining the batch, in records."""
         records, length = self.header.record_count, self.header.columns_length
         return _BATCH_COST + records + length // _BYTES_PER_RECORD
 
     def open(self) -> Columns:
-        """Decode it. What is damaged must not be encoded anew: its checksum is verified."""
+        """Verify the batch's checksum and decode it. So no damage gets a new, valid checksum."""
         return decode_columns(memoryview(self.value)[TOTALS_BYTES:])
 
 
 def _part(tree: LSMTree, log: PartitionLog, start: int, stop: int) -> Iterator[_Found]:
-    """Read batches from one offset to another, as many as some slices may look at.
+    """Read batches between two offsets, up to the cost of `_PART_SLICES` slices.
 
-    Each scan costs something to begin; one that is open for long keeps files on the disk.
+    Starting a scan is costly, but a scan that stays open keeps obsolete files on the disk.
     """
     found = tree.scan(batch_key(log.partition_id, start), batch_key(log.partition_id, stop))
     cost = 0
@@ -151,7 +151,7 @@ def _do(batch: _Found, work: Work) -> Run[Any]:
 
 
 def _note(tree: LSMTree, log: PartitionLog, last: LastOffsets, stop: int) -> Run[int]:
-    """Note the last offset of each key in what is new; return up to where memory sufficed."""
+    """Map each key of the dirty part to its last offset; return how far memory sufficed."""
     position, cost = log.compaction.cleaned_to, 0
     while position < stop:
         before = position
@@ -182,7 +182,7 @@ def _add(last: LastOffsets, found: _Found) -> None:
 
 
 def _write(tree: LSMTree, writes: WriteBatch) -> Run[None]:
-    """Write, once flush and compaction of the tree are not behind."""
+    """Write to the tree; retry while it stalls writes."""
     while True:
         try:
             tree.write(writes)
@@ -193,7 +193,7 @@ def _write(tree: LSMTree, writes: WriteBatch) -> Run[None]:
 
 
 def _save(tree: LSMTree, log: PartitionLog) -> Run[None]:
-    """Note beside the log what was done; a crash before that costs doing it again."""
+    """Store the compaction's progress. After a crash before this, the work is repeated."""
     writes = WriteBatch()
     writes.put(compaction_key(log.partition_id), log.compaction.encode())
     yield from _write(tree, writes)
@@ -202,13 +202,13 @@ def _save(tree: LSMTree, log: PartitionLog) -> Run[None]:
 class _Sweep:
     """Removes from a part of a log the records that ``judge`` does not keep, and old marks.
 
-    Markers of transactions go where it ``forgets``; else they count as deletions, which stay.
+    With ``forgets``, transaction markers are removed. Otherwise they stay, and count as deletions.
 
     Attributes:
-        kept_bytes: Of the batches that stay.
+        kept_bytes: Bytes of the batches that stay.
         kept_deletions: Records without a value that stay.
-        removed_bytes: Bytes that went.
-        removed_records: Records that went.
+        removed_bytes: Bytes removed.
+        removed_records: Records removed.
     """
 
     def __init__(
@@ -225,9 +225,9 @@ class _Sweep:
         self._log = log
         self._judge = judge
         self._forgets = forgets
-        self._gone: list[bytes] = []  # neighbours of which nothing is left; not deleted yet
+        self._gone: list[bytes] = []  # keys of adjacent emptied batches, not deleted yet
         self._writes = WriteBatch()
-        self._cost = 0  # of the present slice
+        self._cost = 0  # work done in the current slice
 
     def run(self, position: int, stop: int) -> Run[None]:
         """Go over the batches from one offset to another."""
@@ -245,23 +245,23 @@ class _Sweep:
         yield from self._flush()
 
     def _take(self, found: _Found, left: bytes | None) -> None:
-        """Have written what `_thin` has left of a batch."""
+        """Queue the write or the delete for a batch that `_thin` has processed."""
         if left is None:
             if len(self._gone) <= _RANGE_BATCHES:
-                self._gone.append(found.key)  # the first of a longer row is enough
+                self._gone.append(found.key)  # a range delete needs only the first key
             return
         self._delete_gone(found.key)
         if left:
             self._writes.put(found.key, bytes(found.value[:TOTALS_BYTES]) + left)
 
     def _flush(self) -> Run[None]:
-        """End a slice: write, and let others have their turn."""
+        """End a slice: write, and yield to the event loop."""
         writes, self._writes, self._cost = self._writes, WriteBatch(), 0
         yield from _write(self._tree, writes)
         yield None
 
     def _thin(self, found: _Found) -> bytes | None:
-        """Give what is left of a batch; nothing (b"") if it stays as it is, None if it goes."""
+        """Return the compacted batch: b"" if it is unchanged, None if it is removed entirely."""
         header = found.header
         left: bytes | None = None
         if is_marker(header):
@@ -284,7 +284,7 @@ class _Sweep:
         return left
 
     def _settled(self, found: _Found, columns: Columns, kept: list[bool] | None) -> bytes | None:
-        """Give what stays of a batch; as a plain one, if a transaction has committed it."""
+        """Encode the kept records of a batch; a committed transactional batch becomes plain."""
         header = found.header
         if kept is None:
             if header.magic != KAFKA_MAGIC:
@@ -295,7 +295,7 @@ class _Sweep:
         return thinned(columns._replace(header=plain), kept)
 
     def _delete_gone(self, stop: bytes) -> None:
-        """Delete the gathered neighbours; ``stop`` is the key of what stays behind them."""
+        """Delete the run of emptied batches; ``stop`` is the first key after it."""
         if len(self._gone) > _RANGE_BATCHES:
             self._writes.delete_range(self._gone[0], stop)
         else:

@@ -1,4 +1,4 @@
-"""What a log's compaction has done and has to do, and when it is due: pure.
+"""The state of a log's compaction, and the decision when to compact. Pure.
 
 Compaction keeps the last record of each key. The leader decides how far, and says so by a *mark*, a
 control batch in the partition's own log (``docs/formats/batch.md``). Once the mark is committed
@@ -7,14 +7,14 @@ every replica carries it out. So replicas end up equal, although each does it in
 A mark orders two things:
 
 - Below ``clean_to`` only the last record of each key stays.
-- Below ``forget_to`` deletions, which are records without a value, go too.
+- Below ``forget_to`` deletions (tombstones: records without a value) are removed too.
 
-``forget_to`` was the ``clean_to`` of a mark that is ``delete_retention_ms`` old by now. For that
-long no older record of these keys has been there. So a reader who has met one has had that time to
-come to its deletion (KIP-534).
+``forget_to`` was the ``clean_to`` of a mark that is ``delete_retention_ms`` old by now. Older
+records of these keys have been gone for that long. So a consumer that read one has had that much
+time to reach its deletion (KIP-534: retain tombstones after compaction).
 
-Only the leader looks at a clock. A mark that is carried out twice, or cut off anywhere and begun
-anew, leaves the same.
+Only the leader looks at a clock. Running a mark twice, or restarting it after an interruption,
+gives the same log.
 """
 
 from __future__ import annotations
@@ -35,16 +35,18 @@ _HISTORY_PARTS = 16
 """Marks are remembered in steps of this part of `delete_retention_ms`: so a mark is small, and
 deletions stay so much longer at most."""
 
+BACKUP_LAG_S = 600.0
+"""While there is a backup, records are this old before compaction may remove them."""
 DIRTY_BYTES_MIN = 16 * 1024
 DIRTY_SHARE = 0.15
-"""A log is compacted when so much has been written since, as a part of what the last run left."""
+"""A log is compacted when its new bytes reach this share of its compacted bytes."""
 
 
 class Mark(NamedTuple):
     """An order to compact, as the log holds it.
 
     Attributes:
-        offset: Where it lies in the log.
+        offset: The mark's offset in the log.
         clean_to: Below this offset only the last record of each key stays.
         forget_to: Below this offset deletions go, too.
         history: ``(time_ms, clean_to)`` of marks up to this one, the oldest first.
@@ -60,17 +62,17 @@ NO_MARK = Mark(-1, 0, 0, ())
 
 
 class Compaction(NamedTuple):
-    """What is known of one log's compaction on this broker.
+    """The state of one log's compaction on this broker.
 
     Attributes:
-        marks: The newest committed mark, and those behind it, in the order of the log.
+        marks: The newest committed mark, and those after it, in the order of the log.
         cleaned_to: Up to where each key has one record only.
-        forgetting_to: Up to where deletions may be gone.
-        forgotten_to: Up to where they are.
+        forgetting_to: Below this offset, deletions may have been removed.
+        forgotten_to: Below this offset, all deletions have been removed.
         deletions: How many deletions there are below ``cleaned_to``.
         clean_position: Position of the first batch from ``cleaned_to`` on. Positions still count
             what compaction has removed.
-        clean_bytes: Bytes of the batches before it.
+        clean_bytes: Bytes of the batches below ``cleaned_to``.
     """
 
     marks: tuple[Mark, ...] = ()
@@ -93,7 +95,7 @@ class Compaction(NamedTuple):
         return mark.clean_to > self.cleaned_to or mark.forget_to > self.forgotten_to
 
     def found(self, mark: Mark, high_watermark: int) -> Compaction:
-        """Take note of a mark that was appended to the log, or found in it."""
+        """Record a mark that was appended to the log, or found in it."""
         if self.marks and mark.offset <= self.marks[-1].offset:
             return self
         in_force = self.mark(high_watermark).offset
@@ -101,7 +103,7 @@ class Compaction(NamedTuple):
         return self._replace(marks=(*kept, mark))
 
     def cut(self, end: int) -> Compaction:
-        """Take note that the log was truncated to ``end``."""
+        """Record that the log was truncated to ``end``."""
         marks = tuple(each for each in self.marks if each.offset < end)
         if end >= self.cleaned_to:
             return self._replace(marks=marks)
@@ -109,7 +111,7 @@ class Compaction(NamedTuple):
         return Compaction(marks, end, forgetting_to, forgotten_to, self.deletions)
 
     def encode(self) -> bytes:
-        """For storing beside the log."""
+        """Encode the state, to be stored beside the log."""
         packed: bytes = msgpack.packb(self)
         return packed
 
@@ -118,16 +120,16 @@ NO_COMPACTION = Compaction()
 
 
 def decode_compaction(data: bytes | memoryview) -> Compaction:
-    """Read what `Compaction.encode` made.
+    """Read the output of `Compaction.encode`.
 
     Raises:
-        ValueError: It is something else.
+        ValueError: The data is not a compaction state.
     """
     try:
         marks, *rest = msgpack.unpackb(data, use_list=False)
         return Compaction(tuple(Mark(*mark) for mark in marks), *rest)
     except (TypeError, msgpack.UnpackException) as exc:
-        raise ValueError(f"not what is known of a compaction: {exc}") from exc
+        raise ValueError(f"invalid compaction state: {exc}") from exc
 
 
 def is_control(header: BatchHeader) -> bool:
@@ -139,17 +141,17 @@ def encode_mark(mark: Mark, producers: bytes, timestamp_ms: int) -> bytes:
     """Make the control batch of a mark; a leader gives it its offset when it is appended.
 
     Args:
-        mark: What it orders.
-        producers: What the log knows of its producers at this moment. Compaction removes the
-            batches from which others would learn it.
-        timestamp_ms: The largest of the log so far: a mark makes no record younger.
+        mark: The mark to encode.
+        producers: The log's encoded producer state. Compaction removes the batches from which other
+            replicas would rebuild it.
+        timestamp_ms: The log's largest timestamp so far, so that the mark does not delay retention.
     """
     value = msgpack.packb([_VERSION, mark.clean_to, mark.forget_to, mark.history, producers])
     return encode_batch([value], [_KEY], base_timestamp_ms=timestamp_ms, flags=_CONTROL)
 
 
 def read_mark(batch: bytes | memoryview) -> tuple[Mark, bytes] | None:
-    """Read a mark, and what it says of producers; None for a control batch of another kind.
+    """Read a mark and its producer state; None for a control batch of another kind.
 
     Raises:
         BatchError: Its columns are damaged.
@@ -159,31 +161,31 @@ def read_mark(batch: bytes | memoryview) -> tuple[Mark, bytes] | None:
         return None
     version, *fields = msgpack.unpackb(columns.values[0], use_list=False)
     if version != _VERSION:
-        return None  # of a later version of the leader, which this broker cannot carry out
+        return None  # written by a newer leader; this broker cannot apply it
     clean_to, forget_to, history, producers = fields
     return Mark(columns.header.base_offset, clean_to, forget_to, history), producers
 
 
 class Copies:
-    """Which followers may go on with their logs though their leader has dropped deletions since.
+    """Decides which followers may keep their logs after the leader has removed deletions.
 
     A follower whose log ends before a dropped deletion may hold an older record of the key, and
-    would keep it for ever. It begins anew. Not so one that has begun its log since the leader had
-    removed such records. One for each partition that a broker leads.
+    would keep it for ever. It must discard its log and start over, unless it began copying after
+    the leader had removed such records. Each led partition has one instance.
     """
 
     __slots__ = ("_clean_to",)
 
     def __init__(self) -> None:
-        self._clean_to: dict[int, int] = {}  # what was clean when they began
+        self._clean_to: dict[int, int] = {}  # by follower: `cleaned_to` when it began copying
 
     def admits(self, follower: int, end: int | None, compaction: Compaction) -> bool:
-        """Judge a follower that wants to go on.
+        """Whether a follower may continue from the end of its log.
 
         Args:
             follower: The broker.
             end: Where its log ends; None for a log without records.
-            compaction: Of the leader's log.
+            compaction: The compaction state of the leader's log.
         """
         if end is None:
             self._clean_to[follower] = compaction.cleaned_to
@@ -191,14 +193,42 @@ class Copies:
         return compaction.forgetting_to <= max(end, self._clean_to.get(follower, 0))
 
 
+class Aged:
+    """Earlier ends of logs; the delay lets a backup save records before compaction removes them.
+
+    The steady clock counts, because producers may give records any timestamp.
+    """
+
+    __slots__ = ("_ends",)
+
+    def __init__(self) -> None:
+        self._ends: dict[int, tuple[float, int, int]] = {}
+
+    def end(self, partition_id: int, end: int, now_s: float) -> int:
+        """Note where a log ends; return an end that is `BACKUP_LAG_S` old or older, 0 for none.
+
+        Args:
+            partition_id: The log's partition id.
+            end: Its high watermark.
+            now_s: The steady time in seconds.
+        """
+        since_s, noted, old = self._ends.get(partition_id, (now_s, end, 0))
+        if end < noted:  # the log was reset
+            since_s, noted, old = now_s, end, 0
+        elif now_s - since_s >= BACKUP_LAG_S:
+            since_s, noted, old = now_s, end, noted
+        self._ends[partition_id] = since_s, noted, old
+        return old
+
+
 class Dirt(NamedTuple):
-    """What has gathered in a log since it was compacted last, as its leader finds it.
+    """The dirty part of a leader's log: the records written since the last compaction.
 
     Attributes:
         stop: Up to where it may be compacted now: committed, and old enough.
         new_bytes: Bytes of batches from ``cleaned_to`` to ``stop``.
         clean_bytes: Bytes of batches below ``cleaned_to``.
-        since_ms: Timestamp from which on it has gathered; -1 for nothing.
+        since_ms: The timestamp of the first dirty batch; -1 if there is none.
     """
 
     stop: int
@@ -218,13 +248,13 @@ def next_mark(
     """Decide whether a leader orders a compaction now.
 
     Args:
-        known: What is known of the log's compaction.
+        known: The log's compaction state.
         last: The newest mark of the log.
-        dirt: What has gathered.
-        settings: Of the topic.
+        dirt: The log's dirty part.
+        settings: The topic's settings.
         now_ms: The time.
-        copied_to: The least log end of the followers that are being brought up to date; None for
-            none. Deletions behind it stay until these have them.
+        copied_to: The lowest log end of the followers that are catching up; None for none.
+            Deletions from there on stay until those followers have them.
 
     Returns:
         The mark to append, without its offset; None where it is not worth it yet.
@@ -249,7 +279,7 @@ def next_mark(
 def remember(
     history: tuple[tuple[int, int], ...], now_ms: int, clean_to: int, settings: TopicSettings
 ) -> tuple[tuple[int, int], ...]:
-    """Add a mark to those that are remembered; of old ones the newest is enough."""
+    """Add a mark to the history. Of the marks past their retention, keep only the newest."""
     retention_ms = settings.delete_retention_ms
     old = [each for each in history if each[0] <= now_ms - retention_ms]
     kept = [*old[-1:], *history[len(old) :]]

@@ -1,8 +1,8 @@
 """Tell callers on the event loop when their writes are durable: one sync for all that wait.
 
-While a sync is under way, further waiters gather; when it ends, those that it covered are told, in
-order, and one more sync is asked for the rest. So there is at most one request to the tree at a
-time, whatever the number of waiters.
+Further waiters gather during a sync. When it ends, the waiters that it covered are called in order.
+One more sync is requested for the rest. So there is at most one request to the tree at a time,
+whatever the number of waiters.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 
 
 class DurabilityQueue:
-    """See the module.
+    """Group commit: batches the waiters for one tree's syncs.
 
     Args:
         tree: The tree whose writes are waited for.
-        loop: The event loop on which callers are told.
+        loop: The event loop that runs the callbacks.
         told: Called after each round of calls; the place to flush what they have written.
     """
 
@@ -48,14 +48,14 @@ class DurabilityQueue:
 
     @property
     def under_way(self) -> int | None:
-        """The number of the sync that has no end yet; None while there is none."""
+        """The number of the sync in progress; None if there is none."""
         return None if self._idle else self.syncs
 
     def when_durable(self, sequence: int, call: Callable[[Exception | None], Any]) -> None:
         """Call ``call(error)`` on the loop once everything up to ``sequence`` is durable.
 
         Args:
-            sequence: What the write returned; never lower than in the call before.
+            sequence: The write's sequence number; never lower than in the call before.
             call: Gets None, or why it will never be durable.
         """
         self._waiting.append((sequence, call))
@@ -74,7 +74,7 @@ class DurabilityQueue:
     def _from_sync_thread(self, error: StorageError | None) -> None:
         try:
             self._loop.call_soon_threadsafe(self._synced, error)
-        except RuntimeError:  # the loop was closed while the last sync was under way
+        except RuntimeError:  # the loop was closed while the last sync was in progress
             return
 
     def _synced(self, error: Exception | None) -> None:

@@ -7,6 +7,7 @@ Keys, all big-endian, so that order in the tree is order in the log::
     u64 0             u64 partition_id | 1 << 61   its leader epochs (in a cluster)
     u64 0             u64 partition_id | 2 << 61   its high watermark and producer states
     u64 0             u64 partition_id | 3 << 61   what is known of its compaction
+    u64 0             u64 partition_id | 4 << 61   u64: clients see no record before this offset
     u64 0             u64 0                what a write is tried with; deleted at once
 
 A batch's value is 16 bytes of running totals and the batch as it travels::
@@ -38,7 +39,7 @@ _START_MARK = struct.Struct(">qqQq")
 
 
 class StartMark(NamedTuple):
-    """Where a log begins, and what it had reached when that was written.
+    """A log's start, and the log's state when the mark was written.
 
     Attributes:
         log_start_offset: The first offset that is kept.
@@ -89,8 +90,13 @@ def state_key(partition_id: int) -> bytes:
 
 
 def compaction_key(partition_id: int) -> bytes:
-    """Build the key of what is known of a partition's compaction."""
+    """Build the key of a partition's compaction state."""
     return KEY.pack(0, partition_id | 3 << 61)
+
+
+def deleted_key(partition_id: int) -> bytes:
+    """Build the key of the offset to which a partition's records were deleted on request."""
+    return KEY.pack(0, partition_id | 4 << 61)
 
 
 def encode_start_mark(mark: StartMark) -> bytes:

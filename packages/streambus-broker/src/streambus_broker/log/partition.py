@@ -49,8 +49,10 @@ class PartitionLog:
         partition: Its number within the topic.
         partition_id: Its number within the cluster, never reused; the key's first part.
         leader_epoch: Epoch of the leader that writes it now.
-        settings: What its topic's settings are at the moment.
+        settings: The topic's current settings.
         log_start_offset: First offset that is kept.
+        deleted_to: Records before it were deleted on request. It may lie inside the first batch,
+            which is kept whole.
         next_offset: Offset that the next record will have (Kafka's log end offset).
         high_watermark: First offset that consumers may not see yet.
         start_position: Position of the first batch that is kept, in bytes.
@@ -58,14 +60,15 @@ class PartitionLog:
         max_timestamp_ms: Largest timestamp in the log so far; -1 for none. One from the future
             counts as the time of its arrival.
         leads: Whether this broker is the partition's leader, and may serve it.
-        producers: What is known of its producers.
+        producers: The producer state.
         transactions: Which transactions it takes part in.
         marked_offset: How far the stored producer states go.
-        setbacks: How often committed records were taken back: who has read them begins anew.
-        compaction: What is known of its compaction.
-        rewrite: What the settings ask to change in a batch before it is appended.
+        setbacks: How often committed records were truncated, or the log was reset; its readers must
+            then start again.
+        compaction: The compaction state.
+        rewrite: The changes that the settings require in a batch before it is appended.
         clock_ms: The wall clock. It is asked at most once an hour unless timestamps are ahead.
-        prefix: What the keys of its batches begin with.
+        prefix: The key prefix of its batches.
     """
 
     topic: str
@@ -74,6 +77,7 @@ class PartitionLog:
     settings: TopicSettings
     leader_epoch: int = 0
     log_start_offset: int = 0
+    deleted_to: int = 0
     next_offset: int = 0
     high_watermark: int = 0
     start_position: int = 0
@@ -102,12 +106,17 @@ class PartitionLog:
         self.rewrite = rewrite_for(settings)
 
     @property
+    def earliest_offset(self) -> int:
+        """First offset that clients may read."""
+        return max(self.log_start_offset, self.deleted_to)
+
+    @property
     def stable_offset(self) -> int:
         """First offset that readers of committed records may not see yet."""
         known = self.transactions
         if not known.matters:
             return self.high_watermark
-        return max(self.log_start_offset, known.stable_offset(self.high_watermark))
+        return max(self.earliest_offset, known.stable_offset(self.high_watermark))
 
     @property
     def size_bytes(self) -> int:
@@ -141,10 +150,9 @@ class PartitionLog:
         )
         if len(batch) > _COPY_BYTES_MAX:
             batch = memoryview(batch)
-        value = b"".join((totals, batch[STAMP_BYTES:]))
-        return self.prefix + base_offset.to_bytes(8, "big"), value
+        return self.prefix + base_offset.to_bytes(8, "big"), totals + batch[STAMP_BYTES:]
 
-    def place_stamped(self, header: BatchHeader, batch: bytes) -> tuple[bytes, bytes]:
+    def place_stamped(self, header: BatchHeader, batch: bytes | memoryview) -> tuple[bytes, bytes]:
         """Give a batch that has its offset and epoch, as a leader sent it, its key and value.
 
         Its offset is `next_offset`, or a later one where the log has a gap.
@@ -154,14 +162,14 @@ class PartitionLog:
         return self.prefix + header.base_offset.to_bytes(8, "big"), totals + batch
 
     def _judge(self, timestamp_ms: int) -> int:
-        """Give what a timestamp counts as: itself, or the time now if it is from the future."""
+        """Return the timestamp, or the current time if it is over `AHEAD_MS_MAX` ahead."""
         if timestamp_ms > self._believed_ms:
             self._arrived_ms = self.clock_ms()
             self._believed_ms = self._arrived_ms + AHEAD_MS_MAX
         return timestamp_ms if timestamp_ms <= self._believed_ms else self._arrived_ms
 
     def go_back(self, next_offset: int, end_position: int, max_timestamp_ms: int) -> None:
-        """Take note that everything from ``next_offset`` on was truncated."""
+        """Record that everything from ``next_offset`` on was truncated."""
         self.setbacks += next_offset < self.high_watermark
         self.next_offset = next_offset
         self.end_position = end_position
@@ -172,7 +180,7 @@ class PartitionLog:
         self.high_watermark = min(self.high_watermark, next_offset)
 
     def begin_at(self, offset: int) -> None:
-        """Take note that nothing is left, and the log begins anew at ``offset``."""
+        """Record that the log is empty and restarts at ``offset``."""
         self.setbacks += 1
         self.log_start_offset = self.next_offset = self.high_watermark = offset
         self.start_position = self.end_position = 0
@@ -180,7 +188,7 @@ class PartitionLog:
         self.compaction = NO_COMPACTION
 
     def appended(self, header: BatchHeader, base_offset: int | None = None) -> int:
-        """Take note that the batch last placed is written; return its base offset.
+        """Record that the batch last placed is written; return its base offset.
 
         Args:
             header: The batch's header.
@@ -205,7 +213,7 @@ class PartitionLog:
         return True
 
     def delete_before(self, offset: int, position: int) -> None:
-        """Take note that everything before ``offset``, at ``position``, is deleted."""
+        """Record that everything before ``offset``, at ``position``, is deleted."""
         self.log_start_offset = max(self.log_start_offset, min(offset, self.high_watermark))
         self.start_position = max(self.start_position, min(position, self.end_position))
         if self.transactions.matters:

@@ -1,9 +1,8 @@
-"""Keep what a partition knows of its producers beside its log, so that a restart finds it quickly.
+"""Checkpoint a partition's producer state beside its log, so that recovery is fast.
 
 The mark (`streambus_broker.log.keys`) holds the high watermark, the producer states and the
-transactions as they were at some offset. It is written now and then; what the log has beyond that
-offset is learned from the headers of its batches. So a mark may be old, or missing, and nothing is
-lost but time.
+transactions as they were at some offset. It is written periodically. The state beyond that offset
+is rebuilt from the batch headers. So a mark may be old, or missing, and nothing is lost but time.
 
 Compaction removes batches, and with them the producers' numbers in their headers. The compaction
 mark behind them in the log has those numbers. Marks that are still to be carried out are in the
@@ -24,6 +23,7 @@ from streambus_broker.log.keys import (
     partition_prefix,
     state_key,
 )
+from streambus_broker.log.producers import ProducerStates
 from streambus_broker.log.transactions import CONTROL, TRANSACTIONAL, is_last_of_id, is_marker
 from streambus_protocol import read_batch_header
 from streambus_storage import WriteBatch
@@ -37,7 +37,7 @@ _OUT_OF_THE_ORDINARY = TRANSACTIONAL | CONTROL
 
 
 def store_mark(tree: LSMTree, log: PartitionLog) -> None:
-    """Write a log's mark as things are, and what is known of its compaction.
+    """Write a log's current mark and its compaction state.
 
     Raises:
         StorageError: The older one stays in force.
@@ -52,15 +52,27 @@ def store_mark(tree: LSMTree, log: PartitionLog) -> None:
     log.marked_offset = log.next_offset
 
 
+def store_earlier_mark(tree: LSMTree, log: PartitionLog, offset: int) -> None:
+    """Write a mark without producers for an offset at which no transaction was open.
+
+    Raises:
+        StorageError: The older mark stays in force.
+    """
+    producers, transactions = ProducerStates().encode(offset), log.transactions.before(offset)
+    state = [min(offset, log.high_watermark), producers, transactions.encode()]
+    tree.put(state_key(log.partition_id), msgpack.packb(state))
+    log.marked_offset = offset
+
+
 def load_mark(tree: LSMTree, log: PartitionLog) -> tuple[int, int] | None:
     """Read a log's mark into its producer states.
 
     Returns:
-        The high watermark of that time, and the offset up to which the states are true; None
-        where there is no mark, and the states are empty.
+        The high watermark of that time, and the offset up to which the states are valid. None where
+        there is no mark, and the states are empty.
 
     Raises:
-        ValueError: It makes no sense; the states are empty.
+        ValueError: The mark cannot be decoded; the states are empty.
         StorageError: The tree cannot be read.
     """
     _forget(log)
@@ -70,12 +82,12 @@ def load_mark(tree: LSMTree, log: PartitionLog) -> tuple[int, int] | None:
     try:
         watermark, producers, *transactions = msgpack.unpackb(stored)
         known_to = log.producers.load(producers)
-        for known in transactions:  # an earlier release knew of none
+        for known in transactions:  # marks of earlier releases have none
             log.transactions.load(known)
     except (TypeError, ValueError, msgpack.UnpackException) as exc:
         _forget(log)
         raise ValueError(f"not a mark of a log: {exc}") from exc
-    if known_to > log.next_offset:  # the log lost its end: the states know too much
+    if known_to > log.next_offset:  # the log lost its tail: the mark is ahead of it
         _forget(log)
         known_to = log.log_start_offset
     return watermark, known_to
@@ -105,7 +117,7 @@ def learn_producers(tree: LSMTree, log: PartitionLog, offset: int) -> None:
 def learn(
     log: PartitionLog, header: BatchHeader, base_offset: int, value: bytes | memoryview
 ) -> None:
-    """Take note of what a stored batch says of producers, transactions and compaction."""
+    """Update the producer, transaction and compaction state from a stored batch."""
     producer_id = header.producer_id
     if not header.flags & _OUT_OF_THE_ORDINARY:
         if producer_id >= 0:
@@ -122,7 +134,7 @@ def learn(
 
 
 def take_mark(log: PartitionLog, value: bytes | memoryview) -> None:
-    """Take note of a stored control batch: of what it orders, and of what it knows."""
+    """Adopt the compaction mark and the producer state in a stored control batch."""
     found = read_mark(memoryview(value)[TOTALS_BYTES:])
     if found is not None:
         mark, producers = found

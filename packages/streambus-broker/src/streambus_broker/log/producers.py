@@ -1,21 +1,21 @@
-"""What a partition remembers of its producers, so that a retry neither doubles nor reorders.
+"""A partition's producer state, which keeps retries from duplicating or reordering records.
 
 A producer numbers its records for each partition (31 bits, then from 0 again). The next batch must
-begin where the last one ended; one of the last five batches again is a duplicate and is answered
-with the offset that it has; anything else is refused, and says by its code whether the batch may
-be in the log:
+begin where the last one ended. A repetition of one of the last five batches is a duplicate: the
+answer names the offset that the batch has already. Any other batch is refused. The error code says
+whether it may be in the log:
 
 - ``OUT_OF_ORDER_SEQUENCE``: it is not. A batch before it is missing, or it overlaps another.
 - ``DUPLICATE_SEQUENCE``: it is, further back than the offsets are remembered.
-- ``UNKNOWN_PRODUCER_ID``: nobody can tell; the producer was forgotten, or never wrote here.
-- ``INVALID_PRODUCER_EPOCH``: nobody can tell; a newer epoch of this id has written since.
+- ``UNKNOWN_PRODUCER_ID``: the outcome is unknown; the producer was forgotten, or never wrote here.
+- ``INVALID_PRODUCER_EPOCH``: the outcome is unknown; a newer epoch of this id has written since.
 
 Everything here follows from the headers of the batches in the log. So followers have it, too, and a
-new leader or a restarted broker goes on without asking anybody.
+new leader or a restarted broker needs only its own log.
 
-Memory is bounded: a partition forgets its longest silent producers beyond a limit of its own, and
-where all partitions together are over the broker's limit. A forgotten producer takes a new epoch
-and goes on; only a batch of it that is under way in this very moment has to be given up.
+Memory is bounded. A partition evicts its longest-idle producers when it exceeds its own limit, or
+when all partitions together exceed the broker's limit. An evicted producer continues with a new
+epoch. It has to give up only a batch that is in flight at that moment.
 
 Source: KIP-98, KIP-360.
 """
@@ -30,7 +30,7 @@ from streambus_broker.errors import RefusedError
 from streambus_protocol import KAFKA_MAGIC, ErrorCode
 
 if TYPE_CHECKING:
-    from collections.abc import Container
+    from collections.abc import Container, Iterator
 
     from streambus_protocol import BatchHeader
 
@@ -86,7 +86,7 @@ class IdleProducers:
         self._next_s = now_s + self._interval_s
 
     def due(self, now_s: float) -> int:
-        """Give what to pass to `ProducerStates.expire` now; 0 while the round is not over."""
+        """Return the argument for `ProducerStates.expire` now; 0 while the round is not over."""
         if now_s < self._next_s:
             return 0
         self._next_s = now_s + self._interval_s
@@ -94,13 +94,13 @@ class IdleProducers:
 
 
 class _Producer:
-    """What is known of one producer.
+    """The state of one producer.
 
     Attributes:
         epoch: Its newest epoch.
-        next_sequence: What its next batch in that epoch begins with.
+        next_sequence: The first sequence number of its next batch in that epoch.
         batches: Its last ones, the newest at the end.
-        last_offset: Of its newest batch: who has a small one has been silent for long.
+        last_offset: The offset of its newest batch; a low offset means that it has long been idle.
         silent_rounds: How many rounds of `ProducerStates.expire` it has written nothing.
     """
 
@@ -120,13 +120,13 @@ def last_sequence(header: BatchHeader) -> int:
 
 
 class ProducerStates:
-    """See the module. One for each partition.
+    """The states of one partition's producers. One for each partition.
 
     Args:
         limits: Shared by all partitions of a broker; without it, this partition has its own.
 
     Attributes:
-        kept: Ids that are not forgotten whatever the limits say: of open transactions.
+        kept: The ids of open transactions, which are never evicted.
     """
 
     __slots__ = ("_limits", "_producers", "kept")
@@ -141,8 +141,18 @@ class ProducerStates:
 
     @property
     def last_offset(self) -> int:
-        """Of the newest batch that is known of any producer; -1 for none."""
+        """The offset of the newest known batch of any producer; -1 for none."""
         return max((each.last_offset for each in self._producers.values()), default=-1)
+
+    def epoch_of(self, producer_id: int) -> int:
+        """The epoch of a producer's last batch; -1 for an unknown producer."""
+        known = self._producers.get(producer_id)
+        return -1 if known is None else known.epoch
+
+    def last_batches(self) -> Iterator[tuple[int, int, AppendedBatch]]:
+        """Id, epoch and last batch of each producer."""
+        for producer_id, known in self._producers.items():
+            yield producer_id, known.epoch, known.batches[-1]
 
     def check(self, header: BatchHeader) -> AppendedBatch | None:
         """Judge a batch that a producer with an id sent.
@@ -165,7 +175,7 @@ class ProducerStates:
         return _judge(known, header)
 
     def appended(self, header: BatchHeader, base_offset: int) -> None:
-        """Take note of a batch that is in the log; also when a log is recovered or followed."""
+        """Record a batch that is in the log, also during recovery and replication."""
         if header.producer_id < 0:
             return
         known = self._producers.get(header.producer_id)
@@ -191,7 +201,7 @@ class ProducerStates:
         return known
 
     def _evict(self) -> None:
-        """Forget those that have been silent for longest."""
+        """Evict the producers that have been idle longest."""
         count = 1 + len(self._producers) // _EVICTED_SHARE
         oldest = sorted(
             (each for each in self._producers if each not in self.kept),
@@ -225,7 +235,7 @@ class ProducerStates:
         return len(silent)
 
     def clear(self) -> None:
-        """Forget everything: the log is read anew, or held no more."""
+        """Forget all producers, because the log is reloaded or dropped."""
         self._limits.count -= len(self._producers)
         self._producers.clear()
 
@@ -239,7 +249,7 @@ class ProducerStates:
         return packed
 
     def load(self, data: bytes | memoryview) -> int:
-        """Replace the state by what `encode` made; return the offset up to which it is true.
+        """Load the output of `encode`; return the offset up to which the state is valid.
 
         Raises:
             ValueError: It is something else; the state is empty.
@@ -269,7 +279,7 @@ def _judge(known: _Producer | None, header: BatchHeader) -> AppendedBatch | None
             " none of them may be negative",
         )
     if known is None:
-        if base and header.magic != KAFKA_MAGIC:  # Kafka's clients expect to go on (KAFKA-5793)
+        if base and header.magic != KAFKA_MAGIC:  # Kafka's clients expect to continue (KAFKA-5793)
             raise SequenceError(
                 ErrorCode.UNKNOWN_PRODUCER_ID,
                 f"producer {producer_id} begins with sequence number {base}, not 0",
@@ -291,7 +301,8 @@ def _judge(known: _Producer | None, header: BatchHeader) -> AppendedBatch | None
             if batch.base_sequence == base and batch.last_sequence == last:
                 return batch
         behind = (known.batches[0].base_sequence - last) & SEQUENCE_MASK
-        if 0 < behind <= SEQUENCE_MASK // 2:
+        # A Kafka producer may have begun here above 0, so that earlier batches are not in the log.
+        if 0 < behind <= SEQUENCE_MASK // 2 and header.magic != KAFKA_MAGIC:
             raise SequenceError(
                 ErrorCode.DUPLICATE_SEQUENCE,
                 f"producer {producer_id} sent sequence number {base} again, {expected} is next",

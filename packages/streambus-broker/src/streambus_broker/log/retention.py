@@ -1,7 +1,7 @@
 """Which part of a log has outlived its topic's retention: a pure decision.
 
-Retention goes by the running maximum of timestamps. So a batch with an old timestamp is not deleted
-from the middle of the log. A batch with a timestamp in the future keeps the batches behind it, not
+Retention uses the running maximum of timestamps. So a batch with an old timestamp is not deleted
+from the middle of the log. A batch with a timestamp in the future keeps the batches after it, not
 those before it. A clock that jumps forward by more than the allowed step deletes nothing: see
 `RetentionClock`.
 """
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from streambus_broker.log.partition import PartitionLog
 
 CLOCK_STEP_MS_MAX = 10 * 60 * 1000
-"""How far the wall clock may be away from what the monotonic one counted before it jumped."""
+"""The largest drift between wall clock and monotonic clock that does not count as a jump."""
 
 
 class Expiry(NamedTuple):
@@ -30,9 +30,9 @@ class Expiry(NamedTuple):
 
 
 def expired(log: PartitionLog, now_ms: int | None) -> Expiry | None:
-    """Say what may be deleted of ``log`` at ``now_ms``, or None where nothing can be.
+    """Find the part of ``log`` that has expired at ``now_ms``; None if there is none.
 
-    Where nobody knows what time it is, size alone counts. An imported log loses what its source has
+    If ``now_ms`` is None, only retention by size applies. An imported log loses what its source has
     lost, and nothing else.
     """
     settings = log.settings
@@ -51,15 +51,15 @@ def expired(log: PartitionLog, now_ms: int | None) -> Expiry | None:
 
 
 class RetentionClock:
-    """The time by which retention judges, when the wall clock may be set meanwhile.
+    """The clock for retention, protected against jumps of the wall clock.
 
     It follows the wall clock while that keeps step with the monotonic clock. After a jump forward
-    it goes on by the monotonic clock. After a jump back it follows the wall clock until that is set
-    right, because an earlier time deletes nothing early.
+    it continues by the monotonic clock. After a jump back it follows the wall clock until that is
+    set right, because an earlier time deletes nothing early.
 
     Args:
-        wall_ms: What the wall clock says; nothing tells whether it is right at the start.
-        steady_ms: What the monotonic clock says.
+        wall_ms: The wall clock's reading, which cannot be verified at the start.
+        steady_ms: The monotonic clock's reading.
     """
 
     __slots__ = ("_steady_ms", "_wall_ms")
@@ -69,7 +69,7 @@ class RetentionClock:
         self._steady_ms = steady_ms
 
     def now_ms(self, wall_ms: int, steady_ms: int) -> int:
-        """The time to go by, told what both clocks say now."""
+        """The time to use, given the current readings of both clocks."""
         counted_ms = self._wall_ms + (steady_ms - self._steady_ms)
         if abs(wall_ms - counted_ms) > CLOCK_STEP_MS_MAX:
             return min(wall_ms, counted_ms)

@@ -1,8 +1,8 @@
-"""What a topic's settings ask the broker to change in a batch before it is appended.
+"""The changes that a topic's settings require in a batch before it is appended.
 
 Usually nothing: a batch is stored as it was sent. ``message_timestamp_type = append_time`` writes
 the broker's clock into the header; ``compression`` other than ``producer`` opens a batch that came
-with another codec, and compresses it anew. A compacted topic takes only records with a key, so that
+with another codec, and recompresses it. A compacted topic takes only records with a key, so that
 the broker has to look for them. In other topics it opens no batches.
 """
 
@@ -43,12 +43,14 @@ class MissingKeyError(ProtocolError):
 def rewrite_for(settings: TopicSettings) -> Callable[[bytes, BatchHeader, int], bytes] | None:
     """Choose the rewriting that a topic needs: ``rewrite(batch, header, now_ms)``, or None.
 
-    It raises `MissingKeyError` where a compacted topic would get a record without a key.
+    It raises `MissingKeyError` where a compacted topic would get a record without a key. A topic
+    that validates schemas also gets a function, which changes nothing but keeps its batches off the
+    fast lanes.
     """
     append_time = settings.message_timestamp_type == "append_time"
     codec = None if settings.compression == "producer" else Codec.parse(settings.compression)
     compacts = settings.compacts
-    if codec is None and not append_time and not compacts:
+    if codec is None and not append_time and not compacts and settings.schema_validation == "off":
         return None
 
     def rewrite(batch: bytes, header: BatchHeader, now_ms: int) -> bytes:
@@ -65,7 +67,7 @@ def check_keys(batch: bytes) -> None:
     """Check that every record of a verified batch has a key.
 
     Raises:
-        MissingKeyError: One has none.
+        MissingKeyError: A record has no key.
         BatchError: Its columns are damaged or too large.
     """
     columns = decode_columns(batch, verify=False)
@@ -75,7 +77,7 @@ def check_keys(batch: bytes) -> None:
 
 
 def recompress(batch: bytes, codec: Codec) -> bytes:
-    """Encode a verified batch anew with another codec.
+    """Re-encode a verified batch with another codec.
 
     Raises:
         BatchError: Its columns are damaged or too large.

@@ -1,7 +1,7 @@
 """Partition logs on the data tree: recover, append, read, search, delete. A thin shell.
 
-Cost: an append is one write to the tree; a read at the end of a log touches memory only; a search
-(by time, by size) looks at O(log n) batches and opens none of them.
+Cost: an append is one write to the tree. A read at the end of a log touches memory only. A search
+(by time, by size) reads O(log n) batches and opens none of them.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from streambus_broker.log.keys import (
     batch_key,
     compaction_key,
     decode_start_mark,
+    deleted_key,
     encode_start_mark,
     partition_prefix,
     start_mark_key,
@@ -94,7 +95,7 @@ class LogStore:
     # --- life ----------------------------------------------------------------------------------
 
     def recover(self, log: PartitionLog) -> None:
-        """Find the ends of a log from what is stored.
+        """Recover the start and end of a log from storage.
 
         Raises:
             StoredStateError: The last batch or the start mark makes no sense.
@@ -128,6 +129,7 @@ class LogStore:
             log.end_position = last.position + last.header.length
             log.max_timestamp_ms = last.max_timestamp_ms
         log.high_watermark = log.next_offset
+        log.deleted_to = int.from_bytes(self.tree.get(deleted_key(log.partition_id)) or b"")
         log.compaction = compaction.cut(log.next_offset)
 
     def partition_ids(self) -> list[int]:
@@ -148,7 +150,7 @@ class LogStore:
         return found
 
     def recover_producers(self, log: PartitionLog) -> None:
-        """Find what is known of a log's producers: by its mark, and by what it has beyond that.
+        """Rebuild a log's producer state from its mark and the batches after the mark.
 
         Raises:
             StorageError: The tree cannot be read.
@@ -163,7 +165,7 @@ class LogStore:
         log.marked_offset = known_to
 
     def mark(self, log: PartitionLog) -> None:
-        """Note what is known of a log's producers, if the log has grown since.
+        """Save a log's producer state, if the log has grown since the last mark.
 
         Raises:
             StorageError: The older mark stays in force.
@@ -179,6 +181,7 @@ class LogStore:
             prefix = partition_prefix(partition_id)
             batch.delete_range(prefix, partition_prefix(partition_id + 1))
             batch.delete(start_mark_key(partition_id))
+            batch.delete(deleted_key(partition_id))
             batch.delete(state_key(partition_id))
             batch.delete(compaction_key(partition_id))
         return self.tree.write(batch)
@@ -214,7 +217,7 @@ class LogStore:
         at_least_one: bool = True,
         stop_offset: int | None = None,
     ) -> bytes:
-        """Read whole batches from the one that holds ``offset`` on, up to the high watermark.
+        """Read whole batches, from the batch that holds ``offset`` up to the high watermark.
 
         Args:
             log: The log.
@@ -227,12 +230,11 @@ class LogStore:
             StorageError: The tree cannot be read.
         """
         stop = log.high_watermark if stop_offset is None else stop_offset
-        cut = self.tail.read(log.partition_id, offset, stop, bytes_max)
-        if cut is not None:
+        values = self.tail.read(log.partition_id, offset, stop, bytes_max)
+        if values is not None:
             self.tail_reads += 1
-            values = cut.values
             if len(values) == 1:
-                if not at_least_one and cut.size_bytes - TOTALS_BYTES > bytes_max:
+                if not at_least_one and len(values[0]) - TOTALS_BYTES > bytes_max:
                     return b""
                 return values[0][TOTALS_BYTES:]
             return b"".join([memoryview(value)[TOTALS_BYTES:] for value in values])
@@ -282,7 +284,7 @@ class LogStore:
             if batch.header.max_timestamp_ms >= timestamp_ms and not is_control(batch.header):
                 columns = decode_columns(memoryview(batch.value)[TOTALS_BYTES:])
                 for offset, stamp in zip(columns.offsets, columns.timestamps_ms, strict=True):
-                    if stamp >= timestamp_ms and offset >= log.log_start_offset:
+                    if stamp >= timestamp_ms and offset >= log.earliest_offset:
                         return FoundRecord(offset, stamp, batch.header.leader_epoch)
         return None
 
@@ -301,7 +303,7 @@ class LogStore:
         return found
 
     def dirt(self, log: PartitionLog, stable_offset: int, now_ms: int) -> Dirt:
-        """Find what has gathered in a log since it was compacted last.
+        """Measure the part of a log that was appended since its last compaction.
 
         Args:
             log: The log.
@@ -369,7 +371,7 @@ class LogStore:
         mark = StartMark(offset, log.next_offset, log.end_position, log.max_timestamp_ms)
         batch = WriteBatch()
         compaction = log.compaction
-        if compaction.clean_position > log.start_position:  # positions count what is gone, too
+        if compaction.clean_position > log.start_position:  # positions include deleted bytes
             walk = self._walk(log, log.log_start_offset)
             there = takewhile(lambda each: each.base_offset < offset, walk)
             gone_bytes = sum(each.header.length for each in there)
@@ -387,13 +389,14 @@ class LogStore:
         return freed_bytes
 
     def cut_head(self, log: PartitionLog, offset: int) -> None:
-        """Delete the batches that lie wholly before an offset, the log's end at most.
+        """Delete the batches that lie wholly before an offset, the high watermark at most.
 
         The log begins there afterwards, or with the batch that holds it.
 
         Raises:
             StorageError: Nothing was deleted.
         """
+        offset = min(offset, log.high_watermark)
         kept = self._first_from(log.partition_id, offset)
         if kept is None:
             self.delete_before(log, offset, log.end_position)
@@ -403,7 +406,7 @@ class LogStore:
     def headers(self, log: PartitionLog, start: int, stop: int) -> Iterator[BatchHeader]:
         """Give the headers of the batches between two offsets, readable or not.
 
-        The first is the one that holds ``start``, if one does.
+        The first header is from the batch that holds ``start``, if there is such a batch.
 
         Raises:
             StorageError: The tree cannot be read.
@@ -428,8 +431,17 @@ class LogStore:
         last = self._floor(log.partition_id, 2**64 - 1)
         return None if last is None else last.header
 
+    def bytes_from(self, log: PartitionLog, offset: int) -> int:
+        """Count a log's bytes from an offset on; an upper bound where it is compacted.
+
+        Raises:
+            StorageError: The tree cannot be read.
+        """
+        first = self._first_from(log.partition_id, offset) if offset < log.next_offset else None
+        return 0 if first is None else min(log.size_bytes, log.end_position - first.position)
+
     def end_before(self, log: PartitionLog, offset: int) -> tuple[int, int, int]:
-        """Where the log ends if the batch that holds ``offset`` and all behind it go.
+        """The log's end after truncating the batch that holds ``offset`` and all later ones.
 
         Returns:
             The next offset, the position behind the last batch that stays, and the largest

@@ -8,18 +8,17 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
-from typing import NamedTuple
 
 _ENTRY_OVERHEAD_BYTES = 200  # two lists, a deque slot and the bytes object, on CPython 3.11
-_SHRINK_SHARE = 32  # of the limit: freed at once when it is reached
+_SHRINK_SHARE = 32  # this share of the limit is freed at once when the cache is full
 _COMPACT_AT = 512  # forgotten entries at the head of a list before it is cut
 
 
 class _Tail:
     """The entries of one partition; those before ``head`` are forgotten.
 
-    An entry answers for the offsets from `start_offset`, or the end of the entry before it, up to
-    its own end: so also for a gap that lies in front of its batch.
+    An entry covers the offsets from the end of the entry before it (for the first one, from
+    `start_offset`) to its own end. That includes a gap in front of its batch.
     """
 
     __slots__ = ("head", "next_offsets", "start_offset", "values")
@@ -31,24 +30,11 @@ class _Tail:
         self.head = 0
 
 
-class TailCut(NamedTuple):
-    """What a read found.
-
-    Attributes:
-        values: Stored values (totals in front). The first holds the offset asked for; where that
-            lies in a gap, the next batch does.
-        size_bytes: Their length together.
-    """
-
-    values: list[bytes]
-    size_bytes: int
-
-
 class TailCache:
-    """See the module.
+    """A cache of recently appended batches; the oldest are evicted first.
 
     Args:
-        bytes_max: What all entries together may take; 0 keeps nothing.
+        bytes_max: The memory limit for all entries together; 0 keeps nothing.
     """
 
     def __init__(self, bytes_max: int) -> None:
@@ -79,17 +65,18 @@ class TailCache:
 
     def read(
         self, partition_id: int, offset: int, stop_offset: int, bytes_max: int
-    ) -> TailCut | None:
-        """Read batches from the one that holds ``offset`` on.
+    ) -> list[bytes] | None:
+        """Read batches, starting with the batch that holds ``offset``.
 
         Args:
             partition_id: The partition.
             offset: The first offset wanted.
-            stop_offset: Where a batch ends; those behind it are not given.
+            stop_offset: Batches that end after it are not returned, not even the first.
             bytes_max: Stop before a batch that would exceed it, except for the first.
 
         Returns:
-            None where the cache does not reach back to ``offset``.
+            The stored values, totals in front; None where the cache does not reach back to
+            ``offset``. If ``offset`` lies in a gap, the first value is the batch behind the gap.
         """
         tail = self._tails.get(partition_id)
         if tail is None:
@@ -99,20 +86,22 @@ class TailCache:
         index = bisect_right(ends, offset)
         if index < tail.head or index == count or offset < tail.start_offset:
             return None
+        if ends[index] > stop_offset:  # the gap in front of it reaches to `stop_offset`, or beyond
+            return []
         value = values[index]
         found, size_bytes = [value], len(value)
         index += 1
         while index < count and ends[index] <= stop_offset:
             value = values[index]
-            if size_bytes + len(value) > bytes_max:
+            size_bytes += len(value)
+            if size_bytes > bytes_max:
                 break
             found.append(value)
-            size_bytes += len(value)
             index += 1
-        return TailCut(found, size_bytes)
+        return found
 
     def forget(self, partition_id: int) -> None:
-        """Drop a partition's entries: it was deleted, or its log was cut."""
+        """Drop a partition's entries: it was deleted, or its log was truncated."""
         tail = self._tails.pop(partition_id, None)
         if tail is not None:
             self._forget_all(tail)

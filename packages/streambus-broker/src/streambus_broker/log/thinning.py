@@ -1,6 +1,6 @@
 """Which records of a compacted log stay: pure.
 
-A run goes over the log twice. First it notes the last offset of each key in what is new. Then it
+A run goes over the log twice. First it notes the last offset of each key in the new part. Then it
 removes from the whole log the records that are followed by a later one of their key. Where the new
 part has more keys than memory is meant to hold, the run takes it in several rounds.
 """
@@ -24,7 +24,7 @@ class LastOffsets:
     """The last offset of each key in a part of a log, up to a limit of memory.
 
     Attributes:
-        by_key: As the name says; records without a key are not in it.
+        by_key: The last offset of each key; records without a key are not in it.
     """
 
     __slots__ = ("_key_bytes", "by_key")
@@ -34,7 +34,7 @@ class LastOffsets:
         self._key_bytes = 0
 
     def add(self, columns: Columns) -> None:
-        """Take note of a batch, which lies behind all those before it."""
+        """Add the keys of a batch. Batches must be added in log order."""
         keys = columns.keys
         if keys is None:
             return
@@ -85,5 +85,5 @@ def count_deletions(columns: Columns, kept: list[bool] | None) -> int:
 
 
 def thinned(columns: Columns, kept: list[bool]) -> bytes | None:
-    """Encode what stays of a batch; None where nothing does."""
+    """Encode a batch's remaining records; None if none remain."""
     return thin_batch(columns, kept) if any(kept) else None

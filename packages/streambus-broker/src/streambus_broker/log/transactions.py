@@ -5,8 +5,8 @@ Rules:
        it in the log.
     2. A transaction is open from its first batch to its *marker*, a control batch that its
        coordinator has the leader append. The marker counts once it is committed itself.
-    3. Readers of committed records get what lies below the *stable offset*: the first offset of any
-       transaction that has not ended. What was aborted is left out.
+    3. Readers of committed records get the records below the *stable offset*: the first offset of
+       any transaction that has not ended. Aborted records are left out.
 
 A marker's header says it all: the transaction in ``producer_id``, the outcome in ``base_sequence``
 (``docs/formats/batch.md``). Source: KIP-98.
@@ -36,8 +36,8 @@ class Ended(NamedTuple):
     """A transaction that a marker has ended.
 
     Attributes:
-        marker_offset: Where the marker lies.
-        first_offset: Of the transaction's first record in this partition.
+        marker_offset: The marker's offset.
+        first_offset: The offset of the transaction's first record in this partition.
         transaction_id: Its id.
     """
 
@@ -47,7 +47,7 @@ class Ended(NamedTuple):
 
 
 class PartitionTransactions:
-    """See the module. One for each partition.
+    """The open and the aborted transactions of one partition.
 
     Attributes:
         open: Open transactions with their first offsets, the lowest first. Always the same object.
@@ -63,19 +63,19 @@ class PartitionTransactions:
         self._aborted: dict[int, list[Ended]] = {}  # by transaction, in the order of the log
 
     def wrote(self, transaction_id: int, base_offset: int) -> None:
-        """Take note of a batch of a transaction."""
+        """Record a batch of a transaction."""
         self.open.setdefault(transaction_id, base_offset)
         self.matters = True
 
     def ended(self, marker: BatchHeader, offset: int) -> None:
-        """Take note of a marker; one without records before it ends nothing."""
+        """Record a marker; a marker with no records before it has no effect."""
         transaction_id = marker.producer_id
         first_offset = self.open.pop(transaction_id, None)
         if first_offset is None:
             return
         ended = Ended(offset, first_offset, transaction_id)
         self._ending.append(ended)
-        if not marker.base_sequence & _COMMITTED:
+        if not is_committed(marker):
             self._aborted.setdefault(transaction_id, []).append(ended)
 
     def stable_offset(self, high_watermark: int) -> int:
@@ -95,7 +95,7 @@ class PartitionTransactions:
         return place < len(known) and known[place].first_offset <= offset
 
     def forget_before(self, offset: int) -> None:
-        """Nothing before this offset is in the log any more."""
+        """Forget the aborted transactions that ended before the new log start, ``offset``."""
         for transaction_id, known in list(self._aborted.items()):
             left = [each for each in known if each.marker_offset >= offset]
             if left:
@@ -104,8 +104,17 @@ class PartitionTransactions:
                 del self._aborted[transaction_id]
         self._judge()
 
+    def before(self, offset: int) -> PartitionTransactions:
+        """The state at an earlier offset, at which no transaction was open."""
+        earlier = PartitionTransactions()
+        for transaction_id, known in self._aborted.items():
+            if left := [each for each in known if each.marker_offset < offset]:
+                earlier._aborted[transaction_id] = left
+        earlier._judge()
+        return earlier
+
     def clear(self) -> None:
-        """Forget everything: the log is read anew, or held no more."""
+        """Forget everything: the log is about to be read again, or dropped."""
         self.open.clear()
         self._ending.clear()
         self._aborted.clear()
@@ -115,16 +124,16 @@ class PartitionTransactions:
         self.matters = bool(self.open or self._ending or self._aborted)
 
     def encode(self) -> bytes:
-        """For storing beside the log."""
+        """Encode the state, to be stored beside the log."""
         aborted = [each for known in self._aborted.values() for each in known]
         packed: bytes = msgpack.packb([list(self.open.items()), self._ending, aborted])
         return packed
 
     def load(self, data: bytes) -> None:
-        """Replace everything by what `encode` made.
+        """Replace the state with the output of `encode`.
 
         Raises:
-            ValueError: It is something else; nothing is known then.
+            ValueError: The data is not a transaction state; the state is empty afterwards.
         """
         self.clear()
         try:
@@ -136,7 +145,7 @@ class PartitionTransactions:
                 self._aborted.setdefault(ended.transaction_id, []).append(ended)
         except (TypeError, ValueError, msgpack.UnpackException) as exc:
             self.clear()
-            raise ValueError(f"not what is known of transactions: {exc}") from exc
+            raise ValueError(f"invalid transaction state: {exc}") from exc
         self._judge()
 
 
@@ -147,8 +156,9 @@ def encode_marker(
 
     Args:
         transaction_id: Its id.
-        epoch: Of the producer; 0 but for Kafka's clients.
-        timestamp_ms: The largest of the log so far: a marker makes no record younger.
+        epoch: The producer epoch; 0 except for Kafka clients.
+        timestamp_ms: The log's largest timestamp so far, so that the marker does not delay
+            retention.
         commit: Its outcome.
         reused: Whether other transactions may follow under the same id.
     """
@@ -162,17 +172,22 @@ def is_marker(header: BatchHeader) -> bool:
     return header.flags & _MARKER == _MARKER and header.producer_id >= 0
 
 
+def is_committed(marker: BatchHeader) -> bool:
+    """Whether a marker commits its transaction."""
+    return bool(marker.base_sequence & _COMMITTED)
+
+
 def is_last_of_id(marker: BatchHeader) -> bool:
-    """Whether nothing more comes under the id of this marker's transaction."""
+    """Whether the id of this marker's transaction will not be used again."""
     return not marker.base_sequence & _REUSED
 
 
 class Committed(NamedTuple):
-    """What a reader of committed records gets of a part of a log.
+    """A part of a log, filtered for a reader of committed records.
 
     Attributes:
         batches: Whole batches.
-        next_offset: Where to go on; -1 where that is behind the last batch.
+        next_offset: The offset to fetch next; -1 if it directly follows the last returned batch.
     """
 
     batches: bytes
@@ -180,7 +195,7 @@ class Committed(NamedTuple):
 
 
 def committed_only(known: PartitionTransactions, batches: bytes, stable_offset: int) -> Committed:
-    """Leave out what was aborted, and what lies from the stable offset on."""
+    """Filter out aborted batches, and all batches from the stable offset on."""
     kept: list[memoryview] = []
     end = next_offset = -1
     size_bytes = 0

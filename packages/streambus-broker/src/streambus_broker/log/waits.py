@@ -14,7 +14,7 @@ class Wait:
 
     Attributes:
         payload: Whatever the caller needs to answer it.
-        missing_bytes: What must still arrive; it is due at 0 or below.
+        missing_bytes: Bytes that must still arrive; the fetch is due at 0 or below.
         partition_ids: The partitions that it reads.
         timer: The caller's handle for its deadline, or None.
         over: True once it was answered, timed out or cancelled.

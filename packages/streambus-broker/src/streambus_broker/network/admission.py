@@ -1,4 +1,4 @@
-"""Who may connect: limits in all, per address, and on new connections per second. Pure."""
+"""Admission of connections: limits in all, per address, and on new connections per second. Pure."""
 
 from __future__ import annotations
 
@@ -37,7 +37,8 @@ class Admission:
             now_s: Monotonic time.
 
         Returns:
-            Empty where it is in (`leave` must follow), else the limit it meets, as a label.
+            An empty string if the connection is admitted (`leave` must follow); else the name of
+            the limit that refuses it.
         """
         known = self._addresses.get(address)
         if known is None:
@@ -57,7 +58,7 @@ class Admission:
         return ""
 
     def leave(self, address: str) -> None:
-        """Take note that a connection that was let in has ended."""
+        """Record that an admitted connection has closed."""
         self._addresses[address].open_count -= 1
         self.open_count -= 1
 

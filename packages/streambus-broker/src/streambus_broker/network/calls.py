@@ -1,4 +1,4 @@
-"""One request under way, and the answer that its handler promises for later."""
+"""One request in flight, and the answer that its handler promises for later."""
 
 from __future__ import annotations
 
@@ -14,28 +14,28 @@ if TYPE_CHECKING:
 
 
 REST_MS_MAX = 1_000
-"""How long a client that does not wait is not read from: its group must not take it for dead."""
+"""The longest pause in reading from a throttled client: its group must not take it for dead."""
 
 
 class Meter(Protocol):
     """Counts what one user uses of this broker."""
 
     def spend(self, limit: str, amount: float, now_s: float) -> None:
-        """Count what was used, against one of the limits."""
+        """Count usage against one of the limits."""
 
     def answered(self, size_bytes: int, now_s: float) -> int:
         """Count an answer; give how long the client has to wait, in ms."""
 
 
 class Call:
-    """One request under way.
+    """One request in flight.
 
     Attributes:
         connection: Where it came from, and where the answer goes.
-        api: What was asked.
+        api: The request's API.
         version: The version of request and answer.
-        correlation_id: By which the client tells answers apart.
-        body: The request as it came.
+        correlation_id: The id by which the client matches the answer to the request.
+        body: The encoded request.
         encode: Makes the answer's frame out of a message and this call.
         meter: Counts what the caller uses; None where it has no quota.
         rest_ms_max: How long the connection may not be read from because of a quota.
@@ -81,8 +81,8 @@ class Call:
     def finish(self, message: Any) -> bytes:
         """Build the answer's frame, and count it against the caller's quota.
 
-        A client over its quota is answered at once, and told how long to wait (KIP-219). Whoever
-        does not wait is not read from for a while.
+        A client over its quota is answered at once, and told how long to wait (KIP-219). If it does
+        not wait, the broker reads nothing from it for that time.
         """
         frame = self.encode(message, self)
         if self.meter is not None:
@@ -118,7 +118,7 @@ class Later:
 
     @property
     def is_gone(self) -> bool:
-        """Whether nobody is left to take the answer: then `drop` it."""
+        """Whether the connection is closing; if so, `drop` the answer."""
         return self._call.connection.transport.is_closing()
 
     def answer(self, message: Any) -> None:

@@ -8,9 +8,9 @@ Rules:
   correlation id tells them apart.
 - The first request is the handshake, then comes the login, if the broker wants one. Before both are
   done, frames are limited to 64 KiB and nothing else is served.
-- A client that does not read its answers is not read from either: requests wait in the backlog.
-  So do the requests behind one that waits for the disk (`Connection.hold_requests`).
-- One client's bulk does not keep the loop from the others: after so many bytes the loop turns.
+- A client that does not read its answers is not read from either: requests wait in the backlog. So
+  do the requests behind a request that waits for the disk (`Connection.hold_requests`).
+- One client cannot starve the others: it yields to the event loop after `_BURST_BYTES_MAX`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Set
 
     from streambus_broker.network.server import DataServer
     from streambus_broker.security.principal import Principal
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 _HEAD = struct.Struct(">IHBBI")  # docs/formats/frame.md: length, api, version, flags, correlation
 _HEAD_BYTES = _HEAD.size
 _unpack_head = _HEAD.unpack_from
-_UNCOUNTED_BYTES = 4  # of the length field itself
+_UNCOUNTED_BYTES = 4  # the size of the length field itself
 _LONG_READ_BYTES = 64 * 1024  # shorter reads end libuv's row of reads by themselves
 _BURST_BYTES_MAX = 512 * 1024  # libuv reads up to 32 times in a row, before any timer fires
 _RESPONSE = int(FrameFlags.RESPONSE)
@@ -99,13 +99,16 @@ class Route:
 
 
 class Connection(asyncio.Protocol):
-    """See the module. Made by the server's listener, one for each client.
+    """One client's connection, created by the server's listener.
 
     Attributes:
         offers_binding: Whether the clients of this dialect know logins that are bound to TLS.
+        hears_refusals: Whether those clients understand an error response that refuses the
+            connection.
     """
 
     offers_binding: ClassVar[bool] = True
+    hears_refusals: ClassVar[bool] = True
 
     __slots__ = (
         "_backlog",
@@ -117,6 +120,7 @@ class Connection(asyncio.Protocol):
         "_serving",
         "_write_paused",
         "address",
+        "allowed",
         "end_point",
         "ends_tick",
         "fetch_lane",
@@ -140,10 +144,11 @@ class Connection(asyncio.Protocol):
         self.transport: asyncio.Transport = cast("asyncio.Transport", None)
         self.address = ""  # empty until admitted
         self.principal: Principal | None = None  # who the client has proven to be
+        self.allowed: Set[Any] = frozenset()  # cached permissions: see `requests.rules`
         self.is_greeted = False  # the handshake was done
-        self.ready = False  # the login, too
-        self.login: Any = None  # that is under way: see `requests.logins`
-        self.is_judged = False  # a message of it is not answered yet
+        self.ready = False  # the login is done too, or not needed
+        self.login: Any = None  # the login in progress: see `requests.logins`
+        self.is_judged = False  # a login message is being checked
         self.keys: Mapping[str, ScramKeys] | None = None  # that the login was checked against
         self.ends_tick = NEVER_TICK  # from then on the client has to log in again
         self.end_point: bytes | None = None  # binds logins to this TLS connection
@@ -175,10 +180,13 @@ class Connection(asyncio.Protocol):
         self.server.closed(self)
 
     def data_received(self, data: bytes) -> None:
-        """Decode what came, serve every whole request, answer with one write."""
+        """Decode the bytes, serve every whole request, answer with one write."""
         server = self.server
         size = len(data)
-        self.take_note(size)
+        self.heard_tick = server.tick
+        server.bytes_in += size
+        if size >= _LONG_READ_BYTES:
+            self.take_turn(size)
         if (
             not self._partial
             and self.ready
@@ -194,17 +202,20 @@ class Connection(asyncio.Protocol):
         self.take(data)
 
     def take_note(self, size: int) -> None:
-        """Count what came, and let others have their turn where it is much."""
-        server = self.server
-        self.heard_tick = server.tick
-        server.bytes_in += size
+        """Count received bytes, and yield to the event loop after a large burst."""
+        self.heard_tick = self.server.tick
+        self.server.bytes_in += size
         if size >= _LONG_READ_BYTES:
-            self._burst_bytes += size
-            if self._burst_bytes > _BURST_BYTES_MAX:
-                self._turn()
+            self.take_turn(size)
+
+    def take_turn(self, size: int) -> None:
+        """Yield to the event loop once a burst exceeds `_BURST_BYTES_MAX`."""
+        self._burst_bytes += size
+        if self._burst_bytes > _BURST_BYTES_MAX:
+            self._turn()
 
     def take(self, data: bytes) -> None:
-        """Decode what came and serve every whole request."""
+        """Decode the bytes and serve every whole request."""
         server = self.server
         try:
             frames = self._decoder.receive(data)
@@ -236,7 +247,7 @@ class Connection(asyncio.Protocol):
         self.transport.pause_reading()
 
     def resume_writing(self) -> None:
-        """Serve what has waited, then read on."""
+        """Serve the backlog, then resume reading."""
         self._write_paused = False
         self._go_on()
 
@@ -254,7 +265,7 @@ class Connection(asyncio.Protocol):
         self.transport.pause_reading()
 
     def release_requests(self) -> None:
-        """Serve what has waited behind the held request, then read on."""
+        """Serve the backlog behind the held request, then resume reading."""
         self._held -= 1
         if not self.transport.is_closing():
             self._go_on()
@@ -302,7 +313,7 @@ class Connection(asyncio.Protocol):
         self._out.append(frame)
 
     def flush(self) -> None:
-        """Write what has gathered."""
+        """Write the buffered answers."""
         out = self._out
         if out and not self._serving:
             frame = out[0] if len(out) == 1 else b"".join(out)
@@ -317,13 +328,13 @@ class Connection(asyncio.Protocol):
         return self.transport.get_extra_info("ssl_object") is not None
 
     def greet(self) -> None:
-        """Take note that the handshake is done; a login may have to follow."""
+        """Record that the handshake is done; a login may have to follow."""
         self.is_greeted = True
         if not self.server.wants_login(self):
             self.accept_large_frames()
 
     def accept_large_frames(self) -> None:
-        """Take frames of full size: it is known who calls, or need not be."""
+        """Accept frames of full size: the client has logged in, or need not."""
         self.ready = True
         self._decoder.frame_bytes_max = self.server.frame_bytes_max
 
@@ -412,12 +423,12 @@ class Connection(asyncio.Protocol):
         return answer
 
     def _handle(self, route: Route | None, frame: Frame, body: bytes) -> bytes | None:
-        """Serve what is not the usual case: before the handshake, unknown, or traced."""
+        """Serve an unusual request: early (before the handshake), unknown, or traced."""
         if not self.is_greeted and frame.api != _HANDSHAKE:
             self.server.garbage(self, ProtocolError("a request came before the handshake"))
             return None
         if route is None:
-            find_api(frame.api, frame.version)  # raises what is wrong with it
+            find_api(frame.api, frame.version)  # raises the specific error
             raise ProtocolError(f"API {frame.api} is not served here")
         return route.handler(self, frame.version, frame.correlation_id, body)
 

@@ -1,7 +1,7 @@
-"""How many TLS handshakes go on at a time, over all ports of a broker.
+"""How many TLS handshakes run at a time, over all ports of a broker.
 
 A handshake costs the event loop some milliseconds. After a failover a thousand clients come at
-once, and those that are connected already must not wait for all of them.
+once, and established connections must not wait for all of them.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 UNDER_WAY_MAX = 20
 IN_A_TURN_MAX = 3
 _PLACE_S = 0.2
-"""The costly part of a handshake is over by then. Who never finishes it keeps nobody else out."""
+"""A slot is freed after this time: the costly part is over, and a stalled client blocks nobody."""
 
 
 class Handshakes:
-    """Gives out places; see the module.
+    """Limits the number of concurrent TLS handshakes.
 
     Attributes:
-        under_way: Places that are taken.
+        under_way: Slots in use.
     """
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class Handshakes:
 
     @asynccontextmanager
     async def place(self) -> AsyncIterator[None]:
-        """Wait for a place, and for a turn of the loop in which few others begin."""
+        """Wait for a slot, and for a turn of the loop in which few others begin."""
         loop = asyncio.get_running_loop()
         await self._places.acquire()
         self.under_way += 1

@@ -1,13 +1,15 @@
 """Connections from one broker to another: the client's protocol, spoken by a broker.
 
-A `PeerConnection` is one connection with its handshake done; `request` waits for the answer,
-`post` sends what is not answered. Everything is on the event loop; nothing is retried here.
+A `PeerConnection` is one connection with its handshake done; `request` waits for the answer, `post`
+sends a request that has no answer. Everything is on the event loop; nothing is retried here.
 """
 
 from __future__ import annotations
 
 import asyncio
-import errno
+import contextlib
+import ipaddress
+import socket
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from streambus_broker._version import __version__
@@ -39,6 +41,8 @@ if TYPE_CHECKING:
 _ERROR = int(FrameFlags.ERROR)
 _ResponseT = TypeVar("_ResponseT", bound=tuple[Any, ...])
 _QUEUED_BYTES_MAX = 64 * 1024 * 1024
+_RESOLVE_S = 15.0
+"""A resolver waits 5 s for each dead name server, and has three at most."""
 _BETWEEN_BROKERS = (
     ApiKey.RAFT_MESSAGES,
     ApiKey.BROKER_HEARTBEAT,
@@ -47,15 +51,15 @@ _BETWEEN_BROKERS = (
     ApiKey.DESCRIBE_CLUSTER,
     ApiKey.ALTER_MEMBER,
 )
-"""Without a common version of each of these two brokers are not of one cluster."""
+"""Two brokers can only be in one cluster if they share a version of each of these APIs."""
 
 
 class PeerError(BrokerError):
     """Another broker cannot be reached, broke off, or refused; try again later.
 
     Attributes:
-        code: What it answered, INTERNAL where it did not answer at all.
-        refused: Whether its host lives and nobody listens there.
+        code: The peer's error code; INTERNAL if it did not answer.
+        refused: Whether the host refused the connection: it is up, but nothing listens.
     """
 
     def __init__(
@@ -67,13 +71,13 @@ class PeerError(BrokerError):
 
 
 class PeerConnection(asyncio.Protocol):
-    """See the module. Made by `connect`.
+    """A connection to another broker, made by `connect`.
 
     Attributes:
         cluster_id: The other side's cluster; empty while that is not formed.
         broker_id: The other side's node id.
         closed: Set when the connection ended.
-        heard_s: When something came last, by the loop's clock.
+        heard_s: When the peer was last heard from, by the loop's clock.
     """
 
     def __init__(self) -> None:
@@ -95,7 +99,7 @@ class PeerConnection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Fail what still waits."""
+        """Fail all pending requests."""
         self.closed.set()
         self._fail_all(PeerError(f"the connection broke: {exc or 'closed'}"))
 
@@ -106,7 +110,7 @@ class PeerConnection(asyncio.Protocol):
             for frame in self._decoder.receive(data):
                 self._take(frame)
         except ProtocolError as exc:
-            self._fail_all(PeerError(f"it sent what is no answer: {exc}", exc.code))
+            self._fail_all(PeerError(f"it sent an invalid answer: {exc}", exc.code))
             self.close()
 
     def _take(self, frame: Frame) -> None:
@@ -129,10 +133,10 @@ class PeerConnection(asyncio.Protocol):
         for future, _, _ in pending.values():
             if not future.done():
                 future.set_exception(error)
-                future.exception()  # whoever waits hears of it; nobody need wait
+                future.exception()  # mark it as retrieved: nobody may be awaiting it
 
     def heard(self) -> None:
-        """Take note that the other side has answered, on this connection or another one."""
+        """Record that the other side has answered, on this connection or another one."""
         self.heard_s = self._loop.time()
 
     # --- use -----------------------------------------------------------------------------------
@@ -145,7 +149,7 @@ class PeerConnection(asyncio.Protocol):
 
     @property
     def queued_bytes(self) -> int:
-        """What was written and has not left this host."""
+        """Bytes in the write buffer that are not sent yet."""
         return self._transport.get_write_buffer_size()
 
     def ask(
@@ -193,7 +197,7 @@ class PeerConnection(asyncio.Protocol):
             raise PeerError(f"no answer within {timeout_s:g} s") from None
 
     def post(self, request: tuple[Any, ...]) -> bool:
-        """Send what is not answered; False where it was dropped."""
+        """Send a request that has no answer; return False if it was dropped."""
         api = api_of(type(request))
         version = self._versions.get(api.key)
         if self.closed.is_set() or version is None or self.queued_bytes > _QUEUED_BYTES_MAX:
@@ -217,10 +221,10 @@ class PeerConnection(asyncio.Protocol):
         return self._transport.get_extra_info("ssl_object") is not None
 
     def check_certificate(self, domain: str, expect: int | None) -> None:
-        """See that the other side is a broker of this domain, before anything is said to it.
+        """Check that the other side is a broker of this domain, before anything is sent to it.
 
         Raises:
-            PeerError: Its certificate names somebody else.
+            PeerError: Its certificate names another owner.
         """
         found = principal_of(self._transport.get_extra_info("peercert"))
         if found is None or (found.domain, found.kind) != (domain, BROKER):
@@ -230,7 +234,7 @@ class PeerConnection(asyncio.Protocol):
 
     @property
     def certificate(self) -> Mapping[str, Any] | None:
-        """What the other side has shown; None where nobody has checked it."""
+        """The peer's certificate; None if it was not verified."""
         shown: Mapping[str, Any] | None = self._transport.get_extra_info("peercert")
         return shown
 
@@ -255,7 +259,7 @@ def _hello(cluster_id: str | None) -> HandshakeRequest:
 
 
 def _check_versions(answer: HandshakeResponse, versions: dict[int, int]) -> None:
-    """Refuse a broker with which nothing could be done.
+    """Refuse a broker that shares no version of an API that brokers need.
 
     Raises:
         PeerError: It is of a release too far from this one.
@@ -269,16 +273,44 @@ def _check_versions(answer: HandshakeResponse, versions: dict[int, int]) -> None
         )
 
 
-def _is_refusal(error: OSError) -> bool:  # asyncio's TimeoutError is one
-    """Whether nobody listens, at any of the addresses that the name has."""
-    if error.errno is not None:
-        return error.errno == errno.ECONNREFUSED
-    # Where asyncio has tried several addresses, it tells of them in one sentence alone.
-    tried = str(error).count("[Errno ")
-    return 0 < tried == str(error).count(f"[Errno {errno.ECONNREFUSED}]")
+async def _addresses(host: str, port: int) -> list[str]:
+    """Resolve a name. The time limit is apart from that for connecting, which has to be short."""
+    with contextlib.suppress(ValueError):
+        return [str(ipaddress.ip_address(host))]
+    async with asyncio.timeout(_RESOLVE_S):
+        found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    return list(dict.fromkeys(str(address[0]) for *_, address in found))
 
 
-async def _open(host: str, port: int, credentials: Credentials | None) -> PeerConnection:
+async def _reach(
+    host: str, port: int, timeout_s: float, credentials: Credentials | None
+) -> PeerConnection:
+    """Connect to the first address of a name that accepts within ``timeout_s``.
+
+    Raises:
+        PeerError: The name has no such address.
+    """
+    try:
+        addresses = await _addresses(host, port)
+    except OSError as exc:  # TimeoutError is one
+        why = str(exc) or f"its name was not resolved in {_RESOLVE_S:g} s"
+        raise PeerError(f"{host}:{port} cannot be reached: {why}") from exc
+    why = ""
+    for address in addresses:
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await _open(host, address, port, credentials)
+        except ConnectionRefusedError:
+            continue
+        except OSError as exc:
+            why = str(exc) or f"no answer in {timeout_s:g} s"
+    problem = f"{host}:{port} cannot be reached: {why or 'nobody listens there'}"
+    raise PeerError(problem, refused=not why)
+
+
+async def _open(
+    host: str, address: str, port: int, credentials: Credentials | None
+) -> PeerConnection:
     """Connect with TLS where there are certificates.
 
     While they are optional, a broker that does not speak TLS yet is spoken to without.
@@ -287,13 +319,15 @@ async def _open(host: str, port: int, credentials: Credentials | None) -> PeerCo
     if credentials is not None:
         try:
             context = credentials.peer
-            _, peer = await loop.create_connection(PeerConnection, host, port, ssl=context)
+            _, peer = await loop.create_connection(
+                PeerConnection, address, port, ssl=context, server_hostname=host
+            )
         except OSError as exc:
-            if not credentials.optional or _is_refusal(exc):
+            if not credentials.optional or isinstance(exc, ConnectionRefusedError):
                 raise
         else:
             return peer
-    _, peer = await loop.create_connection(PeerConnection, host, port)
+    _, peer = await loop.create_connection(PeerConnection, address, port)
     return peer
 
 
@@ -309,23 +343,17 @@ async def connect(
     """Connect to another broker.
 
     Args:
-        host: Where.
-        port: Where.
+        host: The broker's host name or address.
+        port: The broker's data port.
         cluster_id: The cluster that it must belong to; None while that is not known.
         expect: The node id that it must have; None for any.
-        timeout_s: How long connecting and greeting may take, each.
-        credentials: This broker's certificates; None speaks without TLS.
+        timeout_s: How long connecting to one address, and greeting, may take, each.
+        credentials: This broker's certificates; None connects without TLS.
 
     Raises:
-        PeerError: It cannot be reached, or is another one.
+        PeerError: The broker cannot be reached, or is not the expected one.
     """
-    try:
-        async with asyncio.timeout(timeout_s):
-            peer = await _open(host, port, credentials)
-    except (OSError, TimeoutError) as exc:
-        refused = _is_refusal(exc)
-        why = "nobody listens there" if refused else str(exc) or f"no answer in {timeout_s:g} s"
-        raise PeerError(f"{host}:{port} cannot be reached: {why}", refused=refused) from exc
+    peer = await _reach(host, port, timeout_s, credentials)
     try:
         if credentials is not None and (peer.is_encrypted or not credentials.optional):
             peer.check_certificate(credentials.own.domain, expect)

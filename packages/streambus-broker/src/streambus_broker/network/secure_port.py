@@ -23,9 +23,9 @@ _PLAIN = "this port speaks TLS: name a profile or certificates in the client's s
 
 
 class Buffered(asyncio.BufferedProtocol):
-    """Hands a connection what came, out of a buffer that all connections share.
+    """Passes received bytes to a connection, from a buffer that all connections share.
 
-    uvloop allocates 256 KiB for each read of a TLS connection that is no BufferedProtocol, which
+    uvloop allocates 256 KiB for each read of a TLS connection that is not a BufferedProtocol. That
     more than doubles the cost of a short request (MagicStack/uvloop#726).
     """
 
@@ -53,7 +53,7 @@ class Buffered(asyncio.BufferedProtocol):
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Hand on what came."""
+        """Pass the received bytes to the connection."""
         self._connection.data_received(bytes(self._buffer[:nbytes]))
 
     def eof_received(self) -> bool:
@@ -70,14 +70,14 @@ class Buffered(asyncio.BufferedProtocol):
 
 
 class SecurePort(TlsPort):
-    """See the module.
+    """A TLS port whose connections belong to the data server.
 
     Args:
         server: Admits connections and holds them.
-        listener: Bound, and closed with the port.
-        make: Makes what serves a new client.
-        credentials: The certificates; looked at anew for each client.
-        timeout_s: For the whole TLS handshake.
+        listener: The bound socket; it is closed with the port.
+        make: Creates the connection object for a new client.
+        credentials: The certificates; each new client gets the current ones.
+        timeout_s: The time limit for the whole TLS handshake.
         explains: Whether clients without TLS are answered in StreamBus's own protocol.
     """
 
@@ -123,14 +123,14 @@ class SecurePort(TlsPort):
     def protocol_without_tls(
         self, accepted: socket.socket, address: str
     ) -> asyncio.BaseProtocol | None:
-        """Serve it while certificates are optional; else say what it lacks."""
+        """Serve a plaintext client while certificates are optional; else refuse it."""
         if self._credentials.optional:
             self._server.came_plain(address)
             connection = self._make()
             connection.address = address
             return connection
         if self._explains:  # as the answer to its first request
-            accepted.recv(_BUFFER_BYTES)  # what is left unread would turn the answer into a reset
+            accepted.recv(_BUFFER_BYTES)  # unread bytes would turn the answer into a reset
             code = ErrorCode.NOT_AUTHENTICATED
             accepted.send(error_frame(ApiKey.HANDSHAKE, 0, 1, code, _PLAIN))
         return None

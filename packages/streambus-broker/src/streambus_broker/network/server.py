@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from streambus_broker.config.broker import BrokerConfig
     from streambus_broker.security.audit import AuditLog
     from streambus_broker.security.credentials import Credentials
+    from streambus_broker.security.principal import Principal
     from streambus_broker.telemetry.logs import Logger
     from streambus_protocol import ProtocolError, TraceContext
 
@@ -34,7 +35,7 @@ _REFUSALS_QUIET_TICKS = 60
 
 
 class Tracer(Protocol):
-    """What the server needs of tracing."""
+    """The tracing interface that the server needs."""
 
     def request(self, context: TraceContext, api: int) -> AbstractContextManager[Any]:
         """Open a span around a request that carries a context."""
@@ -43,18 +44,18 @@ class Tracer(Protocol):
         """Open a span around a handler, unless one is open."""
 
     def close(self) -> None:
-        """Send what has gathered; may block."""
+        """Export the buffered spans; may block."""
 
 
 class Port(Protocol):
     """A port that takes connections."""
 
     def close(self) -> None:
-        """Take no new ones."""
+        """Stop accepting connections."""
 
 
 class DataServer:
-    """See the module.
+    """The broker's listeners and client connections.
 
     Attributes:
         routes: ``api << 8 | version`` → where such requests go.
@@ -64,12 +65,12 @@ class DataServer:
         dirty: Connections with gathered answers to flush.
         logins: Logins that have ended, by outcome.
         credentials: Certificates for every port; None where the broker speaks without TLS.
-        handshakes: Those of TLS, over all ports.
-        audit: What callers did; None where nobody knows who calls.
+        handshakes: Limits concurrent TLS handshakes, over all ports.
+        audit: The audit log; None if callers are not authenticated.
         vigil: Keeps the loop awake for a moment after a request.
-        when_closed: Told of each connection that has ended.
-        lane_generation: Requests that repeat an earlier one skip the pipeline (`requests.lanes`)
-            while this is the generation in which that one passed it; -1 where none may.
+        when_closed: Called with each connection that has ended.
+        lane_generation: A fast lane (`requests.lanes`) is valid only while this equals the
+            generation in which it was made; -1 turns all lanes off.
     """
 
     def __init__(self, config: BrokerConfig, logger: Logger) -> None:
@@ -113,7 +114,7 @@ class DataServer:
         self._full: dict[Connection, None] = {}
 
     def stay_awake(self) -> None:
-        """Hold a vigil after requests from now on, if it is wanted and makes sense here."""
+        """Busy-poll after requests from now on, if configured and there are several cores."""
         awake_us = self._config.busy_poll_us if core_count() > 1 else 0
         self.vigil = Vigil(self.loop.call_soon, perf_counter_ns, awake_us * 1000)
 
@@ -133,13 +134,13 @@ class DataServer:
         Args:
             address: ``host:port``; port 0 takes a free one.
             name: The setting that names it, for the error.
-            make: Makes what serves a new client.
+            make: Creates the connection object for a new client.
 
         Raises:
             AddressInUseError: The address cannot be bound.
         """
         if self.credentials is not None:
-            from streambus_broker.network.secure_port import SecurePort  # ssl takes its time
+            from streambus_broker.network.secure_port import SecurePort  # ssl is slow to import
 
             listener, bound = bind(address, name)
             timeout_s = self._config.handshake_timeout_ms / 1000
@@ -162,7 +163,7 @@ class DataServer:
             port.close()
 
     def close_connections(self) -> None:
-        """Close every connection; what is already written still goes out."""
+        """Close every connection; buffered answers are still sent."""
         for connection in list(self.connections):
             connection.flush()
             connection.transport.close()
@@ -195,17 +196,28 @@ class DataServer:
     def _recognise(
         self, connection: Connection, certificate: Any, credentials: Credentials
     ) -> None:
-        """Know a client by the certificate that it has shown, for as long as that counts."""
+        """Identify a client by its certificate, until the certificate expires."""
+        if self._close_if_distrusted(connection):  # its handshake began before the change
+            return
         connection.principal = credentials.owner_of(certificate)
         if connection.principal is not None:
             connection.ends_tick = self.tick + int(credentials.left_s(certificate)) + 1
             if self.audit is not None:
                 self.audit.note("login", connection.principal, connection.address, "certificate")
-        elif principal_of(certificate) is not None:
+        elif principal_of(certificate) is not None and not connection.hears_refusals:
             self.close_for(connection, "revoked", "its certificate was revoked")
 
+    def revoked(self, connection: Connection) -> Principal | None:
+        """The owner of a client's certificate, if it was revoked; that is logged."""
+        if self.credentials is None or connection.principal is not None:
+            return None
+        named = principal_of(connection.transport.get_extra_info("peercert"))
+        if named is not None:
+            self.tls_failed(connection.address, f"the certificate of {named} was revoked")
+        return named
+
     def wants_login(self, connection: Connection) -> bool:
-        """Tell whether a connection has to log in before anything else is served on it."""
+        """Report whether a connection has to log in before anything else is served on it."""
         if self.tick >= connection.ends_tick:
             return True
         credentials = self.credentials
@@ -232,15 +244,25 @@ class DataServer:
         return not reason
 
     def close_revoked(self) -> None:
-        """End the connections of those whose certificates are refused by now."""
+        """Close the connections whose certificates have been revoked, or may be distrusted."""
         for connection in list(self.connections):
             certificate = connection.transport.get_extra_info("peercert")
             named = principal_of(certificate)
             if self.credentials and named and self.credentials.owner_of(certificate) is None:
                 self.close_for(connection, "revoked", f"the certificate of {named} was revoked")
+            else:
+                self._close_if_distrusted(connection)
+
+    def _close_if_distrusted(self, connection: Connection) -> bool:
+        """Close a connection whose certificate a dropped authority may have signed."""
+        inside, credentials = connection.transport.get_extra_info, self.credentials
+        if not credentials or not inside("peercert") or credentials.trusts(inside("sslcontext")):
+            return False
+        self.close_for(connection, "revoked", "an authority was dropped; connect again")
+        return True
 
     def came_plain(self, address: str) -> None:
-        """Log who still comes without a certificate, while that is allowed."""
+        """Log a client that connects without a certificate while that is allowed."""
         self._logger.info("accept", "served without a certificate", address=address, sparse=True)
 
     def tls_failed(self, address: str, problem: str) -> None:
@@ -294,7 +316,7 @@ class DataServer:
                     paused.transport.resume_reading()
 
     def is_over_budget(self, connection: Connection) -> bool:
-        """Tell whether a connection is paused because of the bytes that all of them hold."""
+        """Report whether a connection is paused because of the bytes that all of them hold."""
         return connection in self._full
 
     def answer_due(self) -> None:

@@ -7,8 +7,11 @@ would be outside of every limit. Here the connection is accepted, admitted and o
 from __future__ import annotations
 
 import asyncio
+import select
 import socket
 from typing import TYPE_CHECKING
+
+from streambus_broker.security.alerts import PROBLEMS
 
 if TYPE_CHECKING:
     import ssl
@@ -18,15 +21,17 @@ if TYPE_CHECKING:
 _TLS_HANDSHAKE = 0x16
 _SHUTDOWN_S = 1.0
 _PAUSE_S = 0.1
+_LATE = "the handshake was not finished in time"
+_LEFT = "the client left before the end of the handshake"
 
 
 class TlsPort:
-    """See the module. Subclasses say who is admitted, and what serves the connection.
+    """A TLS listener. Subclasses decide on admission, and create the protocol object.
 
     Args:
-        listener: Bound, and closed with the port.
-        handshakes: Gives out places.
-        timeout_s: For the whole TLS handshake.
+        listener: The bound socket; it is closed with the port.
+        handshakes: Limits concurrent handshakes.
+        timeout_s: The time limit for the whole TLS handshake.
     """
 
     def __init__(self, listener: socket.socket, handshakes: Handshakes, timeout_s: float) -> None:
@@ -44,30 +49,30 @@ class TlsPort:
         raise NotImplementedError
 
     def leaves(self, address: str) -> None:
-        """Take note that a client is gone before it had a connection."""
+        """Record that a client left before its connection was established."""
 
     def failed(self, address: str, problem: str) -> None:
-        """Take note of a client that did not get through the handshake."""
+        """Record a failed handshake."""
 
     def context(self) -> ssl.SSLContext:
         """The certificates for a new connection."""
         raise NotImplementedError
 
     def protocol(self, address: str) -> asyncio.BaseProtocol:
-        """Make what serves a client, behind TLS."""
+        """Create the protocol object for a TLS client."""
         raise NotImplementedError
 
     def protocol_without_tls(
         self, accepted: socket.socket, address: str
     ) -> asyncio.BaseProtocol | None:
-        """Make what serves a client that speaks without TLS; None to refuse it."""
+        """Create the protocol object for a plaintext client; None refuses it."""
         del accepted, address
         return None
 
     # --- life ----------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """Take no new connections; those that still shake hands are ended."""
+        """Stop accepting connections, and abort unfinished handshakes."""
         self._accepting.cancel()
         for task in self.greeting:
             task.cancel()
@@ -91,6 +96,8 @@ class TlsPort:
     async def _greet(self, accepted: socket.socket, address: str) -> None:
         """Do the TLS handshake; from then on the connection lives by itself."""
         is_connected = False
+        problems: list[str] = []
+        PROBLEMS.set(problems)
         try:
             async with asyncio.timeout(self._timeout_s):
                 first = await self._first_byte(accepted)
@@ -103,7 +110,8 @@ class TlsPort:
                     await self._encrypt(accepted, address)
             is_connected = True
         except (OSError, TimeoutError) as error:
-            self.failed(address, str(error) or "the handshake was not finished in time")
+            wordless = _LATE if isinstance(error, TimeoutError) else _LEFT
+            self.failed(address, next(iter(problems), str(error) or wordless))
         finally:
             if not is_connected:  # nobody else will close it
                 accepted.close()
@@ -112,6 +120,8 @@ class TlsPort:
     async def _encrypt(self, accepted: socket.socket, address: str) -> None:
         accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         async with self._handshakes.place():
+            if _has_left(accepted):  # handshakes for nobody would keep a busy broker busy
+                raise ConnectionResetError
             await self._loop.connect_accepted_socket(
                 lambda: self.protocol(address),
                 accepted,
@@ -129,6 +139,15 @@ class TlsPort:
         finally:
             self._loop.remove_reader(accepted)
         return accepted.recv(1, socket.MSG_PEEK)
+
+
+def _has_left(accepted: socket.socket) -> bool:
+    """Whether the client has closed its end behind bytes that are not read yet; Linux tells."""
+    if not hasattr(select, "POLLRDHUP"):
+        return False
+    poll = select.poll()
+    poll.register(accepted, select.POLLRDHUP)
+    return bool(poll.poll(0))
 
 
 def _resolve(future: asyncio.Future[None]) -> None:

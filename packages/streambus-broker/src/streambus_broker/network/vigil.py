@@ -1,18 +1,18 @@
-"""Staying awake for a moment after a request, because the next one is often near.
+"""Busy polling (a *vigil*) for a moment after a request, because the next one is often near.
 
 A client that sends one record at a time answers an answer with its next request, some ten
-microseconds later. A loop that has fallen asleep by then has to be woken, with its core, which
-takes longer than the request itself: on two virtual cores a round trip took 75 µs, and takes 43
-with a vigil, for less CPU time than before (the kernel's way to sleep and back is no shorter).
-Hypervisors do the same under the name of halt polling.
+microseconds later. If the loop sleeps by then, waking it and its core takes longer than the request
+itself. On two virtual cores, a vigil cut a round trip from 75 µs to 43. It also used less CPU time,
+because sleeping and waking cost the kernel as much. Hypervisors do the same under the name of halt
+polling.
 
 Rules:
 
 - Bounded: the loop stays awake for `busy_poll_us` after the last request, by default 50.
 - Not where the process has one core only: a vigil would keep the client from sending.
-- Given up for the next `REST_REQUESTS` requests after one in which nothing came, so that a request
-  now and then costs a thirtieth of a vigil.
-- Everything else on the loop, and every other thread, goes on in between.
+- After a vigil without a request, the next `REST_REQUESTS` requests get none. So an occasional
+  request costs a thirtieth of a vigil.
+- Everything else on the loop, and every other thread, continues in between.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ REST_REQUESTS = 30
 
 
 class Vigil:
-    """See the module.
+    """Keeps the event loop from sleeping for a moment after a request.
 
     Args:
-        call_soon: The event loop's.
+        call_soon: The event loop's ``call_soon``.
         clock_ns: A monotonic clock, real also where the loop's is not.
         awake_ns: How long to stay awake; 0 for never.
 
     Attributes:
-        last_ns: When the last request was served; set by who serves.
-        may_begin: Whether `begin` is to be called after a request.
+        last_ns: When the last request was served; set by the connection.
+        may_begin: Whether `begin` should be called after a request.
     """
 
     __slots__ = (

@@ -6,12 +6,16 @@ appended: see `ReplicaLog.follow`.
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, NamedTuple
 
+from streambus_broker.controller.links import refuse_copy
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.transactions import TRANSACTIONAL
+from streambus_broker.partitions.committing import appended
 from streambus_protocol import (
     ACKS_ALL,
+    KAFKA_MAGIC,
     NO_PRODUCER_ID,
     ErrorCode,
     check_produced_batch,
@@ -31,7 +35,7 @@ _new_tuple = tuple.__new__  # without the call in between that a NamedTuple make
 
 
 class Appended(NamedTuple):
-    """What became of a batch.
+    """The result of appending a batch.
 
     Attributes:
         base_offset: The offset of its first record.
@@ -66,14 +70,24 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
     leading, stored = leading_of(node, replica)
     log = stored.log
     if log.settings.importing:
+        refuse_copy(node.state, log.topic)
+        if log.settings.moved_to:
+            raise RefusedError(
+                ErrorCode.TOPIC_IS_IMPORTING,
+                f"topic {log.topic!r} was closed for the promotion of its copy: write to the"
+                f" cluster at {log.settings.moved_to}",
+            )
         raise RefusedError(
             ErrorCode.TOPIC_IS_IMPORTING,
             f"topic {log.topic!r} takes imported records alone until its import is ended:"
-            f" `streambus topic alter {log.topic} --reset importing`",
+            f" `streambus topic alter {log.topic} --unset importing`",
         )
     header = check_produced_batch(batch, log.settings.max_message_bytes)
     if header.flags & TRANSACTIONAL:
         _check_transaction(leading, log, header, acks)
+    elif header.producer_id in log.transactions.open:
+        detail = f"producer {header.producer_id} has an open transaction; this batch is outside it"
+        raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     if header.producer_id != NO_PRODUCER_ID:
         known = stored.producers.check(header)
         if known is not None:
@@ -82,16 +96,18 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
         check_living(node, replica, leading)
     append_time_ms = -1
     if log.rewrite is not None:
+        if log.settings.schema_validation != "off":
+            node.schema_check.check(log, batch)
         now_ms = node.clock_ms()
         batch = log.rewrite(bytes(batch), header, now_ms)
         header = read_batch_header(batch)
         if log.settings.message_timestamp_type == "append_time":
             append_time_ms = now_ms
     base_offset, sequence = stored.append(header, batch)
-    node.appended(replica, sequence, header.length)
+    appended(node, replica, sequence, header.length)
     done = base_offset, log.next_offset, append_time_ms, header.record_count, header.length
-    appended: Appended = _new_tuple(Appended, done)
-    return appended
+    result: Appended = _new_tuple(Appended, done)
+    return result
 
 
 def _check_transaction(
@@ -105,14 +121,21 @@ def _check_transaction(
     if acks != ACKS_ALL:
         detail = "records of a transaction have to be acknowledged by all replicas"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-    if is_unannounced(leading, log, header.producer_id):
+    if is_unannounced(leading, log, header.producer_id, header.producer_epoch):
         detail = f"transaction {header.producer_id} is not open in {log.topic}[{log.partition}]"
-        raise RefusedError(ErrorCode.TRANSACTION_ENDED, detail)
+        # With a reused id, the marker may have been a repeated one of an earlier transaction. The
+        # retry asks the coordinator again.
+        reused = header.magic == KAFKA_MAGIC
+        raise RefusedError(ErrorCode.TOO_BUSY if reused else ErrorCode.TRANSACTION_ENDED, detail)
 
 
-def is_unannounced(leading: LeaderReplication, log: PartitionLog, transaction_id: int) -> bool:
+def is_unannounced(
+    leading: LeaderReplication, log: PartitionLog, transaction_id: int, epoch: int
+) -> bool:
     """Whether a transaction has to be announced before this partition takes records of it."""
-    return not (transaction_id in log.transactions.open or leading.announced.admits(transaction_id))
+    if transaction_id in log.transactions.open and log.producers.epoch_of(transaction_id) == epoch:
+        return False
+    return not leading.announced.admits(transaction_id, epoch)
 
 
 def append_own(node: Node, replica: Replica, batch: bytes) -> int:
@@ -125,27 +148,27 @@ def append_own(node: Node, replica: Replica, batch: bytes) -> int:
     _, stored = leading_of(node, replica)
     header = read_batch_header(batch)
     base_offset, sequence = stored.append(header, batch)
-    node.appended(replica, sequence, header.length)
+    appended(node, replica, sequence, header.length)
     return base_offset
 
 
 def leading_of(node: Node, replica: Replica) -> tuple[LeaderReplication, ReplicaLog]:
-    """Give what a leader needs to append.
+    """Return the leader state that an append needs.
 
     Raises:
         RefusedError: This broker does not take records for the partition now.
     """
     leading, stored = replica.leading, replica.stored
-    if leading is None or node.closing or node.lapsed():
+    if leading is None or node.closing or (node.leads_until_s != math.inf and node.lapsed()):
         raise RefusedError(*node.why_not(replica.topic, replica.partition))
     if not stored.knows_producers:
-        problem = f"what {replica.topic}[{replica.partition}] has of its producers cannot be read"
+        problem = f"the producer state of {replica.topic}[{replica.partition}] cannot be read"
         raise RefusedError(ErrorCode.STORAGE_FAILED, problem)
     return leading, stored
 
 
 def check_living(node: Node, replica: Replica, leading: LeaderReplication) -> None:
-    """Refuse what could not be committed now.
+    """Refuse an append that could not be committed now.
 
     Raises:
         RefusedError: Fewer in-sync replicas live than the topic wants.

@@ -18,9 +18,9 @@ class InSyncReplica(NamedTuple):
 
     Attributes:
         broker_id: The broker that holds it.
-        rack: Where that stands; None where nobody said.
-        serving: Whether that has a registration and is not about to end it.
-        log_end: The end of its log as it last said; UNKNOWN (-1) while it does not follow.
+        rack: The broker's rack; None if it has none.
+        serving: Whether the broker is registered and not shutting down.
+        log_end: The log end offset that it last reported; UNKNOWN (-1) while it does not fetch.
     """
 
     broker_id: int
@@ -34,12 +34,13 @@ def closest_replica(
 ) -> int:
     """Choose the broker that a consumer reads from.
 
-    It is the leader if that stands in the consumer's rack, or if no follower there holds what is
-    asked for; else of these followers the one that holds most.
+    The leader is chosen if it is in the consumer's rack, or if no follower in that rack has reached
+    the offset. Otherwise the follower in that rack with the longest log is chosen.
 
     Args:
-        rack: Where the consumer stands.
-        offset: What it wants to read next. A follower that ends before it would have it wait.
+        rack: The consumer's rack.
+        offset: The consumer's next offset. A follower that is behind it would make the consumer
+            wait.
         leader: The leader itself.
         followers: The other members of the in-sync set.
     """

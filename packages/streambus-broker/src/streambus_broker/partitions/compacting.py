@@ -14,7 +14,7 @@ import anyio.to_thread
 
 from streambus_broker.errors import CompactionError, RefusedError
 from streambus_broker.log.cleaning import clean
-from streambus_broker.log.compaction import DIRTY_BYTES_MIN, NO_MARK, encode_mark, next_mark
+from streambus_broker.log.compaction import DIRTY_BYTES_MIN, NO_MARK, Aged, encode_mark, next_mark
 from streambus_broker.log.keys import batch_key, partition_prefix
 from streambus_broker.partitions.appending import append_own
 from streambus_protocol.errors import BatchError
@@ -27,21 +27,22 @@ if TYPE_CHECKING:
 
 _BUSY_S, _PAUSE_S = 0.000_1, 0.002
 _RECLAIM_SHARE = 0.1
-"""The tree's own compaction gives space back once so much of a log was removed since."""
+"""Compact the tree, to free disk space, each time this share of a log has been removed."""
 
 
 class Compactor:
-    """See the module.
+    """Orders and runs the compaction of this broker's logs.
 
     Args:
-        node: Whose partitions.
-        logger: Told what was compacted.
+        node: This broker.
+        logger: Logs each compaction.
     """
 
     def __init__(self, node: Node, logger: Logger) -> None:
         self._node = node
         self._logger = logger
         self._unreclaimed: dict[int, int] = {}
+        self._aged = Aged()
 
     async def compact(self) -> None:
         """Go over all partitions once.
@@ -70,10 +71,14 @@ class Compactor:
             raise CompactionError(problems)
 
     def _order(self, replica: Replica, now_ms: int) -> None:
-        """Append a mark where enough has gathered, and the last one was carried out here."""
+        """Append a compaction mark if the log is dirty enough and the last mark is cleaned here."""
         stored, leading = replica.stored, replica.leading
         assert leading is not None
         log = stored.log
+        stop = log.stable_offset
+        if self._node.state.backup is not None:
+            aged = self._aged.end(log.partition_id, log.high_watermark, self._node.steady_s())
+            stop = min(stop, aged)
         known = log.compaction
         last = known.marks[-1] if known.marks else NO_MARK
         if last.offset >= log.high_watermark or known.is_due(log.high_watermark):
@@ -87,7 +92,7 @@ class Compactor:
             for number, follower in leading.followers.items()
             if number not in leading.in_sync and follower.fetched >= 0
         ]
-        dirt = stored.store.dirt(log, log.stable_offset, now_ms)
+        dirt = stored.store.dirt(log, stop, now_ms)
         mark = next_mark(known, last, dirt, log.settings, now_ms, min(copying, default=None))
         if mark is not None:
             producers = log.producers.encode(log.next_offset)
@@ -99,7 +104,7 @@ class Compactor:
                 return  # another broker leads, or will
 
     async def _clean(self, replica: Replica) -> None:
-        """Carry out what is due of one log, unless it is truncated or leaves this broker."""
+        """Clean one log up to its mark; stop if the log is truncated or leaves this broker."""
         node, stored = self._node, replica.stored
         log, cuts = stored.log, stored.written().cuts
         before_bytes = log.size_bytes
@@ -117,7 +122,7 @@ class Compactor:
             pass
         finally:
             run.close()
-        stored.store.tail.forget(replica.partition_id)  # it has the batches as they were
+        stored.store.tail.forget(replica.partition_id)  # it caches the uncompacted batches
         removed_bytes = max(0, before_bytes - log.size_bytes)
         node.compaction_removed_bytes += removed_bytes
         self._logger.info(
@@ -131,7 +136,7 @@ class Compactor:
         await self._reclaim(replica, removed_bytes)
 
     async def _give_way(self) -> None:
-        """Let others have their turn, and a longer one if they had something to do."""
+        """Yield to the event loop, and pause for longer if it was busy."""
         loop = self._node.loop
         began_s = loop.time()
         await asyncio.sleep(0)
@@ -139,7 +144,7 @@ class Compactor:
             await asyncio.sleep(_PAUSE_S)
 
     async def _reclaim(self, replica: Replica, removed_bytes: int) -> None:
-        """Have the tree merge the tables of a log of which much was removed."""
+        """Merge a log's tables after compaction has removed much of it."""
         partition_id, log = replica.partition_id, replica.stored.log
         removed_bytes += self._unreclaimed.get(partition_id, 0)
         if removed_bytes < _RECLAIM_SHARE * log.size_bytes:

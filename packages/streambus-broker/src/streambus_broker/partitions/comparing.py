@@ -1,4 +1,4 @@
-"""What a replica holds, as a digest that can be compared with that of another replica."""
+"""A digest of a replica's records, for comparison with other replicas."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica_log import ReplicaLog
 
-SLICE_BYTES = 256 * 1024
-"""Read at once: other requests have their turn after less than a millisecond."""
+SLICE_BYTES = 64 * 1024
+"""Bytes read between yields to the event loop: a fifth of a millisecond."""
 
 
 async def digest_of(node: Node, request: ReplicaDigestRequest) -> ReplicaDigestResponse:
@@ -72,7 +72,7 @@ async def digest_of(node: Node, request: ReplicaDigestRequest) -> ReplicaDigestR
     return ReplicaDigestResponse(
         0,
         None,
-        _comparable_from(log),
+        comparable_from(log),
         log.high_watermark,
         log.next_offset,
         _comparable_epochs(replica.stored),
@@ -87,10 +87,10 @@ def _problem(code: ErrorCode, detail: str, offset: int = -1) -> ReplicaDigestRes
     return ReplicaDigestResponse(code, detail, -1, -1, -1, (), offset, 0, 0, b"")
 
 
-def _comparable_from(log: PartitionLog) -> int:
-    """The offset from which on other replicas should hold the same batches.
+def comparable_from(log: PartitionLog) -> int:
+    """The first offset from which all replicas should hold identical batches.
 
-    Each replica cleans in its own time: while this one still has to, others may have done it.
+    Replicas compact independently. Others may have finished a compaction that is still due here.
     """
     if log.compaction.is_due(log.high_watermark):
         return max(log.log_start_offset, log.compaction.mark(log.high_watermark).clean_to)
@@ -101,7 +101,7 @@ def _comparable_epochs(stored: ReplicaLog) -> tuple[EpochStart, ...]:
     """The leader epochs as every replica knows them.
 
     Where compaction has removed batches, a replica that copied the log later has not seen each
-    epoch's beginning. So the first epoch named is the one in force behind that part.
+    epoch's beginning. So the first epoch named is the epoch at the end of the compacted part.
     """
     epochs, log = stored.epochs, stored.log
     known = list(map(EpochStart, epochs.epochs, epochs.starts))

@@ -1,4 +1,4 @@
-"""How far copies of partitions are, in bytes, as their leader knows it."""
+"""The progress of replicas that are catching up, in bytes, as their leader sees it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ WINDOW_S = 10.0
 
 
 class Rate:
-    """Bytes per second of late. Pure."""
+    """Bytes per second over a sliding window. Pure."""
 
     __slots__ = ("_began_s", "_taken")
 
@@ -27,7 +27,7 @@ class Rate:
         self._began_s = 0.0
 
     def took(self, size_bytes: int, now_s: float) -> None:
-        """Count bytes; those of one moment in one entry."""
+        """Count bytes. Counts within a tenth of a second share one entry."""
         self._forget(now_s)
         if not self._taken:
             self._began_s = now_s

@@ -1,8 +1,9 @@
-"""Which leader epoch wrote which part of a log: the memory that truncation goes by.
+"""The leader epoch cache: which epoch wrote which part of a log. Truncation relies on it.
 
-A list of (epoch, first offset), both ascending. A follower whose log ends in an epoch that the
-leader's log ends earlier in, or does not know, holds records that were never committed; it goes
-back to the point where both agree (KIP-101), epoch by epoch where needed (KIP-279).
+A list of (epoch, first offset), both ascending. A follower compares its last epoch with the
+leader's log. The leader may not know that epoch, or may end it at a lower offset. Then the follower
+holds records that were never committed, and truncates them (KIP-101: truncate by epoch). It may
+have to repeat that with an earlier epoch (KIP-279: logs that diverged twice).
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ class EpochEnd(NamedTuple):
 
     Attributes:
         epoch: The largest known epoch at or below the one asked for; NO_EPOCH for none.
-        end_offset: The offset behind its last record; -1 for none.
+        end_offset: The offset after its last record; -1 for none.
     """
 
     epoch: int
@@ -32,7 +33,7 @@ NOWHERE = EpochEnd(NO_EPOCH, -1)
 
 
 class LeaderEpochs:
-    """See the module. Both lists have the same length and ascend strictly."""
+    """Epochs and their start offsets. Both lists have the same length and ascend strictly."""
 
     __slots__ = ("epochs", "starts")
 
@@ -46,13 +47,13 @@ class LeaderEpochs:
         return self.epochs[-1] if self.epochs else NO_EPOCH
 
     def copy(self) -> LeaderEpochs:
-        """The same, to be changed apart."""
+        """Return an independent copy."""
         made = LeaderEpochs()
         made.epochs, made.starts = list(self.epochs), list(self.starts)
         return made
 
     def begin(self, epoch: int, start_offset: int) -> bool:
-        """Take note that ``epoch`` writes from ``start_offset`` on; return whether that is news.
+        """Record that ``epoch`` starts at ``start_offset``; return whether the epoch is new.
 
         An epoch that wrote nothing leaves no trace: a later one from the same offset replaces it.
         """
@@ -77,7 +78,7 @@ class LeaderEpochs:
         return self.epochs[index - 1] if index else NO_EPOCH
 
     def divergence(self, offset: int, last_epoch: int, log_end: int) -> EpochEnd | None:
-        """Judge a follower that wants to read on from ``offset``.
+        """Check whether the log of a follower that fetches from ``offset`` has diverged.
 
         Args:
             offset: The end of the follower's log.
@@ -85,8 +86,8 @@ class LeaderEpochs:
             log_end: The end of this log, the leader's.
 
         Returns:
-            None where the follower's log is a beginning of this one; else where this log's part of
-            that epoch ends (NOWHERE where nothing that old is kept).
+            None if the follower's log is a prefix of this log. Otherwise the end of that epoch in
+            this log, or NOWHERE if no epoch that old is kept.
         """
         if last_epoch == NO_EPOCH:
             return None
@@ -96,7 +97,7 @@ class LeaderEpochs:
         return end
 
     def common_end(self, leader_end: EpochEnd, log_end: int) -> int:
-        """Where a follower with these epochs goes back to, told the leader's ``leader_end``."""
+        """The offset to which a follower with these epochs truncates, given ``leader_end``."""
         mine = self.end_of(leader_end.epoch, log_end)
         return max(0, min(mine.end_offset, leader_end.end_offset))
 
@@ -107,7 +108,7 @@ class LeaderEpochs:
             self.epochs.pop()
 
     def delete_before(self, offset: int) -> None:
-        """Forget what lies before ``offset``; the epoch that reaches over it begins there."""
+        """Drop the epochs before ``offset``. The epoch that spans it now starts there."""
         index = bisect_right(self.starts, offset) - 1
         if index > 0:
             del self.starts[:index], self.epochs[:index]
@@ -115,16 +116,16 @@ class LeaderEpochs:
             self.starts[0] = offset
 
     def encode(self) -> bytes:
-        """For storing beside the log."""
+        """Encode the epochs, to be stored beside the log."""
         packed: bytes = msgpack.packb([self.epochs, self.starts])
         return packed
 
     @classmethod
     def decode(cls, data: bytes | memoryview) -> Self:
-        """Read what `encode` made.
+        """Read the output of `encode`.
 
         Raises:
-            ValueError: It is something else.
+            ValueError: The data is not a list of leader epochs.
         """
         try:
             epochs, starts = msgpack.unpackb(data)

@@ -10,10 +10,11 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_broker.network.peers import PeerConnection, PeerError, connect
+from streambus_broker.partitions.committing import readable
 from streambus_broker.partitions.follower import Append, FollowerSession, StartOver, Truncate
 from streambus_broker.partitions.replica import NOBODY
+from streambus_broker.partitions.shortening import shorten
 from streambus_protocol import (
-    COORDINATION_TOPIC,
     ApiKey,
     ProtocolError,
     ReplicaDurable,
@@ -76,7 +77,7 @@ class Fetcher:
             self._sync(replica)
 
     def _wake(self) -> None:
-        """Have the leader told what is new here, as soon as a request may be made."""
+        """Report the local changes to the leader as soon as a request is allowed."""
         self._woken = True
         if self._hears_news:
             self._stir()
@@ -93,15 +94,15 @@ class Fetcher:
             self._wake()
 
     def disconnect(self) -> None:
-        """Begin a new fetch session: one of the two brokers has registered anew."""
+        """Begin a new fetch session: one of the two brokers has registered again."""
         if self._link is not None:
             self._link.close()
 
     async def run(self) -> None:
         """Follow for ever: connect, fetch until it breaks, connect again.
 
-        With nothing to follow it rests. What goes wrong in an unforeseen way is told, and tried
-        again: nobody else would follow.
+        With nothing to follow it rests. An unexpected error is logged and retried, because no other
+        task would replicate these partitions.
         """
         node = self._node
         pause_s = _PAUSE_S_MIN
@@ -166,7 +167,7 @@ class Fetcher:
             asked_s, answer = asked[0]
             due_s, now_s = max(asked_s, heard_s) + _PATIENCE_S, node.loop.time()
             wakes_s, retry_s = due_s, self.session.retry_at_s
-            if retry_s and news:  # else what rests has to wait for an answer
+            if retry_s and news:  # otherwise resting partitions wait for an answer
                 if retry_s <= now_s:
                     self._wake()
                 wakes_s = min(due_s, retry_s)
@@ -226,11 +227,8 @@ class Fetcher:
                     if batches:
                         self._append(replica, batches)
                     if log.advance_high_watermark(min(high_watermark, log.next_offset)):
-                        node.readable(log)
-                    # These logs have no retention of their own: their leader shortens them.
-                    led = log.topic == COORDINATION_TOPIC or log.settings.importing
-                    if led and leader_start > log.log_start_offset:
-                        node.store.cut_head(log, min(leader_start, log.high_watermark))
+                        readable(node, log)
+                    self._shorten(replica, leader_start)
                 case Truncate(_, leader_end):
                     end = stored.epochs.common_end(leader_end, log.next_offset)
                     self._go_back(replica, end)
@@ -260,8 +258,29 @@ class Fetcher:
         finally:
             self._moved(replica)
 
+    def _shorten(self, replica: Replica, log_start: int) -> None:
+        """Apply the leader's deletion, and report to the leader once it is durable.
+
+        Each replica has its own retention. But explicitly deleted records must not come back with
+        the next leader.
+        """
+        node, log = self._node, replica.stored.log
+        known = self.session.partitions.get(replica.partition_id)
+        if known is None or not known.log_start < log_start <= log.high_watermark:
+            return
+        if log_start > log.earliest_offset:
+            shorten(node, log, log_start)
+        known.log_start = log_start
+        taken_over = ReplicaDurable(replica.partition_id, known.leader_epoch, 0, log_start)
+
+        def synced(error: Exception | None) -> None:
+            if error is None and self.session.partitions.get(replica.partition_id) is known:
+                self._tell(taken_over)
+
+        node.durability.when_durable(node.store.tree.last_sequence, synced)
+
     def _sync(self, replica: Replica) -> None:
-        """Have the log as it ends now made durable, and tell the leader of this epoch then."""
+        """Sync the log up to its current end, then report to the leader of this epoch."""
         node, stored = self._node, replica.stored
         written, epoch = stored.written(), replica.record.leader_epoch
 
@@ -271,7 +290,7 @@ class Fetcher:
                 node.storage.failed("sync", error)
                 return
             if node.replicas.get(replica.partition_id) is not replica or not stored.synced(written):
-                return  # what came in its place is synced on its own
+                return  # the replacement records get their own sync
             if self.session.synced(replica.partition_id, epoch, written.end):
                 self._tell(ReplicaDurable(replica.partition_id, epoch, written.end))
 
@@ -305,7 +324,13 @@ class Fetcher:
             self._sync(replica)
 
     def _tell(self, durable: ReplicaDurable) -> None:
-        """Tell the leader what is synced: everything of one round of syncs in one message."""
+        """Report the synced offsets to the leader, in one message per round of syncs."""
+        before = self._durable.get(durable.partition_id)
+        if before is not None and before.leader_epoch == durable.leader_epoch:
+            durable = durable._replace(
+                durable=max(before.durable, durable.durable),
+                log_start_offset=max(before.log_start_offset, durable.log_start_offset),
+            )
         self._durable[durable.partition_id] = durable
         if not self._telling:
             self._telling = True
@@ -345,7 +370,7 @@ class Fetchers:
         return {leader: len(each.session.partitions) for leader, each in self._fetchers.items()}
 
     def follow(self, replica: Replica) -> None:
-        """Follow the replica's present leader, if it has one that is another broker."""
+        """Follow the replica's current leader, if that is another broker."""
         leader = replica.follows
         former = self._following.pop(replica.partition_id, NOBODY)
         if former not in (NOBODY, leader):
@@ -360,7 +385,7 @@ class Fetchers:
         fetcher.follow(replica)
 
     def brokers_changed(self, brokers: tuple[BrokerRecord, ...]) -> None:
-        """A broker registered anew: its followers connect anew."""
+        """Reconnect to each leader that has registered again; to all, if this broker has."""
         for broker in brokers:
             address = (broker.host, broker.port, broker.epoch)
             if self._addresses.get(broker.broker_id) == address:

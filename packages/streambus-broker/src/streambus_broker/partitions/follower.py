@@ -1,10 +1,10 @@
 """All partitions that one broker follows from one leader, in one session. Pure.
 
-The session belongs to a connection. Its first request names every partition with its position,
-later ones only those whose position changed or that came or went; the answer names only partitions
-that have something new. An empty answer to an unchanged session is a long poll that ran out.
-The leader answers requests in their order. After a partition is named anew, the follower ignores
-answers to earlier requests: they describe the log as it was.
+The session belongs to a connection. Its first request names every partition with its position.
+Later requests name only partitions that were added or removed, or whose position changed. The
+answer names only partitions with news. An empty answer to an unchanged session is a long poll that
+ran out. The leader answers requests in their order. After a partition is named again, the follower
+ignores answers to earlier requests: they describe the log as it was.
 
 Each answer becomes an action on the log: append, truncate or start over. After each action the
 shell reports the new end by `positioned`, and the next request names the partition again.
@@ -28,17 +28,18 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class FollowedPartition:
-    """What the follower knows of one partition.
+    """The follower's state for one partition.
 
     Attributes:
         leader_epoch: The epoch of the leader that is followed.
         log_end: The end of the local log.
         last_epoch: The epoch of its last record, -1 for none.
         durable: Up to where it is synced; truncation takes it back.
-        retry_s: When to name it again after an error; 0 for no error.
+        retry_s: When to retry the partition after an error; 0 for no error.
         named_in: The number of the request that named it last.
-        in_step: Whether the leader has taken its position, and told what is committed, in this
+        in_step: Whether the leader has accepted its position and sent the high watermark in this
             session.
+        log_start: The leader's log start offset, as adopted in this session.
     """
 
     leader_epoch: int
@@ -48,10 +49,11 @@ class FollowedPartition:
     retry_s: float = 0.0
     named_in: int = 0
     in_step: bool = False
+    log_start: int = 0
 
 
 class Append(NamedTuple):
-    """Append these batches, which begin at the log's end; then go by the leader's watermarks."""
+    """Append these batches, which begin at the log's end; then adopt the leader's watermarks."""
 
     partition_id: int
     batches: bytes
@@ -60,14 +62,14 @@ class Append(NamedTuple):
 
 
 class Truncate(NamedTuple):
-    """The logs differ: go back to the common end with the leader's end of an epoch."""
+    """The logs have diverged: truncate, using the leader's end offset of an epoch."""
 
     partition_id: int
     leader_end: EpochEnd
 
 
 class StartOver(NamedTuple):
-    """The leader keeps nothing that this log could be continued with: begin at its start."""
+    """The leader's log cannot continue this one: discard it and restart at the leader's start."""
 
     partition_id: int
     log_start_offset: int
@@ -79,7 +81,7 @@ RETRY_S = 0.25
 
 
 class FollowerSession:
-    """See the module."""
+    """The follower's state of one incremental fetch session."""
 
     def __init__(self) -> None:
         self.partitions: dict[int, FollowedPartition] = {}
@@ -100,32 +102,33 @@ class FollowerSession:
         self._forgotten.pop(partition_id, None)
 
     def forget(self, partition_id: int) -> None:
-        """Follow a partition no more."""
+        """Stop following a partition."""
         if self.partitions.pop(partition_id, None) is not None:
             self._changed.pop(partition_id, None)
             self._forgotten[partition_id] = None
 
     def restart(self) -> None:
-        """The connection is a new one: the leader knows nothing."""
+        """Reset the session for a new connection: the next request names every partition."""
         self._forgotten.clear()
         self._requests = self._answers = 0
         self.lost()
         for partition_id, known in self.partitions.items():
             known.retry_s = 0.0
             known.in_step = False
+            known.log_start = 0
             self._changed[partition_id] = None
 
     def lost(self) -> None:
-        """The connection is gone: nothing is in step before the next one has been heard of."""
+        """Record a lost connection: no partition is in step until the leader responds again."""
         self._heard_s = -math.inf
 
     def in_step(self, partition_id: int, now_s: float, silence_s_max: float) -> bool:
-        """Whether the leader has told about a partition, and answered what was asked lately."""
+        """Whether the leader has reported on a partition and has answered a recent request."""
         known = self.partitions.get(partition_id)
         return known is not None and known.in_step and now_s - self._heard_s <= silence_s_max
 
     def positioned(self, partition_id: int, log_end: int, last_epoch: int) -> None:
-        """The local log ends there now; what lies behind is not durable any more."""
+        """Set the end of the local log; the durable offset is capped to it."""
         known = self.partitions.get(partition_id)
         if known is None:
             return
@@ -135,7 +138,7 @@ class FollowerSession:
         self._changed[partition_id] = None
 
     def rests(self, partition_id: int, now_s: float) -> None:
-        """What was answered could not be carried out: name the partition again a little later."""
+        """Back off after an error: retry the partition after `RETRY_S`."""
         known = self.partitions.get(partition_id)
         if known is not None:
             known.retry_s = now_s + RETRY_S
@@ -143,7 +146,7 @@ class FollowerSession:
             self._changed[partition_id] = None
 
     def synced(self, partition_id: int, leader_epoch: int, durable: int) -> bool:
-        """The local log was found durable up to there; return whether the leader should know.
+        """Record the log's durable offset; return whether to report it to the leader.
 
         A sync that was asked for in an earlier leader epoch may speak of records that were
         truncated since: it does not count.
@@ -158,7 +161,7 @@ class FollowerSession:
         return True
 
     def request(self, now_s: float) -> tuple[tuple[ReplicaPosition, ...], tuple[int, ...]]:
-        """What the next request names and forgets; it counts as said from here on."""
+        """Return the partitions that the next request names and forgets; count them as sent."""
         self._requests += 1
         later: dict[int, None] = {}
         named = []
@@ -187,13 +190,13 @@ class FollowerSession:
     def received(
         self, answers: tuple[ReplicaData, ...], now_s: float, asked_s: float | None = None
     ) -> list[Action]:
-        """Turn the answer to the next request that has none into what to do with the logs.
+        """Turn the response to the oldest pending request into actions on the logs.
 
         Args:
-            answers: What the leader said.
+            answers: The partitions of the leader's response.
             now_s: The time.
-            asked_s: When it was asked, by default just now: however long the answer was on its
-                way, it says nothing of what came after it.
+            asked_s: When the request was sent; by default ``now_s``. The leader counts as heard
+                from at this time, because the response may have been delayed.
         """
         self._heard_s = max(self._heard_s, now_s if asked_s is None else asked_s)
         self._answers += 1
@@ -203,11 +206,11 @@ class FollowerSession:
             if known is None or known.leader_epoch != answer.leader_epoch:
                 continue  # it belongs to an epoch that is over here
             if known.named_in > self._answers:
-                continue  # the leader said so before it knew where the log ends by now
+                continue  # the response predates the position that was sent last
             if answer.error or answer.diverging_end >= 0:
                 known.in_step = False
             if answer.partition_id in self._changed:
-                continue  # the log was moved meanwhile, or rests: ask again from where it ends
+                continue  # the log end changed, or a retry is pending: fetch again
             action = self._judge(answer, known, now_s)
             if action is not None:
                 actions.append(action)
@@ -218,7 +221,7 @@ class FollowerSession:
         if answer.error == ErrorCode.OFFSET_OUT_OF_RANGE:
             return StartOver(partition_id, answer.log_start_offset)
         if answer.error:
-            # Either side may be the one whose metadata is behind: ask again a little later.
+            # Either side's metadata may be stale: retry a little later.
             self.rests(partition_id, now_s)
             return None
         if answer.diverging_end >= 0:

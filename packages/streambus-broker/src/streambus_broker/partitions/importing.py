@@ -7,8 +7,8 @@ it. So a lost or repeated request is noticed, and offsets without a record stay 
     start_offset        first batch   gap   second batch        end_offset
     └── the log's end now                                       └── its end afterwards
 
-Where no record lies just before `end_offset`, a control batch without meaning does. So every
-replica agrees on the end, and nobody gets an offset that the source has given away.
+If no record lies just before `end_offset`, an empty control batch fills that place. So every
+replica agrees on the end, and no offset of the source is reused.
 """
 
 from __future__ import annotations
@@ -18,10 +18,12 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.partitions.appending import check_living, leading_of
+from streambus_broker.partitions.committing import appended, call_when_committed
 from streambus_protocol import (
     BatchFlags,
     BatchHeader,
     ErrorCode,
+    LogEnd,
     ProducerStamp,
     check_batch,
     encode_batch,
@@ -31,7 +33,7 @@ from streambus_protocol import (
 from streambus_storage import WriteStallError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.partitions.node import Node
@@ -41,7 +43,7 @@ if TYPE_CHECKING:
 _END_KEY = b"end"
 _FORBIDDEN = int(BatchFlags.TRANSACTIONAL | BatchFlags.CONTROL)
 _STALL_RETRY_S = 0.002
-_TURN_BYTES = 256 * 1024  # appended in a row, before others have their turn
+_TURN_BYTES = 256 * 1024  # appended between yields to the event loop
 
 
 class ImportedBatch(NamedTuple):
@@ -55,9 +57,9 @@ def read_import(request: ImportRequest) -> list[ImportedBatch]:
     """Divide a request into its batches, and check each.
 
     Raises:
-        BatchError: One is damaged.
-        RefusedError: One lies outside the request's offsets or overlaps another, or is none that
-            can be imported.
+        BatchError: A batch is corrupt.
+        RefusedError: A batch is outside the request's offsets, overlaps another, or is of a kind
+            that cannot be imported.
     """
     position = request.start_offset
     if not 0 <= position <= request.end_offset:
@@ -72,7 +74,7 @@ def read_import(request: ImportRequest) -> list[ImportedBatch]:
                 f" {position} to {request.end_offset - 1} are expected"
             )
             raise RefusedError(ErrorCode.INVALID_REQUEST, problem)
-        if header.producer_id >= 0 or header.flags & _FORBIDDEN:
+        if not request.verbatim and (header.producer_id >= 0 or header.flags & _FORBIDDEN):
             problem = (
                 "an imported batch has no producer, no transaction and no control records:"
                 " use detach_batch, and leave control batches out"
@@ -84,18 +86,24 @@ def read_import(request: ImportRequest) -> list[ImportedBatch]:
 
 
 def missing_batches(
-    batches: Sequence[ImportedBatch], start_offset: int, log_end: int, there: Sequence[BatchHeader]
+    batches: Sequence[ImportedBatch],
+    start_offset: int,
+    log_end: int,
+    there: Sequence[BatchHeader],
+    *,
+    verbatim: bool = False,
 ) -> Sequence[ImportedBatch]:
     """Tell which batches of an import are still to be appended. Pure.
 
     Args:
-        batches: All of the request.
-        start_offset: Where the log had to end before it.
-        log_end: Where it ends.
+        batches: All batches of the request.
+        start_offset: The log end offset that the request expects.
+        log_end: The actual log end offset.
         there: Headers of the log's batches from ``start_offset`` on.
+        verbatim: Whether control batches are imported, too.
 
     Raises:
-        RefusedError: The log ends before ``start_offset``, or holds something else behind it.
+        RefusedError: The log ends before ``start_offset``, or holds different batches after it.
     """
     if start_offset > log_end:
         raise RefusedError(
@@ -106,7 +114,7 @@ def missing_batches(
     held = [
         (header.base_offset, header.checksum)
         for header in there
-        if not header.flags & BatchFlags.CONTROL
+        if verbatim or not header.flags & BatchFlags.CONTROL
     ]
     count = len(held)
     if held != [(header.base_offset, header.checksum) for header, _ in batches[:count]] or (
@@ -123,18 +131,18 @@ def missing_batches(
 async def import_batches(node: Node, replica: Replica, request: ImportRequest) -> None:
     """Append the batches of a request, and return once they are committed.
 
-    What the log has already is not appended again.
+    Batches that the log already has are skipped.
 
     Raises:
-        RefusedError: This broker does not take them now, or not behind what the log holds.
-        BatchError: One is damaged; nothing was appended.
-        StorageError: One could not be written. Those before it are.
+        RefusedError: This broker does not accept the batches now, or they conflict with the log.
+        BatchError: A batch is corrupt; nothing was appended.
+        StorageError: A batch could not be written. The batches before it were appended.
     """
     batches = read_import(request)
     stop_s = node.loop.time() + request.timeout_ms / 1000
     _, stored = leading_of(node, replica)
     log, start = stored.log, request.start_offset
-    if not log.settings.importing:
+    if not log.settings.importing or log.settings.moved_to:
         raise RefusedError(
             ErrorCode.TOPIC_NOT_IMPORTING,
             f"topic {log.topic!r} takes no imported records: its import was ended, or never begun",
@@ -142,32 +150,60 @@ async def import_batches(node: Node, replica: Replica, request: ImportRequest) -
     there: list[BatchHeader] = []
     if start < log.next_offset:
         there = list(stored.store.headers(log, start, request.end_offset))
-    left = missing_batches(batches, start, log.next_offset, there)
-    turn_bytes, position = 0, log.next_offset
-    for header, batch in left:
-        if turn_bytes >= _TURN_BYTES:
-            await asyncio.sleep(0)
-            turn_bytes = 0
-        turn_bytes += header.length
-        await _append(node, replica, header, batch, position, stop_s)
-        position = header.next_offset
-    if position < request.end_offset:
-        end = _encode_end(request, log)
-        await _append(node, replica, read_batch_header(end), end, position, stop_s)
+    left = missing_batches(batches, start, log.next_offset, there, verbatim=request.verbatim)
+    end = LogEnd(request.end_offset, request.source_epoch)
+    await append_imported(node, replica, left, end, stop_s, verbatim=request.verbatim)
     await _committed(node, replica, request.end_offset, stop_s)
     if request.log_start_offset > log.log_start_offset:
         stored.store.cut_head(log, min(request.log_start_offset, log.high_watermark))
 
 
-def _encode_end(request: ImportRequest, log: PartitionLog) -> bytes:
+async def append_imported(
+    node: Node,
+    replica: Replica,
+    batches: Iterable[tuple[BatchHeader, bytes | memoryview]],
+    end: LogEnd,
+    stop_s: float,
+    *,
+    verbatim: bool = False,
+) -> None:
+    """Append checked batches behind the log's end, and do not wait until they are committed.
+
+    Args:
+        node: This broker.
+        replica: A partition that it leads.
+        batches: In the order of their offsets.
+        end: Where the log ends afterwards.
+        stop_s: By the loop's clock: until when to wait for a tree that stalls writes.
+        verbatim: Whether the batches keep their leader epochs.
+
+    Raises:
+        RefusedError: This broker does not take them now. Some may be appended.
+        StorageError: One could not be written. Those before it are.
+    """
+    log = replica.stored.log
+    turn_bytes, position = 0, log.next_offset
+    for header, batch in batches:
+        if turn_bytes >= _TURN_BYTES:
+            await asyncio.sleep(0)
+            turn_bytes = 0
+        turn_bytes += header.length
+        await _append(node, replica, header, batch, position, stop_s, verbatim=verbatim)
+        position = header.next_offset
+    if position < end.offset:
+        filler = _encode_end(end, log)
+        await _append(node, replica, read_batch_header(filler), filler, position, stop_s)
+
+
+def _encode_end(end: LogEnd, log: PartitionLog) -> bytes:
     """Make the batch that moves the log's end to where the source's position is."""
     return encode_batch(
         [b""],
         [_END_KEY],
         base_timestamp_ms=max(0, log.max_timestamp_ms),
         flags=BatchFlags.CONTROL,
-        producer=ProducerStamp(-1, -1, request.source_epoch),
-        base_offset=request.end_offset - 1,
+        producer=ProducerStamp(-1, -1, end.source_epoch),
+        base_offset=end.offset - 1,
     )
 
 
@@ -178,8 +214,13 @@ async def _append(
     batch: bytes | memoryview,
     position: int,
     stop_s: float,
+    *,
+    verbatim: bool = False,
 ) -> None:
-    """Append one batch; wait while flush and compaction of the tree are behind."""
+    """Append one batch; wait while flush and compaction of the tree are behind.
+
+    A batch of a backup keeps its epoch, as a follower's does.
+    """
     while True:
         leading, stored = leading_of(node, replica)
         if stored.log.next_offset != position:
@@ -191,13 +232,16 @@ async def _append(
         if leading.followers:
             check_living(node, replica, leading)
         try:
-            _, sequence = stored.append(header, batch, header.base_offset)
+            if verbatim:
+                sequence = stored.append_stamped(header, batch)
+            else:
+                _, sequence = stored.append(header, batch, header.base_offset)
         except WriteStallError:
             if node.loop.time() >= stop_s:
                 raise
             await asyncio.sleep(_STALL_RETRY_S)
         else:
-            node.appended(replica, sequence, header.length)
+            appended(node, replica, sequence, header.length)
             return
 
 
@@ -205,7 +249,7 @@ async def _committed(node: Node, replica: Replica, offset: int, stop_s: float) -
     """Wait until everything before an offset is committed.
 
     Raises:
-        RefusedError: It is not, when the time is over or another broker leads.
+        RefusedError: The time ran out, or this broker lost the leadership.
     """
     leading, _ = leading_of(node, replica)
     if leading.high_watermark >= offset:
@@ -216,7 +260,7 @@ async def _committed(node: Node, replica: Replica, offset: int, stop_s: float) -
         if not outcome.done():
             outcome.set_result(problem)
 
-    waiting = node.when_committed(replica, offset, settle)
+    waiting = call_when_committed(node, replica, offset, settle)
     try:
         async with asyncio.timeout_at(stop_s):
             problem = await outcome

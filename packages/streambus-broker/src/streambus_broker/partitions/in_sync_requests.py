@@ -1,7 +1,7 @@
 """Requests of a leader to the controller to change the in-sync sets of its partitions.
 
-A broker that comes back is due in thousands of sets at once, so one command carries many requests.
-A requested set counts from the moment of the request on (`LeaderReplication.asked`).
+A restarted broker rejoins thousands of sets at once, so one command carries many requests. A
+requested set counts from the moment of the request on (`LeaderReplication.asked`).
 """
 
 from __future__ import annotations
@@ -19,14 +19,16 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica import Replica
 
 CHECK_S = 0.1
+_REST_S = 1.0
+"""The check interval while every replica is in sync: then only growing lag can change a set."""
 _LOOKED_AT_ONCE = 2_000
-"""Led partitions: some milliseconds, in which nobody is answered."""
+"""Led partitions checked in one pass. A pass blocks the event loop for a few milliseconds."""
 _ASKED_AT_ONCE = 1_000
 """In-sync sets in one command: some tens of kilobytes."""
 
 
 class _Asked(NamedTuple):
-    """A request for an in-sync set that is under way."""
+    """A request for an in-sync set that is in flight."""
 
     replica: Replica
     leading: LeaderReplication
@@ -34,34 +36,44 @@ class _Asked(NamedTuple):
 
 
 class InSyncRequests:
-    """See the module.
+    """Finds the in-sync sets that should shrink or expand, and proposes the changes.
 
     Args:
-        node: Whose partitions.
+        node: This broker.
     """
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._asking: set[int] = set()
         self._looked = 0
+        self._missing = False  # whether this round has found a replica out of sync
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def look(self) -> None:
-        """Ask for other in-sync sets where they are due."""
+    def look(self) -> float | None:
+        """Request every change of an in-sync set that is due.
+
+        Returns:
+            Seconds until the next check is needed; None if a replica is out of sync or work is
+            pending.
+        """
         node = self._node
         node.sessions.sweep()
         if node.me is None:
-            return
+            return None
         due = self._due(node.loop.time())
         for first in range(0, len(due), _ASKED_AT_ONCE):
             asked = due[first : first + _ASKED_AT_ONCE]
             task = node.loop.create_task(self._ask_in_sync(asked))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
+        if self._asking or self._missing or self._looked:
+            return None
+        return min(_REST_S, node.config.replica_lag_ms_max / 10_000)
 
     def _due(self, now_s: float) -> list[_Asked]:
-        """The partitions whose in-sync sets should change; it counts as asked from here on."""
+        """Find the in-sync sets that should change, and mark the changes as requested."""
         led = self._next_led()
+        self._missing |= any(len(each.in_sync) <= len(each.followers) for _, each in led)
         if not led:
             return []
         brokers = self._node.state.brokers
@@ -87,9 +99,11 @@ class InSyncRequests:
         return due
 
     def _next_led(self) -> list[tuple[Replica, LeaderReplication]]:
-        """What this broker leads; of very many partitions the next ones, round after round."""
+        """The next `_LOOKED_AT_ONCE` partitions that this broker leads, in rotation."""
         replicas = list(self._node.replicas.values())
         first, self._looked = self._looked, 0
+        if not first:
+            self._missing = False
         led: list[tuple[Replica, LeaderReplication]] = []
         for place in range(first, len(replicas)):
             leading = replicas[place].leading
@@ -131,7 +145,7 @@ class InSyncRequests:
 def _possible(
     leading: LeaderReplication, wanted: tuple[int, ...] | None, living: set[int]
 ) -> tuple[int, ...] | None:
-    """Leave out what the controller would refuse; None where nothing is left to ask."""
+    """Drop the changes that the controller would refuse; return None if no change is left."""
     if wanted is None:
         return None
     now = leading.in_sync
@@ -143,11 +157,11 @@ def _possible(
 
 
 def _settle(asked: list[_Asked], codes: list[int] | None) -> None:
-    """Tell leaders what was refused; what was granted they hear from the metadata.
+    """Tell leaders which requests were refused. Granted changes arrive with the metadata.
 
     Args:
-        asked: What was asked.
-        codes: The answer for each, 0 for granted; None where all were refused.
+        asked: The requests.
+        codes: The error code of each request, 0 if granted; None if all were refused.
     """
     for place, each in enumerate(asked):
         if codes is None or codes[place]:

@@ -1,13 +1,14 @@
-"""One partition at its leader: who holds how much of it, and what is therefore committed. Pure.
+"""One partition at its leader: the replicas' progress, and the resulting high watermark. Pure.
 
 Rules:
 
 - The high watermark is the smallest *durable* position of the in-sync set, the leader's own
-  included. Positions that are written and not yet synced count for nobody.
+  included. Positions that are written and not yet synced do not count.
 - While the in-sync set has fewer members than min_insync_replicas, the high watermark stands still
-  (KIP-966): what the last replica standing takes is not committed.
+  (KIP-966). Records that only the last surviving replica has are not committed.
 - A change of the in-sync set is a request to the controller. Until it is answered, the union of
-  both sets has to hold a record before it is committed (KIP-497): whichever set wins, it is there.
+  both sets has to hold a record before it is committed (KIP-497). So the record is safe with either
+  outcome.
 - The high watermark never goes back.
 
 A follower is in sync by position and by time. By position: it holds everything committed, and
@@ -30,25 +31,27 @@ UNKNOWN = -1
 
 
 class FollowerProgress:
-    """What the leader knows of one follower.
+    """The leader's view of one follower.
 
     Attributes:
-        fetched: The end of its log, as it last asked from there.
+        fetched: Its log end offset, as of its last fetch.
         durable: Up to where it has synced; never above `fetched`.
-        caught_up_s: When it last held what was the end of the log.
+        caught_up_s: When it was last caught up with the leader's log end.
+        log_start: The log start offset that it has adopted from the leader.
     """
 
-    __slots__ = ("_goal", "_goal_s", "caught_up_s", "durable", "fetched")
+    __slots__ = ("_goal", "_goal_s", "caught_up_s", "durable", "fetched", "log_start")
 
     def __init__(self, now_s: float) -> None:
         self.fetched = UNKNOWN
         self.durable = UNKNOWN
+        self.log_start = 0
         self.caught_up_s = now_s
         self._goal = 0
         self._goal_s = now_s
 
     def note(self, log_end: int, now_s: float) -> None:
-        """Judge by `durable` whether it is at the end, or was at the last goal's time."""
+        """Advance `caught_up_s` if `durable` has reached the current or the last noted log end."""
         if self.durable >= log_end:
             self.caught_up_s = now_s
         elif self.durable >= self._goal:
@@ -59,17 +62,17 @@ class FollowerProgress:
 
 
 class LeaderReplication:
-    """See the module. Made anew with every leader epoch.
+    """The leader's replication state of one partition, for one leader epoch.
 
     Args:
         broker_id: The leader, this broker.
-        replicas: Who holds the partition, the leader included.
-        in_sync: The set as the controller last said.
+        replicas: The brokers that hold the partition, the leader included.
+        in_sync: The in-sync set, as the controller last decided it.
         log_end: The end of the leader's log at its election.
         durable: Up to where the leader itself has synced.
-        high_watermark: What is known to be committed.
+        high_watermark: The offset below which records are known to be committed.
         min_in_sync: The topic's min_insync_replicas.
-        lag_s_max: The lag limit.
+        lag_s_max: How long a follower may lag before it leaves the in-sync set.
         now_s: A monotonic clock.
     """
 
@@ -117,7 +120,7 @@ class LeaderReplication:
     # --- what happens --------------------------------------------------------------------------
 
     def use_replicas(self, replicas: Iterable[int], now_s: float) -> None:
-        """Go by another set of replicas; what is known of those that stay is kept."""
+        """Adopt a new replica set, and keep the progress of the followers that stay."""
         known = self.followers
         self.followers = {
             replica: known.get(replica) or FollowerProgress(now_s)
@@ -126,7 +129,7 @@ class LeaderReplication:
         }
 
     def use_in_sync(self, in_sync: Iterable[int]) -> int:
-        """Go by the set that the controller decided on; return the high watermark."""
+        """Adopt the in-sync set that the controller decided on; return the high watermark."""
         self.in_sync = frozenset(in_sync)
         self._requested = None
         return self._advance()
@@ -136,13 +139,13 @@ class LeaderReplication:
         self.log_end = log_end
 
     def synced(self, durable: int) -> int:
-        """The leader's own log is durable up to there; return the high watermark."""
+        """Record the leader's own durable offset; return the high watermark."""
         if durable > self.durable:
             self.durable = durable
         return self._advance()
 
     def fetched(self, follower: int, offset: int, durable: int, now_s: float) -> int:
-        """A follower's log was found to be a beginning of this one, and ends at ``offset``.
+        """Record a fetch by a follower whose log is a prefix of this one, up to ``offset``.
 
         Returns:
             The high watermark.
@@ -170,14 +173,27 @@ class LeaderReplication:
         known.note(self.log_end, now_s)
         return self._advance()
 
-    def lost(self, follower: int) -> None:
-        """A follower's registration ended: what it still holds is not known until it fetches again.
+    def shortened(self, follower: int, log_start: int) -> None:
+        """Record that a follower has durably deleted the records before ``log_start``."""
+        known = self.followers.get(follower)
+        if known is not None:
+            known.log_start = max(known.log_start, log_start)
 
-        It may come back without its disk; so not even what it had synced counts until then.
+    def all_begin_at(self, log_start: int) -> bool:
+        """Whether every electable follower has deleted the records before ``log_start``."""
+        members = self.in_sync | (self._requested or frozenset())
+        followers = [self.followers.get(each) for each in members if each != self.broker_id]
+        return all(each is not None and each.log_start >= log_start for each in followers)
+
+    def lost(self, follower: int) -> None:
+        """Forget a follower's position until it fetches again: its session has ended.
+
+        The follower may return with an empty disk, so even its synced records no longer count.
         """
         known = self.followers.get(follower)
         if known is not None:
             known.fetched = known.durable = UNKNOWN
+            known.log_start = 0
 
     # --- what follows --------------------------------------------------------------------------
 
@@ -202,8 +218,8 @@ class LeaderReplication:
 
         Args:
             now_s: The time.
-            living: Registered brokers. A dead member that had to stay for the minimum's sake leaves
-                as soon as another one is there: nothing is committed while it counts.
+            living: Registered brokers. A dead member that was kept for min_insync_replicas leaves
+                as soon as another replica can replace it: it blocks every commit.
         """
         if self._requested is not None:
             return None
@@ -224,5 +240,5 @@ class LeaderReplication:
         self._requested = frozenset(in_sync)
 
     def refused(self) -> None:
-        """The controller has not granted the request, and never will: ask anew."""
+        """Forget a request that the controller has refused, so that a new one can be made."""
         self._requested = None

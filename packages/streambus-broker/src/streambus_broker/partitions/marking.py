@@ -54,11 +54,14 @@ def _append(node: Node, marker: TransactionMarker) -> Replica:
     if replica is None or replica.leading is None or node.lapsed():
         raise RefusedError(ErrorCode.NOT_LEADER, "this broker does not lead the partition")
     log, transaction_id = replica.stored.log, marker.transaction_id
+    is_open = transaction_id in log.transactions.open
+    if is_open and marker.reused and log.producers.epoch_of(transaction_id) > marker.epoch:
+        return replica  # a late repetition: the open transaction is the producer's next one
     replica.leading.announced.ended(transaction_id)
     if replica.topic == COORDINATION_TOPIC:  # it holds offsets for the transaction
         node.release_offsets(replica.partition, marker)
         return replica
-    if transaction_id in log.transactions.open:
+    if is_open:
         timestamp_ms = max(0, log.max_timestamp_ms)
         batch = encode_marker(
             transaction_id, marker.epoch, timestamp_ms, commit=marker.commit, reused=marker.reused

@@ -1,4 +1,4 @@
-"""What this broker knows and holds: its replicas, and how the metadata moves them.
+"""This broker's replicas, and how changes of the metadata make them leaders or followers.
 
 Changes of the metadata arrive by `adopt`, in the order of the metadata log. Each partition record
 says who leads, and this broker leads, follows or waits accordingly. It does neither before it has
@@ -15,14 +15,17 @@ from streambus_broker.controller.common_time import CommonTime
 from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.lease import NEVER_S
 from streambus_broker.controller.settings import REPLICATION_FACTOR_MAX, in_force
+from streambus_broker.errors import RefusedError
 from streambus_broker.log.durability import DurabilityQueue
 from streambus_broker.log.keys import partition_prefix, start_mark_key
 from streambus_broker.log.partition import PartitionLog
 from streambus_broker.log.producers import ProducerLimits, ProducerStates
 from streambus_broker.log.retention import RetentionClock
 from streambus_broker.log.waits import WaitSet
+from streambus_broker.partitions.committing import synced_later, watermark_moved
 from streambus_broker.partitions.replica import NOBODY, Replica
 from streambus_broker.partitions.replica_log import ReplicaLog, drop_marks, stored_partitions
+from streambus_broker.partitions.schema_check import SchemaCheck
 from streambus_broker.partitions.storage import StorageState
 from streambus_protocol import ErrorCode
 from streambus_storage import StorageError, WriteBatch
@@ -40,52 +43,60 @@ if TYPE_CHECKING:
     from streambus_broker.log.store import LogStore
     from streambus_broker.network.server import DataServer
     from streambus_broker.partitions.fetcher import Fetchers
-    from streambus_broker.partitions.replica import Waiting
     from streambus_broker.partitions.replica_sessions import ReplicaSessions
     from streambus_broker.telemetry.logs import Logger
     from streambus_protocol import Enlistment, PartitionAnswer, TransactionMarker
 
-READABLE = 1 << 40
-"""Counted for bytes that became readable where nobody counted them: enough for any fetch."""
+
+def _cannot_restart() -> None:
+    """Refuse to restart a process that is not the broker's own."""
+    raise RefusedError(
+        ErrorCode.INVALID_REQUEST,
+        "this broker is part of another program, which alone can restart it",
+    )
 
 
 class Node:
-    """See the module.
+    """The state that all parts of a broker share: metadata, replicas, storage and clocks.
 
     Args:
         config: The broker's configuration.
         state: The metadata; others change it.
         store: The partition logs.
         server: The data port.
-        doors: Clocks and dice.
+        doors: Clocks and randomness.
         logger: Makes the logger of a component.
 
     Attributes:
-        incarnation: Random bytes of this process.
-        replicas: What this broker holds, by partition id.
+        incarnation: Random bytes that identify this process.
+        replicas: This broker's replicas, by partition id.
         logs: The same partitions' logs, by topic and number.
         producer_limits: How many producers the partitions may remember.
         waits: Fetches that wait for records.
+        schema_check: Checks the schema ids of produced records.
         durability: Tells when the data tree is synced.
         storage: Whether the data tree takes writes.
-        advertised: ``(host, port)`` that clients are told.
-        kafka_advertised: The same for Kafka's clients; port 0 where there is no listener for them.
+        advertised: ``(host, port)`` advertised to clients.
+        kafka_advertised: ``(host, port)`` advertised to Kafka's clients; port 0 without a Kafka
+            listener.
         closing: True from the beginning of the shutdown.
         leads_until_s: When this broker's lease ends, on the clock of `steady_s`.
         steady_s: A clock that never jumps.
-        common_time: What most brokers take for the time.
-        sessions: Followers of what this broker leads.
-        fetchers: What this broker follows.
+        common_time: The wall-clock time that a majority of brokers agrees on.
+        sessions: The fetch sessions of this broker's followers.
+        fetchers: The tasks that replicate from other leaders.
         propose: Carries a command to the metadata quorum; set when that runs.
-        voter_count: How many voters the quorum has; set with it.
-        enlist: Announces transactions to their coordinators; set with these.
+        voter_count: Returns the number of voters; set when the quorum runs.
+        enlist: Announces transactions to their coordinators; set when coordinators start.
+        restart: Shuts this process down cleanly and starts it again.
         release_offsets: Has a coordinator release the offsets that it holds for a transaction.
-        grants_changed: Told when somebody's grants are others.
-        users_changed: Told when somebody was removed, or has another password.
-        changed_count: Changes of partitions that commands have made, as far as this process has
-            gone through the log.
-        unlearnt: Replicas that this broker was to lead, and whose producers it cannot find out: it
-            takes no records for them.
+        grants_changed: Called when grants or quotas change.
+        users_changed: Called when a user is removed or gets a new password.
+        changed_count: How many partition changes this process has applied from the metadata log.
+        stir: Wakes all background jobs. Called when the metadata changes or storage fails.
+        unlearnt: Replicas that this broker leads, but whose producer state it cannot read. It
+            refuses writes to them.
+        rewind_failed: Whether a replica waits because it could not truncate its log for a link.
         retention_deleted_bytes: Bytes that retention has deleted since the start.
         compaction_removed_bytes: Bytes that compaction has removed from logs since the start.
     """
@@ -105,7 +116,7 @@ class Node:
         server: DataServer,
         doors: Doors,
         logger: Callable[[str], Logger],
-        damaged: Callable[[StorageError], None],
+        damaged: Callable[[StorageError], bool],
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self.config = config
@@ -117,7 +128,8 @@ class Node:
         self.random = doors.random
         self.topics_logger = logger("topics")
         self.cluster_logger = logger("cluster")
-        self.storage = StorageState(logger("storage"), damaged)
+        self.stir: Callable[[], None] = lambda: None
+        self.storage = StorageState(logger("storage"), damaged, lambda: self.stir())
         self.incarnation = doors.random.randbytes(16)
         self.replicas: dict[int, Replica] = {}
         self.logs: dict[tuple[str, int], PartitionLog] = {}
@@ -126,13 +138,15 @@ class Node:
             config.producers_per_partition_max, config.producers_max
         )
         self.waits = WaitSet()
+        self.schema_check = SchemaCheck(state, self.steady_s)
         self.durability = DurabilityQueue(store.tree, self.loop, server.flush_dirty)
         self.advertised = ("127.0.0.1", 0)
         self.kafka_advertised = ("", 0)
-        self.closing = False
+        self.closing = self.rewind_failed = False
         self.leads_until_s = NEVER_S
         self.common_time = CommonTime()
         self.changed_count = 0
+        self.restart: Callable[[], None] = _cannot_restart
         self.grants_changed: Callable[[], None] = lambda: None
         self.users_changed: Callable[[], None] = lambda: None
         self.retention_deleted_bytes = self.compaction_removed_bytes = 0
@@ -155,16 +169,16 @@ class Node:
     def knows_latest(self) -> bool:
         """Whether the metadata here is at least as new as this process's registration.
 
-        A broker that starts goes through the metadata's past once more: partitions leave it that
-        have come back since, with records, and topics have settings that they had once.
+        A starting broker replays the metadata log, and so sees outdated states. Topics have old
+        settings, and partitions seem to have left that have since returned with records.
         """
         record = self.state.brokers.get(self.config.node_id)
         return record is not None and record.incarnation == self.incarnation
 
     def lapsed(self) -> bool:
-        """Whether others may lead by now what this broker believes to lead.
+        """Whether this broker's lease has expired, so that others may lead its partitions.
 
-        Asked again for every request: the process may have slept since the one before.
+        Checked for every request: the process may have been paused since the previous one.
         """
         return self.leads_until_s != math.inf and self.steady_s() >= self.leads_until_s
 
@@ -173,7 +187,7 @@ class Node:
         return self._retention_clock.now_ms(self.clock_ms(), int(self.steady_s() * 1000))
 
     def retention_now_ms(self) -> int | None:
-        """The time by which records are deleted: what most brokers take for it, or earlier."""
+        """The time that retention uses: the time of a majority of brokers, or earlier."""
         return self.common_time.earlier_ms(self.own_time_ms(), self.steady_s())
 
     def why_not(self, topic: str, partition: int) -> tuple[ErrorCode, str]:
@@ -200,13 +214,13 @@ class Node:
         return ErrorCode.NOT_LEADER, detail
 
     def default_partitions(self) -> int:
-        """Partitions of a topic that does not say how many."""
+        """The partition count of a topic that is created without one."""
         return in_force(self.state.settings, self.config, "default_partitions")
 
     def default_replication_factor(self) -> int:
-        """Replicas of a topic that does not say how many.
+        """The replication factor of a topic that is created without one.
 
-        The first voters count as brokers before they have come: a topic that is created while the
+        The first voters count as brokers before they register: a topic that is created while the
         cluster forms does not end up with one replica.
         """
         factor = in_force(self.state.settings, self.config, "default_replication_factor")
@@ -217,8 +231,9 @@ class Node:
     # --- what the metadata says ----------------------------------------------------------------
 
     def adopt(self, changes: Changes, deleted: list[TopicRecord]) -> None:
-        """Do what changed metadata asks of this broker."""
+        """Apply a change of the metadata to this broker."""
         mine = self.config.node_id
+        self.stir()
         self.sessions.brokers_changed(changes.brokers)
         for topic in deleted:
             self._adopted.pop(topic.name, None)
@@ -242,7 +257,7 @@ class Node:
         self.server.flush_soon()
 
     def _use_settings(self) -> None:
-        """Go by the settings of the cluster."""
+        """Apply the cluster-wide settings."""
         key = "replication_throttle_bytes_per_s"
         self.sessions.throttle.limit(in_force(self.state.settings, self.config, key))
 
@@ -253,17 +268,18 @@ class Node:
             self.server.close_revoked()
 
     def _use_grants(self) -> None:
-        """Judge every caller anew; waiting fetches are answered, as they were allowed before."""
+        """Authorise every caller again. Answer waiting fetches: the old grants admitted them."""
         self.grants_changed()
         self.server.due.extend(self.waits.everything())
 
     def adopt_all(self) -> None:
-        """Do what the whole metadata asks: after a registration, a fencing or a snapshot."""
+        """Apply the whole metadata: after a registration, a fencing or a snapshot."""
+        self.stir()
         self._use_settings()
         self.users_changed()
         self._use_revocations()
         self._use_grants()
-        self._adopted.clear()  # whatever it was adopted under holds no more
+        self._adopted.clear()  # treat every partition as changed
         self.sessions.brokers_changed(self.state.brokers.values())
         known = {
             record.partition_id for topic in self.state.topics.values()
@@ -325,7 +341,7 @@ class Node:
         stored = ReplicaLog(log, self.store)
         if self._stored is None:
             self._stored = stored_partitions(self.store)
-        if record.partition_id in self._stored:  # looking takes ten times as long as the rest
+        if record.partition_id in self._stored:  # recovery takes ten times as long as the rest
             stored.recover()
         replica = Replica(topic.name, number, stored, record)
         self.replicas[record.partition_id] = replica
@@ -335,7 +351,7 @@ class Node:
     def _take_place(self, replica: Replica, record: PartitionRecord, topic: TopicRecord) -> None:
         """Lead, follow or wait, as the record says."""
         before, replica.record = replica.record, record
-        me = self.me
+        me = self.me if self._rewind(replica, topic) else None
         if me is None or record.leader != me.broker_id:
             if replica.leading is not None:
                 replica.stop_leading(f"broker {record.leader} leads it now")
@@ -369,15 +385,27 @@ class Node:
             leading.use_replicas(record.replicas, now_s)
             leading.min_in_sync = minimum
         if leading is not before_leading or record.partition_epoch != before.partition_epoch:
-            # Only a change of this partition decides on what was asked for: of its topic's other
-            # partitions this one hears, too, and the request would be forgotten while it is open.
+            # Adopt the in-sync set only with a change of this partition. A change of another one of
+            # its topic comes this way, too, and would end a request that is still open.
             leading.use_in_sync(record.in_sync)
         if replica.stored.durable < replica.stored.log.next_offset:
-            self.synced_later(replica, self.store.tree.last_sequence)
-        self.watermark_moved(replica)
+            synced_later(self, replica, self.store.tree.last_sequence)
+        watermark_moved(self, replica)
+
+    def _rewind(self, replica: Replica, topic: TopicRecord) -> bool:
+        """Truncate what a link's reversal has voided; False while the replica still holds it."""
+        cut = None if topic.copy is None else topic.copy.cuts.get(replica.partition)
+        try:
+            if cut is not None:
+                replica.stored.rewind(cut.offset, cut.first_epoch)
+        except StorageError as error:
+            self.storage.failed("rewind", error)
+            self.rewind_failed = True
+            return False
+        return True
 
     def learn_producers(self, replica: Replica) -> None:
-        """Have a leader know its producers, or note that it does not: see `unlearnt`."""
+        """Load a leader's producer state; on failure, add the replica to `unlearnt`."""
         try:
             replica.stored.learn_producers()
         except StorageError as error:
@@ -387,10 +415,10 @@ class Node:
             self.unlearnt.pop(replica.partition_id, None)
 
     def _drop(self, partition_id: int) -> None:
-        """Hold a partition no more: it was deleted, or moved to others.
+        """Drop the replica of a partition that was deleted or reassigned.
 
-        Its records go at once, or, where that may be long past, when it is certain: see
-        `remove_unknown`.
+        Its records are deleted at once, unless this broker is still replaying old metadata. Then
+        `remove_unknown` deletes them later.
         """
         replica = self.replicas.pop(partition_id, None)
         if replica is None:
@@ -403,7 +431,7 @@ class Node:
         self.logs.pop((replica.topic, replica.partition), None)
         replica.stored.producers.clear()
         self.server.due += self.waits.all_of(partition_id)
-        if self._stored is not None:  # whether they go or not: look, should it come back
+        if self._stored is not None:  # records may remain: recover them if the partition returns
             self._stored.add(partition_id)
         if self.knows_latest:
             self._remove_records([partition_id])
@@ -431,79 +459,14 @@ class Node:
         except StorageError as error:  # found and removed at the next start
             self.storage.failed("reclaim", error)
 
-    # --- what is committed ---------------------------------------------------------------------
-
-    def appended(self, replica: Replica, sequence: int, size_bytes: int) -> None:
-        """Have what a leader has just appended synced and replicated.
-
-        Nobody can elect another replica of a partition that has only one. Its records are readable
-        at once, and synced when somebody waits for that (`when_committed`).
-        """
-        leading, log = replica.leading, replica.stored.log
-        assert leading is not None
-        leading.appended(log.next_offset)
-        if leading.followers:
-            self.synced_later(replica, sequence)
-            self.sessions.grown(log.partition_id)
-        else:
-            log.high_watermark = log.next_offset
-            if self.waits.count:
-                self.server.due += self.waits.grown(log.partition_id, size_bytes)
-
-    def when_committed(
-        self, replica: Replica, offset: int, call: Callable[[str | None], None]
-    ) -> Waiting:
-        """Call back when everything before ``offset`` is committed: see `Replica.when_committed`.
-
-        Cost: one sync for all that wait at the same time.
-        """
-        waiting = replica.when_committed(offset, call)
-        if replica.leading is not None and not replica.leading.followers:
-            self.synced_later(replica, self.store.tree.last_sequence)
-        return waiting
-
-    def synced_later(self, replica: Replica, sequence: int) -> None:
-        """Count a leader's own writes once they are durable."""
-        written, leading = replica.stored.written(), replica.leading
-
-        def synced(error: Exception | None) -> None:
-            if error is not None:
-                assert isinstance(error, StorageError)
-                _, detail = self.storage.failed("sync", error)
-                if replica.leading is leading and leading is not None:
-                    replica.stop_leading(detail)
-                return
-            if replica.leading is leading and leading is not None:
-                replica.stored.synced(written)
-                leading.synced(written.end)
-                self.watermark_moved(replica)
-
-        self.durability.when_durable(sequence, synced)
-
-    def watermark_moved(self, replica: Replica) -> None:
-        """Let consumers see what is committed, and tell those who wait for it."""
-        leading = replica.leading
-        if leading is None:
-            return
-        if replica.waiting:
-            replica.committed(leading.high_watermark)
-        log = replica.stored.log
-        if log.advance_high_watermark(leading.high_watermark):
-            self.sessions.watermark_moved(log.partition_id)
-            self.readable(log)
-
-    def readable(self, log: PartitionLog) -> None:
-        """Consumers may see more of a log than before: answer those who wait for it."""
-        if self.waits.count:
-            self.server.due += self.waits.grown(log.partition_id, READABLE)
-        self.server.flush_soon()
+    # --- who is in sync ------------------------------------------------------------------------
 
     def follows_in_step(self, replica: Replica) -> bool:
         """Whether consumers may read from a replica that follows (KIP-392).
 
-        They may while the metadata here says that it is in sync, and this broker has lately heard
-        from its leader and from the controller. Its high watermark may be old, but everything below
-        it is committed.
+        They may while the local metadata lists the replica as in sync, and this broker has lately
+        heard from its leader and from the controller. Its high watermark may be old, but everything
+        below it is committed.
         """
         me = self.me
         return (

@@ -1,7 +1,8 @@
-"""One partition on this broker: its log, and what this broker does with it at the moment.
+"""One partition on this broker: its log, and this broker's current role for it.
 
 A replica leads, follows, or waits: its broker is not registered, or the partition has no leader.
-Requests wait here for their records to be committed. When leadership ends, all of them are told.
+Requests wait here for their records to be committed. When leadership ends, all of them are
+notified.
 """
 
 from __future__ import annotations
@@ -21,23 +22,23 @@ NOBODY = -1
 
 
 class Waiting(NamedTuple):
-    """Somebody waits until everything before ``offset`` is committed."""
+    """A request that waits until everything before ``offset`` is committed."""
 
     offset: int
     number: int
     call: Callable[[str | None], None]
-    """Told None, or why it will not be known here."""
+    """Called with None on commit, or with the reason why the outcome is unknown here."""
 
 
 class Replica:
-    """See the module.
+    """A partition's log on this broker, its role, and the requests that wait for commits.
 
     Attributes:
         topic: Name of its topic.
-        partition: Its number there.
+        partition: The partition's number within the topic.
         stored: Its log.
-        record: What the metadata says.
-        leading: What it knows as a leader; None while it does not lead.
+        record: The partition's metadata.
+        leading: The leader's replication state; None while it does not lead.
         follows: The broker that it follows, NOBODY for none.
     """
 
@@ -91,7 +92,7 @@ class Replica:
         return self.leading
 
     def stop_leading(self, reason: str) -> None:
-        """Lead no more; whoever waits is told."""
+        """Stop leading, and fail every waiting request with ``reason``."""
         self.stored.log.leads = False
         self.leading = None
         waiting, self.waiting = self.waiting, []
@@ -106,17 +107,16 @@ class Replica:
         return waiting
 
     def forget(self, waiting: Waiting) -> None:
-        """Somebody waits no more; who was called already is fine.
+        """Remove a waiting request; do nothing if it has already completed.
 
-        While nothing is committed, each try of a producer waits here: for ever, were it not for
-        this.
+        Without this, a producer's retries would pile up here while nothing is committed.
         """
         place = bisect_left(self.waiting, waiting)
         if place < len(self.waiting) and self.waiting[place] is waiting:
             del self.waiting[place]
 
     def committed(self, offset: int) -> None:
-        """Everything before ``offset`` is committed: tell those for whom that is enough."""
+        """Complete the waiting requests that a high watermark of ``offset`` satisfies."""
         waiting = self.waiting
         count = 0
         while count < len(waiting) and waiting[count].offset <= offset:

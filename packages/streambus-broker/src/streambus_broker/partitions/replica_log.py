@@ -16,6 +16,7 @@ from streambus_broker.log.keys import (
     StartMark,
     batch_key,
     compaction_key,
+    deleted_key,
     encode_start_mark,
     epochs_key,
     marked_partition,
@@ -27,6 +28,7 @@ from streambus_broker.log.producer_marks import (
     learn,
     learn_producers,
     load_mark,
+    store_earlier_mark,
     store_mark,
 )
 from streambus_broker.partitions.epochs import LeaderEpochs
@@ -43,22 +45,22 @@ CHECKPOINT_BATCHES = 2_000  # headers to read again after a crash, at most
 
 
 class Written(NamedTuple):
-    """What a log holds at some moment: up to where, and after how many cuts."""
+    """A log's state at some moment: its end offset and its number of truncations."""
 
     end: int
     cuts: int
 
 
 class ReplicaLog:
-    """See the module.
+    """The log of one replica, with its leader epochs and producer state.
 
     Attributes:
         log: The log.
-        epochs: Which leader epoch wrote what.
-        producers: What is known of its producers.
-        knows_producers: Whether that is what the log says. It is not where the log could not be
-            read after records were dropped: then nothing may be appended, because a producer's
-            retry could not be told from something new.
+        epochs: The offsets that each leader epoch wrote.
+        producers: The producer state.
+        knows_producers: Whether the producer state matches the log. It does not if a read failed
+            after a truncation. Appends must then be refused, because a retry would look like a new
+            batch.
         durable: Up to where it is synced.
     """
 
@@ -84,7 +86,7 @@ class ReplicaLog:
         self._unsaved = 0
 
     def recover(self) -> None:
-        """Find everything from what is stored; what is found is durable, the tree sees to that.
+        """Recover the state from storage; the tree guarantees that recovered data is durable.
 
         Raises:
             StoredStateError: It makes no sense.
@@ -102,10 +104,10 @@ class ReplicaLog:
         except ValueError as exc:
             raise StoredStateError(
                 self.store.path,
-                f"what is kept beside {log.topic}[{log.partition}] cannot be read: {exc}",
+                f"the state kept beside {log.topic}[{log.partition}] cannot be read: {exc}",
                 "remove the data directory, the other replicas have the records",
             ) from exc
-        log.high_watermark = max(log.log_start_offset, min(watermark, log.next_offset))
+        log.high_watermark = max(log.earliest_offset, min(watermark, log.next_offset))
         log.marked_offset = known_to
         if known_to < log.next_offset:
             learn_producers(tree, log, known_to)
@@ -123,7 +125,7 @@ class ReplicaLog:
         Args:
             header: The batch's header.
             batch: The batch.
-            base_offset: Its offset, if it has one: at the log's end or behind it.
+            base_offset: Its offset, if it has one: at the log's end or beyond it.
 
         Returns:
             Its base offset and the write's sequence number.
@@ -133,7 +135,11 @@ class ReplicaLog:
         """
         log = self.log
         key, value = log.place(header, batch, base_offset)
-        sequence = self._write(log.leader_epoch, log.next_offset, key, value)
+        epoch, epochs = log.leader_epoch, self.epochs.epochs
+        if epochs and epoch <= epochs[-1]:  # as `_write` does, without a call for each batch
+            sequence = self.store.tree.put(key, value)
+        else:
+            sequence = self._write(epoch, log.next_offset, key, value)
         base_offset = log.appended(header, base_offset)
         self._appended(header, base_offset, value)
         return base_offset, sequence
@@ -142,28 +148,40 @@ class ReplicaLog:
         """Append batches as a leader sent them; return the last write's sequence number, or -1.
 
         Raises:
-            CorruptBatchError: One is damaged, or begins before the log's end; what came before it
-                is appended.
-            StorageError: What came before the failure is appended.
+            CorruptBatchError: A batch is damaged, or begins before the log's end. The earlier
+                batches are appended.
+            StorageError: The batches before the failure are appended.
         """
         if not self.knows_producers:
             self.learn_producers()
-        log = self.log
         sequence = -1
         for header, view in iterate_batches(batches):
             check_batch(view)
-            if header.base_offset < log.next_offset:
-                raise CorruptBatchError(
-                    f"a batch begins at {header.base_offset}, the log ends at {log.next_offset}"
-                )
-            if header.leader_epoch < self.epochs.latest:
-                raise CorruptBatchError(
-                    f"a batch of epoch {header.leader_epoch} behind epoch {self.epochs.latest}"
-                )
-            key, value = log.place_stamped(header, bytes(view))
-            # An epoch begins where the one before it ends: there is nothing in a gap between them.
-            sequence = self._write(header.leader_epoch, log.next_offset, key, value)
-            self._appended(header, log.appended(header, header.base_offset), value)
+            sequence = self.append_stamped(header, view)
+        return sequence
+
+    def append_stamped(self, header: BatchHeader, batch: bytes | memoryview) -> int:
+        """Append a checked batch with its own offset and epoch; return the write's sequence number.
+
+        To be called only while `knows_producers`.
+
+        Raises:
+            CorruptBatchError: Its offset or its epoch is before the log's end.
+            StorageError: Nothing was appended.
+        """
+        log = self.log
+        if header.base_offset < log.next_offset:
+            raise CorruptBatchError(
+                f"a batch begins at {header.base_offset}, the log ends at {log.next_offset}"
+            )
+        if header.leader_epoch < self.epochs.latest:
+            raise CorruptBatchError(
+                f"a batch of epoch {header.leader_epoch} behind epoch {self.epochs.latest}"
+            )
+        key, value = log.place_stamped(header, batch)
+        # An epoch begins where the one before it ends: there is nothing in a gap between them.
+        sequence = self._write(header.leader_epoch, log.next_offset, key, value)
+        self._appended(header, log.appended(header, header.base_offset), value)
         return sequence
 
     def _write(self, epoch: int, base_offset: int, key: bytes, value: bytes) -> int:
@@ -182,18 +200,19 @@ class ReplicaLog:
     def _appended(self, header: BatchHeader, base_offset: int, value: bytes) -> None:
         log = self.log
         self.store.tail.add(log.partition_id, base_offset, log.next_offset, value)
-        learn(log, header, base_offset, value)
+        if header.producer_id >= 0 or header.flags:  # else it tells nothing
+            learn(log, header, base_offset, value)
         self._unsaved += 1
         if self._unsaved >= CHECKPOINT_BATCHES:
             with contextlib.suppress(StorageError):  # the batch is written; tried again later
                 self.checkpoint()
 
     def written(self) -> Written:
-        """What is to become durable: to be told to `synced` once the tree has synced it."""
+        """The current write position; pass it to `synced` once the tree has synced it."""
         return Written(self.log.next_offset, self._cuts)
 
     def synced(self, written: Written) -> bool:
-        """Count what was written as durable, unless records were dropped since.
+        """Mark a write position as durable, unless the log was truncated since.
 
         Others may have come in their place, at the same offsets, and are not synced yet.
         """
@@ -247,6 +266,22 @@ class ReplicaLog:
         self._forget(end)
         return end
 
+    def rewind(self, offset: int, first_epoch: int) -> None:
+        """Truncate what leaders before ``first_epoch`` wrote from ``offset`` on; idempotent.
+
+        No transaction may be open at that offset. The log's producers are forgotten.
+
+        Raises:
+            StorageError: Nothing was dropped.
+        """
+        log = self.log
+        if self.epochs.end_of(first_epoch - 1, log.next_offset).end_offset <= offset:
+            return
+        self.learn_producers()
+        end, _, _ = self.store.end_before(log, offset)
+        store_earlier_mark(self.store.tree, log, end)  # without a mark the whole log would be read
+        self.truncate(offset)
+
     def start_over(self, offset: int) -> None:
         """Drop everything and begin at ``offset``: the leader keeps nothing older.
 
@@ -276,7 +311,11 @@ class ReplicaLog:
         batch.put(compaction_key(partition_id), compaction.encode())
         if not keeps_state:
             batch.delete(state_key(partition_id))
+        deleted_to = min(self.log.deleted_to, mark.next_offset)
+        if deleted_to != self.log.deleted_to:
+            batch.put(deleted_key(partition_id), deleted_to.to_bytes(8))
         self.store.tree.write(batch)
+        self.log.deleted_to = deleted_to
         self.epochs = epochs
 
     def _forget(self, end: int) -> None:
@@ -301,8 +340,9 @@ class ReplicaLog:
 
 
 def drop_marks(batch: WriteBatch, partition_id: int) -> None:
-    """Drop what is kept beside a partition's log, together with the log."""
+    """Drop the marks kept beside a partition's log, together with the log."""
     batch.delete(epochs_key(partition_id))
+    batch.delete(deleted_key(partition_id))
     batch.delete(state_key(partition_id))
     batch.delete(compaction_key(partition_id))
 

@@ -1,8 +1,8 @@
 """The leader's side of replication: followers' sessions, their long polls, what each is sent.
 
 A session belongs to a connection and ends with it. It knows the position of every partition that
-the follower named; ``due`` holds those that have something to send. A partition that was sent is
-not looked at again before the follower names its new position, however often it asks for others
+the follower named; ``due`` holds the partitions with data to send. A partition that was sent is not
+looked at again before the follower names its new position, however often it asks for others
 meanwhile.
 """
 
@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import Later
+from streambus_broker.partitions.committing import watermark_moved
 from streambus_broker.partitions.copying import Rate
 from streambus_broker.partitions.epochs import NO_EPOCH
 from streambus_protocol import (
@@ -70,13 +71,13 @@ class _Session:
         self.stale: dict[int, None] = {}  # only the high watermark is news
         self.waiting: Later | None = None  # the answer to its long poll
         self.timer: asyncio.TimerHandle | None = None
-        self.looking = False  # what is due will be looked at in this turn of the loop
+        self.looking = False  # the due partitions will be served in this turn of the loop
         self.polling = False  # and a little later, because the throttle left something
-        self.telling = False  # it will soon be told what is stale
+        self.telling = False  # an update of the stale partitions is scheduled
 
 
 class ReplicaSessions:
-    """See the module.
+    """The leader's fetch sessions with its followers.
 
     Attributes:
         sent_bytes: Bytes of batches sent to followers.
@@ -152,7 +153,7 @@ class ReplicaSessions:
             return
         node = self._node
         now_s = node.loop.time()
-        for partition_id, leader_epoch, durable in request.partitions:
+        for partition_id, leader_epoch, durable, log_start in request.partitions:
             position = session.positions.get(partition_id)
             replica = node.replicas.get(partition_id)
             if position is None or replica is None or replica.leading is None:
@@ -162,7 +163,8 @@ class ReplicaSessions:
             ):
                 continue
             replica.leading.progressed(session.broker_id, durable, now_s)
-            node.watermark_moved(replica)
+            replica.leading.shortened(session.broker_id, log_start)
+            watermark_moved(node, replica)
 
     def _stranger(self, request: ReplicaFetchRequest) -> RefusedError | None:
         """Why the sender is no broker in session, or None."""
@@ -209,7 +211,7 @@ class ReplicaSessions:
         replica.leading.fetched(
             session.broker_id, position.offset, position.durable, node.loop.time()
         )
-        node.watermark_moved(replica)
+        watermark_moved(node, replica)
         if position.offset < log.next_offset:
             session.due[partition_id] = None
         else:
@@ -236,6 +238,14 @@ class ReplicaSessions:
             session.stale[partition_id] = None
             self._tell_soon(connection, session)
 
+    def shortened(self, partition_id: int) -> None:
+        """Announce a log's new start to the followers; a request waits until they have it."""
+        for connection in self._followers.get(partition_id, ()):
+            session = self._sessions[connection]
+            session.stale[partition_id] = None
+            if session.waiting is not None and not session.telling:
+                self._tell_now(connection, session)
+
     def read_from(self, broker_id: int) -> None:
         """A consumer was sent to this follower, and will come back before this is forgotten."""
         now_s = self._node.loop.time()
@@ -247,10 +257,10 @@ class ReplicaSessions:
                     self._tell_soon(connection, session)
 
     def _tell_soon(self, connection: Connection, session: _Session) -> None:
-        """Tell a follower that is read from what is committed, if records do not do so before.
+        """Send the high watermark to a follower that serves reads, unless records carry it first.
 
-        An answer of its own costs both brokers a turn (KIP-392 has it, too); so it waits for a
-        moment, in which a busy partition has records to send anyway.
+        A separate answer costs both brokers a turn (as in KIP-392, fetch from followers). So it
+        waits for a moment, in which a busy partition has records to send anyway.
         """
         if session.telling or session.waiting is None or not session.stale:
             return
@@ -260,6 +270,9 @@ class ReplicaSessions:
         if until_s < self._node.loop.time():
             del self._read_until_s[session.broker_id]
             return
+        self._tell_now(connection, session)
+
+    def _tell_now(self, connection: Connection, session: _Session) -> None:
         session.telling = True
         self._node.loop.call_later(_TELL_S, self._tell, connection, session)
 
@@ -288,9 +301,9 @@ class ReplicaSessions:
             self._end(connection)
 
     def _end_all_of(self, broker_id: int) -> None:
-        """End a follower's older sessions: ended later, they would undo what the new one says.
+        """End a follower's older sessions: ended later, they would undo the new session's state.
 
-        Their connections end too, so that whoever still uses one begins anew and names everything.
+        Their connections close too, so a follower that still uses one starts a full new session.
         """
         for connection in [
             each for each, session in self._sessions.items() if session.broker_id == broker_id
@@ -299,10 +312,10 @@ class ReplicaSessions:
             connection.transport.abort()
 
     def brokers_changed(self, brokers: Iterable[BrokerRecord]) -> None:
-        """Brokers have other sessions with the cluster by now: what they said before is void.
+        """Discard the reported progress of brokers that have registered again.
 
-        It may have been said of a disk that is gone, over a connection of which nobody here knows
-        that it is dead. Counted on, it would have them in sync with nothing (KIP-903).
+        That progress may describe a lost disk, reported over a connection that died unnoticed.
+        Counted on, it would have them in sync with nothing (KIP-903).
         """
         epochs = {broker.broker_id: broker.epoch for broker in brokers}
         for connection, session in list(self._sessions.items()):
@@ -376,7 +389,7 @@ class ReplicaSessions:
         later.answer(ReplicaFetchResponse(0, None, tuple(found)))
 
     def _gather(self, session: _Session) -> list[ReplicaData]:
-        """Read what is due, up to the size that the follower takes."""
+        """Read the due partitions, up to the follower's size limit."""
         node = self._node
         answers: list[ReplicaData] = []
         room_bytes = session.bytes_max
@@ -393,6 +406,12 @@ class ReplicaSessions:
             if throttled and throttled_bytes == 0:
                 continue
             log = replica.stored.log
+            if position.offset < log.log_start_offset:  # deleted since it was named
+                del session.due[partition_id]
+                answers.append(
+                    _error(position, ErrorCode.OFFSET_OUT_OF_RANGE, log.log_start_offset)
+                )
+                continue
             limit_bytes = room_bytes
             if throttled and throttled_bytes is not None:
                 limit_bytes = min(room_bytes, throttled_bytes)
@@ -439,7 +458,7 @@ class ReplicaSessions:
 
 def _data(partition_id: int, log: Any, batches: bytes) -> ReplicaData:
     return ReplicaData(
-        partition_id, 0, log.leader_epoch, log.high_watermark, log.log_start_offset, -1, -1, batches
+        partition_id, 0, log.leader_epoch, log.high_watermark, log.earliest_offset, -1, -1, batches
     )
 
 

@@ -1,4 +1,4 @@
-"""Whether the broker's storage takes writes: what failed last, and what a client is told."""
+"""Whether the broker's storage takes writes: the last failure, and the error for clients."""
 
 from __future__ import annotations
 
@@ -15,21 +15,28 @@ if TYPE_CHECKING:
 
 
 class StorageState:
-    """See the module.
+    """Tracks storage failures and turns them into error codes.
 
     Args:
-        logger: Told of the first failure of each kind.
-        damaged: Told of stored bytes that are not what was written.
+        logger: Logs the first failure of each kind.
+        damaged: Called when corruption is found. Returns whether the scrubber will repair it.
+        stir: Wakes the background jobs after a failure.
 
     Attributes:
         error: The last error of a write; None once a trial has shown that writes work again.
         error_count: Writes and reads that storage refused.
     """
 
-    def __init__(self, logger: Logger, damaged: Callable[[StorageError], None]) -> None:
+    def __init__(
+        self,
+        logger: Logger,
+        damaged: Callable[[StorageError], bool],
+        stir: Callable[[], None],
+    ) -> None:
         self.error: StorageError | None = None
         self.error_count = 0
         self.damaged = damaged
+        self._stir = stir
         self._logger = logger
 
     @property
@@ -40,15 +47,16 @@ class StorageState:
     def failed(self, operation: str, error: StorageError) -> tuple[ErrorCode, str]:
         """Note a failure; return the error code and the sentence for the client."""
         self.error_count += 1
-        if isinstance(error, CorruptionError):
-            self.damaged(error)
         code = storage_code(error)
+        if isinstance(error, CorruptionError) and self.damaged(error):
+            return code, str(error)  # one table is damaged: writes and other reads continue
         if code == ErrorCode.TOO_BUSY:  # flush or compaction is behind: nothing is broken
             return code, str(error)
         if self.error is None or type(self.error) is not type(error):
             self._logger.error(operation, "storage failed", category="storage", error=str(error))
-        if not self.is_final:  # a final error is what an operator has to mend, whatever follows it
+        if not self.is_final:  # keep a final error: it is the one the operator has to fix
             self.error = error
+        self._stir()
         return code, str(error)
 
     def works(self) -> None:

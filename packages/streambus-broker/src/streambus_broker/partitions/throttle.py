@@ -24,12 +24,12 @@ class Throttle:
         self._updated_s: float | None = None
 
     def limit(self, bytes_per_s: int) -> None:
-        """Go by another limit from now on."""
+        """Change the limit."""
         self.bytes_per_s = bytes_per_s
         self._tokens = min(self._tokens, float(max(0, bytes_per_s)))
 
     def room(self, now_s: float) -> int | None:
-        """How many bytes may be taken now; None for as many as there are."""
+        """How many bytes may be sent now; None if there is no limit."""
         if self.bytes_per_s == UNLIMITED:
             return None
         if self._updated_s is not None:

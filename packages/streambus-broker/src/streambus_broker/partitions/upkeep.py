@@ -1,4 +1,4 @@
-"""What the partitions of a broker need now and then: retention, marks, room for what left."""
+"""Periodic work on a broker's partitions: retention, checkpoints, removal of stray replicas."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ CHECKPOINT_S = 5.0
 
 
 class Upkeep:
-    """See the module.
+    """The retention and checkpoint jobs.
 
     Args:
-        node: Whose partitions.
-        logger: Told what retention deletes.
-        take_snapshot: Begins the metadata's log anew with its state.
+        node: This broker.
+        logger: Logs each deletion by retention.
+        take_snapshot: Takes a snapshot of the metadata, which shortens its log.
     """
 
     def __init__(
@@ -41,7 +41,7 @@ class Upkeep:
         self._changed = 0
 
     async def retain(self) -> None:
-        """Delete what has outlived its retention."""
+        """Delete the records that are past their retention."""
         node = self._node
         if not node.knows_latest:
             return
@@ -68,16 +68,19 @@ class Upkeep:
             await asyncio.sleep(0)
 
     async def checkpoint(self) -> None:
-        """Note how far the replicas are, and forget idle producers.
+        """Checkpoint the replicas, and expire idle producers.
 
         The first time that the metadata here is up to date, remove the records of partitions that
-        it does not place here any more. Begin the metadata's log anew when that is worth it: the
-        next start has less to go through.
+        it does not place here any more. Snapshot the metadata after many changes, so that the next
+        start has less to replay.
         """
         node = self._node
         if not self._settled and node.knows_latest:
             self._settled = True
             node.remove_unknown()
+        if node.rewind_failed:
+            node.rewind_failed = False
+            node.adopt_all()
         if worth_a_snapshot(node.changed_count - self._changed, node.state.partition_count):
             self._changed = node.changed_count
             with contextlib.suppress(RaftError):  # the log stays as it is
@@ -85,7 +88,7 @@ class Upkeep:
         rounds_max = self._forgetting.due(node.loop.time())
         for replica in list(node.replicas.values()):
             if node.replicas.get(replica.partition_id) is not replica:
-                continue  # dropped meanwhile: nothing may be noted beside it any more
+                continue  # dropped meanwhile: it must not get a checkpoint
             stored = replica.stored
             try:
                 noted = stored.checkpoint_if_moved()

@@ -17,7 +17,7 @@ TROUBLE_MAX = 1_000  # partitions in one answer; the count is told besides
 
 
 def describe_cluster(state: ClusterState, quorum: MetadataQuorum) -> DescribeClusterResponse:
-    """The answer to DESCRIBE_CLUSTER; before this broker takes part, only what quorum it is of."""
+    """The answer to DESCRIBE_CLUSTER; during start-up it has only the quorum's name."""
     try:
         status = quorum.server.metrics().status
     except StoppedError:
@@ -52,6 +52,8 @@ def describe_cluster(state: ClusterState, quorum: MetadataQuorum) -> DescribeClu
                 votes.lag(status, number) if quorum.is_controller else -1,
                 votes.pending(state, status, broker) if quorum.is_controller else None,
                 broker.replaced_by,
+                broker.level_min,
+                broker.level_max,
             )
         )
     trouble = []
@@ -71,4 +73,5 @@ def describe_cluster(state: ClusterState, quorum: MetadataQuorum) -> DescribeClu
         tuple(members),
         partitions,
         tuple(trouble),
+        state.cluster.level,
     )

@@ -2,7 +2,7 @@
 
 Rules:
 
-- The cluster is known by the hash in the token before it hears the token's secret.
+- The broker verifies the cluster by the hash in the token before it sends the token's secret.
 - The broker's key is made here and stays here.
 - Key and request are on disk before anybody is asked. So a broker that was killed meanwhile asks
   again for the same key, and the token still counts.
@@ -73,7 +73,7 @@ async def enrol(config: BrokerConfig, logger: Logger) -> None:
 
 
 async def _ask(address: str, token: TokenText, request: EnrolRequest) -> EnrolResponse:
-    """Make sure whose cluster this is, and only then ask for the certificate.
+    """Verify the cluster's identity, and only then ask for the certificate.
 
     Raises:
         JoinError: It is another cluster than the token's.
@@ -81,7 +81,7 @@ async def _ask(address: str, token: TokenText, request: EnrolRequest) -> EnrolRe
     """
     anybody = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     anybody.check_hostname = False
-    anybody.verify_mode = ssl.CERT_NONE  # what is asked for is public, and checked by its hash
+    anybody.verify_mode = ssl.CERT_NONE  # the authorities are public, and checked by their hash
     question = EnrolRequest(request.broker_id, "", b"", b"", ())
     authorities = (await _exchange(address, anybody, question)).authorities
     if hash_of(authorities) != token.authorities:

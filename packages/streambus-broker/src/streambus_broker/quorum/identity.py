@@ -1,4 +1,4 @@
-"""Who a data directory belongs to: its storage identity, and the metadata group that it is in.
+"""The identity of a data directory: its storage id, and the metadata quorum that it is in.
 
 A new directory gets a random identity, which is written into both trees. So the cluster recognises
 a broker that comes back with another directory, or with half of its own.
@@ -24,10 +24,12 @@ FORMAT_VERSION = 1
 _META_KEY = b"cluster/identity"
 _DATA_KEY = KEY.pack(0, 2**64 - 1)
 _DAMAGE_KEY = b"cluster/damage"
+_SCRUB_KEY = b"cluster/scrubbed"
+_OWN, _OWN_END = b"cluster/", b"cluster0"
 
 
 class Identity(NamedTuple):
-    """What a data directory says about itself.
+    """The identity stored in a data directory.
 
     Attributes:
         node_id: The broker that it belongs to.
@@ -94,18 +96,43 @@ def load_identity(
 def keep_group(
     meta: LSMTree, data: LSMTree, identity: Identity, group: str, founders: tuple[int, ...]
 ) -> None:
-    """Write down whose a new directory is, before the log of its metadata quorum begins."""
+    """Store a new directory's identity, before the log of its metadata quorum begins."""
     if not identity.group:
         data.put(_DATA_KEY, identity.storage_id, sync=True)
         whole = identity._replace(group=group, founders=founders)
         meta.put(_META_KEY, msgpack.packb([FORMAT_VERSION, *whole]), sync=True)
 
 
-def note_damage(meta: LSMTree, problem: str) -> None:
-    """Have this directory refused from now on: what it holds is not what was written.
+def read_own(meta: LSMTree) -> dict[bytes, bytes]:
+    """Read the entries that the metadata tree holds beside the quorum's log."""
+    return dict(meta.scan(_OWN, _OWN_END))
 
-    A broker that merely stopped would come back, count as in sync and be elected, with records
-    that it cannot read. Where the note cannot be stored either, every start finds the damage anew.
+
+def mark_of(storage_id: bytes) -> tuple[bytes, bytes]:
+    """The key and the value that hold the storage id in the data tree."""
+    return _DATA_KEY, storage_id
+
+
+def note_scrub(meta: LSMTree, time_ms: int) -> None:
+    """Store the time of the last complete scrub, in milliseconds since 1970.
+
+    Raises:
+        StorageError: The time could not be stored.
+    """
+    meta.put(_SCRUB_KEY, time_ms.to_bytes(8, "big"))
+
+
+def last_scrub_ms(meta: LSMTree) -> int | None:
+    """The time of the last complete scrub; None if none is stored."""
+    stored = meta.get(_SCRUB_KEY)
+    return None if stored is None else int.from_bytes(stored, "big")
+
+
+def note_damage(meta: LSMTree, problem: str) -> None:
+    """Mark this directory as corrupt, so that every later start refuses it.
+
+    A broker that merely stopped would come back, count as in sync and be elected, with records that
+    it cannot read. Where the note cannot be stored either, every start finds the damage again.
     """
     with contextlib.suppress(StorageError):
         meta.put(_DAMAGE_KEY, problem.encode(), sync=True)

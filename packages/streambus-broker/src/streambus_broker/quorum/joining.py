@@ -1,8 +1,9 @@
-"""A broker that joins has itself taken in by the controller, until the cluster knows it."""
+"""A joining broker asks the controller to add it, and retries until it is registered."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.addresses import split_address
@@ -27,17 +28,17 @@ _PAUSE_S = 0.2
 async def be_taken_in(
     node: Node, quorum: MetadataQuorum, is_registered: Callable[[], bool]
 ) -> None:
-    """Have the controller add this broker to the metadata quorum, until it has registered.
+    """Ask the controller to add this broker to the metadata quorum, until it has registered.
 
-    A restarted broker is a member already. It only checks that it is told to join its own cluster,
-    and learns where the others are: it may have been killed before the metadata told it.
+    A restarted broker is a member already. It only checks the cluster id and learns the other
+    brokers' addresses. It may have been killed before it got them from the metadata.
 
     A broker may have been taken out of the quorum before it learnt of its registration. Then only
     its own log still calls it a member. The quorum takes it in once more. After that it registers,
     or reads in the metadata that it was removed.
 
     Raises:
-        JoinError: It is another cluster than the one that the data directory belongs to.
+        JoinError: The data directory belongs to another cluster.
     """
     host, port = node.advertised
     request = AlterMemberRequest("add", node.config.node_id, host, port)
@@ -57,7 +58,7 @@ async def be_taken_in(
 
 
 def _where_to_ask(node: Node) -> list[tuple[str, int]]:
-    """The broker that was named to join, and those of which the metadata tells here."""
+    """The address given with ``join``, and those of the brokers in the local metadata."""
     brokers = node.state.brokers.values()
     known = [(each.host, each.port) for each in brokers if each.broker_id != node.config.node_id]
     return [split_address(node.config.join), *known]
@@ -68,7 +69,7 @@ def _is_member(node: Node, quorum: MetadataQuorum) -> bool:
 
 
 def _is_forgotten(node: Node, quorum: MetadataQuorum, found: DescribeClusterResponse) -> bool:
-    """Whether the cluster has no such broker, and nobody leads this one."""
+    """Whether the cluster does not list this broker, which knows no controller either."""
     known = any(each.broker_id == node.config.node_id for each in found.members)
     return quorum.controller is None and found.controller >= 0 and not known
 
@@ -82,8 +83,8 @@ async def _ask(
         Where to ask next.
 
     Raises:
-        JoinError: It is another cluster than the one that the data directory belongs to.
-        PeerError: Nobody answers there.
+        JoinError: The data directory belongs to another cluster.
+        PeerError: No broker answers there.
     """
     async with ask_member(address, node.server.credentials) as (link, found):
         if found.raft_group != quorum.name:
@@ -97,10 +98,19 @@ async def _ask(
         if not _is_member(node, quorum) or _is_forgotten(node, quorum, found):
             answer = await link.request(request, AlterMemberResponse, JOIN_TIMEOUT_S)
     for member in found.members:
-        # A member that had not registered when this broker began may lead the quorum by now:
-        # without its address nothing that it sends could be answered.
+        # A member that had not registered when this broker began may lead the quorum by now. This
+        # broker needs its address to answer it.
         if member.host:
             quorum.transport.set_peer(member.broker_id, (member.host, member.port))
         if answer.error == ErrorCode.NOT_CONTROLLER and member.broker_id == found.controller:
             address = member.host, member.port
     return address
+
+
+async def withdraw(quorum: MetadataQuorum) -> None:
+    """Ask the controller to remove this broker from the quorum, if it can be reached."""
+    link = quorum.transport.link(quorum.controller or -1)
+    if link is not None:
+        request = AlterMemberRequest("remove", quorum.node_id, "", 0)
+        with contextlib.suppress(PeerError):
+            await link.request(request, AlterMemberResponse, JOIN_TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""The metadata group on this broker: its Raft server, and the state machine that it drives.
+"""The metadata quorum on this broker: its Raft server, and the state machine that it drives.
 
 Every broker applies the same commands in the same order. A refused command is answered with the
 reason. The changes of any other command go to the node at once, on the event loop.
@@ -12,12 +12,16 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller import votes
 from streambus_broker.controller.commands import (
+    FormCluster,
     RegisterBroker,
     RemoveBroker,
+    SetLevel,
     SetVote,
     decode_command,
     encode_command,
+    level_needed,
 )
+from streambus_broker.controller.levels import check_rise
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.peers import PeerError
@@ -28,7 +32,7 @@ from streambus_raft import Change, ChangeKind, Config, NodeId, RaftServer
 from streambus_raft.errors import ProposalUnknownError, RaftError, TransferError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Sequence
+    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
     from random import Random
 
     from streambus_broker.controller.commands import Command
@@ -43,26 +47,28 @@ if TYPE_CHECKING:
     from streambus_storage import LSMTree
 
 TICK_S = 0.05
-ELECTION_TICKS = 10
-HEARTBEAT_TICKS = 2
+ELECTION_TICKS = 12
+HEARTBEAT_TICKS = 3
+QUORUM_TICKS = 48
+"""How long a controller waits for late answers of a majority. Its lease ends long before."""
 SNAPSHOT_LOG_BYTES = 4 * 1024 * 1024
 _GREET_S = 2.0
 _ANSWER_S = 10.0
-"""A leader that was cut off learns what became of its proposals only when it is back, if ever."""
+"""A leader that was cut off learns the outcome of its proposals only when it is back, if ever."""
 
 
 class MetadataMachine:
     """``StateMachine`` of streambus_raft over `ClusterState`.
 
-    A snapshot is read by another thread; the state changes on the event loop alone, at once, so
-    that nobody there sees a part of it.
+    Another thread reads a snapshot. The state changes only on the event loop, in one step, so no
+    task sees a partial state.
 
     Attributes:
         changed: Called with the changes and the topics that were deleted.
         restored: Called on the event loop after a snapshot replaced the state.
-        broken: Told why a snapshot that was read could not become the state.
-        history_end: The last index that was in the log when this process began. What is applied up
-            to there happened long ago, perhaps: whom it concerned was told then.
+        broken: Called with the error if a snapshot cannot be installed.
+        history_end: The last index that was in the log when this process began. Entries up to there
+            are a replay, so their warnings are not logged again.
     """
 
     def __init__(self, state: ClusterState, logger: Logger) -> None:
@@ -82,7 +88,7 @@ class MetadataMachine:
 
     def _apply(self, index: int, data: bytes) -> list[Any]:
         state = self.state
-        command = decode_command(data)  # one of a later version ends this node's part: it must
+        command = decode_command(data)  # a later release's command must stop this node
         state.index = index
         try:
             changes = state.judge(index, command)
@@ -99,7 +105,7 @@ class MetadataMachine:
         return [0, None, changes.answer, list(changes.warnings)]
 
     def query(self, query: Any) -> Any:
-        """Nothing is asked this way: the state is at hand, as new as it has to be."""
+        """Serve as a read barrier only: callers read the state directly afterwards."""
         self._install()
         return query
 
@@ -109,7 +115,7 @@ class MetadataMachine:
         return (self.state.encode(),)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Read what is to replace the state; in another thread."""
+        """Decode a snapshot in a worker thread; the event loop installs it."""
         read = ClusterState()
         read.load(b"".join(chunks))
         self._read = read
@@ -122,7 +128,7 @@ class MetadataMachine:
             self.broken(error)
 
     def _install(self) -> None:
-        """Make what was read the state."""
+        """Replace the state with the decoded snapshot, if there is one."""
         read, self._read = self._read, None
         if read is not None:
             self.state.become(read)
@@ -130,17 +136,17 @@ class MetadataMachine:
 
 
 class MetadataQuorum:
-    """See the module.
+    """This broker's member of the metadata Raft group.
 
     Args:
         node_id: This broker.
         origin: Which quorum it is, and how this broker comes to it.
         tree: The ``meta`` tree.
-        state: What is replicated; still empty.
+        state: The replicated state; still empty.
         random: Election timeouts.
-        logger: For what operators must see.
+        logger: Logs the events that operators must see.
         steady_s: The clock that leases are measured by.
-        gone: Told which broker's process is no more, by all that its host says.
+        gone: Called with a broker whose connection broke and whose host refuses new ones.
     """
 
     def __init__(
@@ -177,6 +183,7 @@ class MetadataQuorum:
             tick_seconds=TICK_S,
             election_ticks=ELECTION_TICKS,
             heartbeat_ticks=HEARTBEAT_TICKS,
+            quorum_ticks=QUORUM_TICKS,
         )
         self._admitting = False  # another voter is about to be added
         self.another_votes: Callable[[], None] = lambda: None
@@ -215,7 +222,7 @@ class MetadataQuorum:
 
     @property
     def membership(self) -> Membership:
-        """Who takes part in the group."""
+        """The voters and learners of the group."""
         return self.server.metrics().status.membership
 
     @property
@@ -224,9 +231,9 @@ class MetadataQuorum:
         return self.server.leadership.term
 
     def nobody_was_sure_between(self, former: int, term: int) -> bool:
-        """Whether no controller of a term between these two has ever been sure of its office.
+        """Whether no controller of a term between these two was ever confirmed by a majority.
 
-        For that it must have committed an entry of its term; whoever is elected later has that in
+        A confirmed controller has committed an entry of its term, which every later leader has in
         its log. To be called by the controller of the later term.
         """
         return self._storage.term_before(term) <= former
@@ -237,7 +244,7 @@ class MetadataQuorum:
         return self.controller is not None
 
     async def catch_up(self, within_s: float) -> bool:
-        """Have the metadata here hold all that was acknowledged before; return whether it does.
+        """Wait until all acknowledged metadata is applied here; return whether it is.
 
         Args:
             within_s: How long that may take, seconds.
@@ -250,7 +257,7 @@ class MetadataQuorum:
         return True
 
     def why_no_quorum(self) -> str:
-        """What keeps a majority of the voters from agreeing, as far as this broker knows."""
+        """Why a majority of the voters cannot agree, as far as this broker knows."""
         voters = self.membership.voters
         missing = {
             each: problem
@@ -263,10 +270,10 @@ class MetadataQuorum:
         return f"no majority of the voters can be reached: {reasons}"
 
     async def _greet(self, link: PeerConnection) -> None:
-        """See that the other side is of this group; its cluster id tells where that is known.
+        """Check that the peer is in this group. Once known, the cluster id does that instead.
 
         Raises:
-            PeerError: It is of another one.
+            PeerError: The peer belongs to another group.
         """
         if self.state.cluster.cluster_id:
             return
@@ -278,13 +285,17 @@ class MetadataQuorum:
                 ErrorCode.WRONG_CLUSTER,
             )
 
+    def rewrite_log(self, others: Mapping[bytes, bytes]) -> None:
+        """Rewrite this broker's metadata tree from memory: see `TreeLogStorage.rewrite`."""
+        self._storage.rewrite(others)
+
     @property
     def full(self) -> str | None:
         """Why this broker takes no part until its metadata log has room; None while it does."""
         return self.server.full
 
     async def change_member(self, action: str, node_id: int, address: tuple[str, int]) -> None:
-        """Change who takes part; on the controller.
+        """Change the membership of the group; call it on the controller.
 
         Raises:
             RaftError: It cannot be done, or not now.
@@ -303,18 +314,18 @@ class MetadataQuorum:
             await self._remove(node_id)
 
     async def _transfer(self, node_id: int) -> None:
-        """Make another voter the controller; one that is it already is fine."""
+        """Make a voter the controller; do nothing if it already is."""
         if node_id not in self.membership.voters:
             raise RefusedError(ErrorCode.INVALID_REQUEST, f"broker {node_id} is no voter")
         if node_id == self.node_id:
             return
         try:
             await self.server.transfer_leadership(node_id)
-        except TransferError as exc:  # it may be behind, or busy: the same again may work
+        except TransferError as exc:  # it may be behind, or busy: a retry may work
             raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, str(exc)) from exc
 
     async def _wish_vote(self, node_id: int, *, wanted: bool) -> None:
-        """Note that a broker is to have a vote or not; the controller sees to it (`next_step`)."""
+        """Request a broker's promotion or demotion; the controller does it (`next_step`)."""
         self.state.broker(node_id)
         kind = ChangeKind.VOTER if wanted else ChangeKind.LEARNER
         self._check_harm(Change(kind, NodeId(node_id)))
@@ -326,7 +337,7 @@ class MetadataQuorum:
         await self.propose(SetVote(node_id, wanted))
 
     def _check_harm(self, change: Change) -> None:
-        """Refuse what would leave a group without a majority that can be reached."""
+        """Refuse a change that would leave the group without a reachable majority."""
         status = self.server.metrics().status
         is_voter = change.node in status.membership.voters
         if is_voter == (change.kind == ChangeKind.VOTER):
@@ -336,9 +347,9 @@ class MetadataQuorum:
             raise RefusedError(ErrorCode.INVALID_REQUEST, f"that would stop the cluster: {problem}")
 
     async def _remove(self, node_id: int) -> None:
-        """Take a broker out for good: it holds nothing, and is a member no more.
+        """Remove a broker that holds no replicas from the cluster and from the group.
 
-        One that was removed already is fine: who did not hear of it asks again.
+        Removing a broker twice succeeds: a client that lost the first answer asks again.
         """
         if node_id not in self.membership.members() and node_id not in self.state.removed:
             self.state.broker(node_id)
@@ -349,7 +360,7 @@ class MetadataQuorum:
         if node_id == self.node_id:
             raise RefusedError(
                 ErrorCode.INVALID_REQUEST,
-                f"broker {node_id} is the controller; make another one that first"
+                f"broker {node_id} is the controller; transfer that role first"
                 " (`streambus cluster transfer-leader`)",
             )
         if node_id in self.state.brokers:
@@ -359,7 +370,7 @@ class MetadataQuorum:
         self.transport.forget_peer(node_id)
 
     async def take_step(self, gone: Collection[int]) -> None:
-        """As the controller, do what is next about votes (`votes`); nothing where it fails.
+        """As the controller, take the next membership step (`votes`); ignore a failure.
 
         Args:
             gone: Removed brokers that have been away for long enough.
@@ -382,7 +393,7 @@ class MetadataQuorum:
                         break
 
     async def _change_votes(self, changes: Sequence[Change]) -> None:
-        """Change who votes; a broker that is not the only voter any more leads by a lease."""
+        """Change the voters. A lone voter first gives up its unlimited lease."""
         if any(change.kind == ChangeKind.VOTER for change in changes):
             self._admitting = True
             self.another_votes()
@@ -392,7 +403,7 @@ class MetadataQuorum:
             self._admitting = False
 
     def messages_came(self, call: Call, request: RaftMessagesRequest) -> None:
-        """RAFT_MESSAGES: what another member has to say; not answered."""
+        """RAFT_MESSAGES: receive another member's messages; there is no response."""
         del call
         self.transport.arrived(request)
 
@@ -404,11 +415,11 @@ class MetadataQuorum:
         node.voter_count = lambda: len(self.membership.voters)
 
     async def propose(self, command: Command, *, term: int | None = None) -> Any:
-        """Have a command carried out; return its answer once this broker has applied it.
+        """Propose a command; return its answer once this broker has applied it.
 
         Args:
-            command: What to do.
-            term: Only as the controller of this term; None for by whoever is the controller.
+            command: The command to propose.
+            term: Propose only as the controller of this term; None forwards to any controller.
 
         Raises:
             RefusedError: It was refused, or certainly not carried out (NO_QUORUM).
@@ -421,6 +432,7 @@ class MetadataQuorum:
         self, command: Command, *, term: int | None = None
     ) -> tuple[Any, list[str]]:
         """As `propose`; give the warnings too."""
+        self._check_level(command)
         encoded, server = encode_command(command), self.server
         proposed = (
             server.propose(encoded) if term is None else server.propose_in_term(encoded, term)
@@ -439,11 +451,27 @@ class MetadataQuorum:
             raise RefusedError(ErrorCode(code), detail)
         return answer, warnings
 
+    def _check_level(self, command: Command) -> None:
+        """Propose nothing that an earlier release in this cluster could not carry out.
+
+        Raises:
+            RefusedError: The cluster is at a lower level.
+        """
+        present, needed = self.state.cluster.level, level_needed(command)
+        if isinstance(command, SetLevel):
+            check_rise(self.state, command.level)
+        elif needed > present and not isinstance(command, FormCluster):
+            raise RefusedError(
+                ErrorCode.UNSUPPORTED_VERSION,
+                f"this needs level {needed}, and the cluster is at level {present}: run `streambus"
+                " cluster upgrade --finalize` when every broker has the new release",
+            )
+
     def follow_addresses(self) -> None:
-        """Dial every broker where its record says that it is; no more those that were removed.
+        """Connect to every broker at its registered address, and drop removed brokers.
 
         A broker may have moved since it registered. The address that this broker's settings name
-        counts until it has registered anew.
+        counts until it has registered again.
         """
         for broker in self.state.brokers.values():
             is_new = broker.epoch > self.machine.history_end

@@ -30,13 +30,13 @@ if TYPE_CHECKING:
 
 JOIN_TIMEOUT_S = 5.0
 JOIN_PATIENCE_S = 10.0
-"""How long a new broker waits for the cluster that it is to join: both may be started at once."""
+"""How long a new broker waits for the cluster that it joins: both may be started at once."""
 _JOIN_PAUSE_S = 0.2
 _FIRST_NODE_ID = 1
 
 
 class JoinError(BrokerError):
-    """The cluster to join cannot be reached, or is none; check the address.
+    """The cluster to join cannot be reached, or refuses this broker; check the address.
 
     Attributes:
         address: Where it was sought.
@@ -66,13 +66,13 @@ class NoClusterError(BrokerError):
 
 
 class Origin(NamedTuple):
-    """The metadata quorum that a broker is of.
+    """The metadata quorum that a broker belongs to.
 
     Attributes:
         group: Its name.
         founders: The voters that it begins with, where this broker is one of them; empty where the
             broker is taken in by others.
-        addresses: Where other members are, as the settings or the cluster say.
+        addresses: The other members' addresses, from the settings or the cluster.
     """
 
     group: str
@@ -87,10 +87,10 @@ async def find_origin(
     credentials: Credentials | None,
     logger: Logger,
 ) -> Origin:
-    """Say which quorum a broker is of.
+    """Determine which quorum a broker belongs to.
 
     Raises:
-        JoinError: The cluster to join does not answer, or has a living broker of this node id.
+        JoinError: The cluster to join does not answer, or has a live broker of this node id.
         NoClusterError: Nothing says which cluster it is.
     """
     voters = parse_voters(config.voters) if config.voters else {}
@@ -106,7 +106,7 @@ async def find_origin(
 
 
 def _name_of(voters: Mapping[int, tuple[str, int]]) -> str:
-    """The name that several first voters find out independently of each other."""
+    """The quorum's name, which all founding voters derive independently."""
     text = ",".join(f"{node}@{host}:{port}" for node, (host, port) in sorted(voters.items()))
     return "metadata-" + hashlib.sha256(text.encode()).hexdigest()[:32]
 
@@ -154,7 +154,7 @@ async def ask_member(
     """Connect to a broker that may be of any cluster, and have it describe its own.
 
     Raises:
-        PeerError: Nobody answers there.
+        PeerError: No broker answers there.
     """
     link = await connect(
         *address, cluster_id=None, expect=None, timeout_s=JOIN_TIMEOUT_S, credentials=credentials

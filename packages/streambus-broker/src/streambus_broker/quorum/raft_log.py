@@ -1,12 +1,13 @@
-"""The metadata group's log on the ``meta`` tree: what Raft has to remember, synced by the tree.
+"""The metadata quorum's log on the ``meta`` tree: what Raft has to remember, synced by the tree.
 
-Everything lies under ``raft/``; every write of the core is one atomic batch. The log behind the
-last snapshot is held in memory too: the metadata is small, and snapshots keep its log short.
+Everything lies under ``raft/``; every write of the core is one atomic batch. The log after the last
+snapshot is held in memory too: the metadata is small, and snapshots keep its log short.
 """
 
 from __future__ import annotations
 
 import contextlib
+import threading
 from typing import TYPE_CHECKING, Any
 
 import msgpack
@@ -39,7 +40,7 @@ from streambus_storage import DiskFullError, WriteBatch, WriteStallError
 from streambus_storage import StorageError as TreeError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Mapping
     from random import Random
 
     from streambus_storage import LSMTree
@@ -83,7 +84,7 @@ class TreeLogStorage:
 
     Raises:
         StorageFullError: It is new, and there is no room to begin it.
-        StorageError: The tree cannot be read, or what it holds makes no sense.
+        StorageError: The tree cannot be read, or its contents are invalid.
     """
 
     def __init__(self, tree: LSMTree, random: Random) -> None:
@@ -91,6 +92,7 @@ class TreeLogStorage:
         self._entries: list[Entry] = []
         self._start_index = 0
         self._start_term = Term(0)
+        self._saving = threading.Lock()  # snapshots are saved by another thread
         try:
             self._load(random)
         except DiskFullError as exc:
@@ -202,7 +204,7 @@ class TreeLogStorage:
         if write.entries:
             _put_entries(write.entries, start, end, batch)
         self._write(batch)
-        # Only what was taken over is remembered: a write that found no room is made again.
+        # Update memory only after the tree took the write: Raft retries it if the disk was full.
         self._hard = write.hard_state or self._hard
         self._partial, self._partial_data = partial, received
         if write.snapshot is not None:
@@ -212,7 +214,7 @@ class TreeLogStorage:
             self._entries += write.entries
 
     def _begin_at(self, meta: SnapshotMeta, data: bytes) -> None:
-        """Begin the log anew behind a snapshot."""
+        """Restart the log after a snapshot."""
         self._snapshot, self._data = meta, data
         self._partial, self._partial_data = None, bytearray()
         self._entries = []
@@ -228,8 +230,9 @@ class TreeLogStorage:
         batch = WriteBatch()
         batch.put(_SNAPSHOT, _pack_meta(meta))
         batch.put(_SNAPSHOT_DATA, data)
-        self._write(batch, sync=True)
-        self._snapshot, self._data = meta, data
+        with self._saving:
+            self._write(batch, sync=True)
+            self._snapshot, self._data = meta, data
         return meta
 
     def compact(self, index: int) -> None:
@@ -245,6 +248,42 @@ class TreeLogStorage:
         self._write(batch)
         del self._entries[: index - self._start_index]
         self._start_index, self._start_term = index, term
+
+    def rewrite(self, others: Mapping[bytes, bytes]) -> None:
+        """Rewrite the whole tree from memory, in one write, to replace corrupt data on disk.
+
+        Args:
+            others: The tree's other keys and values.
+
+        Raises:
+            StorageError: The rewrite failed; nothing has changed.
+        """
+        if not self._saving.acquire(blocking=False):
+            raise StorageError("a snapshot is being written: try again")
+        try:
+            self._rewrite(others)
+        finally:
+            self._saving.release()
+
+    def _rewrite(self, others: Mapping[bytes, bytes]) -> None:
+        batch = WriteBatch()
+        batch.delete_range(None, None)
+        for key, value in others.items():
+            batch.put(key, value)
+        batch.put(_ID, self._id.to_bytes(8, "big"))
+        batch.put(_HARD, msgpack.packb(list(self._hard)))
+        if self._snapshot != EMPTY_SNAPSHOT:
+            batch.put(_SNAPSHOT, _pack_meta(self._snapshot))
+            batch.put(_SNAPSHOT_DATA, self._data)
+        if self._partial is not None:
+            batch.put(_PARTIAL, _pack_meta(self._partial))
+            batch.put(_PARTIAL_DATA, bytes(self._partial_data))
+        if self._loss is not None:
+            batch.put(_LOSS, self._loss.encode())
+        batch.put(_START, msgpack.packb([self._start_index, self._start_term]))
+        if self._entries:
+            _put_entries(self._entries, self._start_index, self._start_index, batch)
+        self._write(batch, sync=True)
 
     def _write(self, batch: WriteBatch, *, sync: bool = False) -> None:
         try:
@@ -285,7 +324,7 @@ class TreeLogStorage:
 def _with_pieces(
     partial: SnapshotMeta | None, received: bytearray, pieces: Iterable[SnapshotPiece]
 ) -> tuple[SnapshotMeta, bytearray]:
-    """A partial snapshot as it is with more pieces; what was given stays as it is."""
+    """Return a partial snapshot extended by more pieces; the arguments are not changed."""
     received = bytearray(received)
     for piece in pieces:
         if piece.offset == 0:
@@ -316,7 +355,7 @@ def _put_snapshot(meta: SnapshotMeta, data: bytes, batch: WriteBatch) -> None:
 
 
 def _put_entries(entries: list[Entry], start: int, end: int, batch: WriteBatch) -> None:
-    """Put entries behind a log that holds what follows ``start``, up to and with ``end``."""
+    """Add entries to a log that holds the indexes after ``start``, up to and including ``end``."""
     first = entries[0].index
     if first <= start:
         raise CompactedError(first, start + 1)

@@ -1,7 +1,7 @@
-"""The metadata group's messages, carried by brokers' connections to each other's data ports.
+"""The metadata quorum's messages, carried by brokers' connections to each other's data ports.
 
-Every node dials every other; what it has to say goes over the connection that it dialled. While a
-peer cannot be reached, messages to it are dropped: Raft sends anew what matters.
+Every node dials every other, and sends over the connection that it dialled. While a peer cannot be
+reached, messages to it are dropped: Raft retransmits.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ if TYPE_CHECKING:
 
 _PAUSE_S_MIN, _PAUSE_S_MAX = 0.05, 0.4
 _TIMEOUT_S = 2.0
-_PROBE_S, _PROBE_TIMEOUT_S = 0.5, 1.0
+_PROBE_S, _PROBE_TIMEOUT_S = 1.0, 1.0
 """A connection can die without either end being told, for instance when a firewall forgets it.
 Messages are not answered on the connection that carries them, and TCP needs a quarter of an hour to
 notice. Without probes the leader could not reach the node for so long."""
 _ANSWERS = (HeartbeatReply, AppendReply)
-"""These say that what was sent has arrived, although they come by the peer's own connection."""
+"""Replies prove that the outgoing connection works, although they arrive on the incoming one."""
 _FORWARD, _REFUSED, _CORE = b"f", b"r", b"c"
 
 
@@ -49,14 +49,16 @@ class RaftTransport:
         node_id: This node.
         group: The name that the members have in common.
         cluster_id: Tells the cluster's id once it is known.
-        gone: Told which node's connection broke, where nobody listens since.
-        greet: Looks at a new connection before it is used; raises `PeerError` against it.
-        complain: Told, once for each reason, why a node cannot be reached.
-        credentials: This broker's certificates; None speaks without TLS.
+        gone: Called with a node whose connection broke and whose address refuses new ones.
+        greet: Checks a new connection before it is used; raises `PeerError` to reject it.
+        complain: Called once for each reason why a node cannot be reached.
+        credentials: This broker's certificates; None connects without TLS.
 
     Attributes:
-        metrics: What was done so far.
-        problems: Why which node cannot be reached at present.
+        metrics: Counters of messages and connections.
+        problems: For each unreachable node, the reason.
+        beat: Called when messages of another node have come: a moment at which this process is
+            awake anyhow.
     """
 
     def __init__(
@@ -72,6 +74,7 @@ class RaftTransport:
     ) -> None:
         self.metrics = TransportMetrics()
         self.problems: dict[int, str] = {}
+        self.beat: Callable[[], None] = lambda: None
         self._node_id = node_id
         self._cluster_id = cluster_id
         self._told_gone = gone
@@ -86,7 +89,7 @@ class RaftTransport:
         self._receiver: Receiver | None = None
 
     def set_peer(self, node_id: int, address: tuple[str, int]) -> None:
-        """Say where a node is; where that is news, it is dialled anew."""
+        """Set a node's address; reconnect if it has changed."""
         if node_id == self._node_id or self._addresses.get(node_id) == address:
             return
         self._addresses[node_id] = address
@@ -94,7 +97,7 @@ class RaftTransport:
             self._dial(node_id)
 
     def forget_peer(self, node_id: int) -> None:
-        """Dial a node no more."""
+        """Stop connecting to a node."""
         self._addresses.pop(node_id, None)
         self._gone.discard(node_id)
         self.problems.pop(node_id, None)
@@ -147,7 +150,7 @@ class RaftTransport:
         self.metrics.bytes_sent += sum(map(len, encoded))
 
     def arrived(self, request: RaftMessagesRequest) -> None:
-        """Take what another node sent; what is not for this node or not its own is dropped."""
+        """Deliver another node's messages; drop them if a sender or a receiver is wrong."""
         receiver = self._receiver
         if receiver is None:
             return
@@ -164,6 +167,7 @@ class RaftTransport:
         if link is not None and any(isinstance(each, _ANSWERS) for each in messages):
             link.heard()
         receiver.receive(messages)
+        self.beat()
 
     def _encode(self, message: PeerMessage) -> bytes:
         if isinstance(message, Forward | ForwardRefused):
@@ -259,7 +263,7 @@ async def _until_dead(link: PeerConnection) -> None:
             await asyncio.wait((ended,), timeout=_PROBE_S)
             if ended.done():
                 return
-            if loop.time() - link.heard_s >= _PROBE_S:  # else its end has answered
+            if loop.time() - link.heard_s >= _PROBE_S:  # else the peer answered recently
                 await link.probe(_PROBE_TIMEOUT_S)
     except PeerError:
         return

@@ -1,1 +1,1 @@
-"""What clients, operators and other brokers may ask, and how each request is served."""
+"""The requests of clients, operators and other brokers, and their handlers."""

@@ -19,7 +19,7 @@ _BYTES_MAX = 4 * 1024 * 1024
 
 
 async def note_head(audit: AuditLog, quorum: MetadataQuorum) -> None:
-    """Have all brokers remember the newest entry, if it is another one."""
+    """Record the audit log's newest entry in the metadata, if it has changed."""
     if audit.synced[0] and quorum.state.audited.get(quorum.node_id) != audit.synced:
         try:
             await quorum.propose(NoteAudit(quorum.node_id, *audit.synced))

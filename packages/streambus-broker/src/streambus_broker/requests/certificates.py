@@ -1,13 +1,12 @@
-"""Certificates that renew themselves: who has one gets the next one over the same connection.
+"""Certificate renewal: the holder of a certificate gets the next over the same connection.
 
-A broker that has the authority's key signs; the others ask it. The new certificate names the owner
-of the one that the caller has shown, whatever the request says.
+A broker that has the authority's key signs; the others ask it. The new certificate has the same
+owner as the caller's current certificate, regardless of the request.
 """
 
 from __future__ import annotations
 
 import asyncio
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.commands import RevokeCertificates
@@ -51,7 +50,7 @@ class CertificatesApi:
         shown: dict[str, Any] = call.connection.transport.get_extra_info("peercert") or {}
         owner, credentials = principal_of(shown), self._node.server.credentials
         if owner is None or credentials is None:
-            detail = "a certificate is renewed for whoever shows the old one"
+            detail = "to renew a certificate, connect with the old one"
             return RenewCertificateResponse(ErrorCode.NOT_AUTHENTICATED, detail, b"", b"")
         names = shown.get("subjectAltName", ())
         hosts = [name for kind, name in names if kind in ("DNS", "IP Address")]
@@ -59,6 +58,8 @@ class CertificatesApi:
             signed, trusted = await sign(credentials, request.request, owner, hosts)
         except BrokerError as error:
             return RenewCertificateResponse(ErrorCode.INVALID_REQUEST, str(error), b"", b"")
+        if signed and (audit := self._node.server.audit) is not None:
+            audit.note("renewal", owner, call.connection.address, "certificate")
         return RenewCertificateResponse(0, None, signed, trusted)
 
     async def revoke(
@@ -85,7 +86,7 @@ class Renewal:
         node: This broker.
         quorum: The metadata quorum, whose links reach the others.
         credentials: This broker's certificates.
-        logger: Told of new certificates, and of a broker that gets none.
+        logger: Logs new certificates and failed renewals.
     """
 
     def __init__(
@@ -97,7 +98,7 @@ class Renewal:
         self._logger = logger
 
     async def look(self) -> None:
-        """Renew what is due: when a third of its time is left, or the authority is another one."""
+        """Renew the certificate if a third of its life is left, or the authority has changed."""
         credentials = self._credentials
         is_due = credentials.is_due(self._node.clock_ms())
         answer = await self._ask(b"")
@@ -115,7 +116,7 @@ class Renewal:
         credentials.look(self._node.clock_ms(), self._logger)
 
     async def _ask(self, request: bytes) -> RenewCertificateResponse | None:
-        """Have this broker or another one sign; None where nobody has the authority's key."""
+        """Get a signature from any broker; None if no broker has the authority's key."""
         credentials, problem = self._credentials, "no broker that lives has the authority's key"
         if credentials.has_authority:
             own, hosts = credentials.own, credentials.hosts
@@ -142,11 +143,11 @@ class Renewal:
 async def sign(
     credentials: Credentials, request: bytes, owner: Principal, hosts: list[str]
 ) -> tuple[bytes, bytes]:
-    """Sign a request, and say whom to trust; an empty request is only about the latter.
+    """Return a signed certificate and the trusted authorities; an empty request gets only those.
 
     Raises:
         RefusedError: The authority's key is not here.
-        AuthorityError: The request is none.
+        AuthorityError: The request is not a valid certificate signing request.
     """
     if not credentials.has_authority:
         detail = "this broker has no authority's key; ask another one"
@@ -156,13 +157,15 @@ async def sign(
 
 
 async def _in_thread(work: Any, *arguments: Any) -> Any:
-    """Work with keys; to load what that needs takes longer than the event loop may stand still."""
+    """Run key operations in a thread: their imports would block the event loop too long."""
     return await asyncio.get_running_loop().run_in_executor(None, work, *arguments)
 
 
 def _sign_now(
     folder: str, request: bytes, owner: Principal, hosts: list[str]
 ) -> tuple[bytes, bytes]:
+    from pathlib import Path
+
     from streambus_broker.security.authority import Authority
 
     authority = Authority.load(Path(folder))
@@ -176,6 +179,8 @@ def _make_request() -> Pair:
 
 
 def _write(folder: str, files: dict[str, bytes]) -> None:
+    from pathlib import Path
+
     from streambus_broker.security.authority import write_files
 
     write_files(Path(folder), files)

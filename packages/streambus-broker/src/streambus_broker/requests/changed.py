@@ -1,12 +1,13 @@
-"""What a request would change, for the audit log: told as it is before the change, and after it.
+"""Describes for the audit log the state that a request changes, before and after.
 
-One function for each API that changes something. It gives None where a request only asks. Pure.
+One function for each API that changes something. It returns None for a read or a dry run. Pure.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.controller.settings import LEVEL
 from streambus_protocol import ApiKey
 
 if TYPE_CHECKING:
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
     Tell = Callable[[Any, ClusterState], dict[str, Any] | None]
 
 _PARTITIONS_MAX = 100
-"""Placements that are told; of more only their count."""
+"""The most partitions that an audit entry lists; further ones are only counted."""
 
 
 def _topics_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
@@ -69,7 +70,8 @@ def _replacement_changed(request: Any, state: ClusterState) -> dict[str, Any] | 
 
 def _settings_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """The settings of the cluster that a request sets; None leaves one to the brokers."""
-    return {key: state.settings.get(key) for key in request.settings} or None
+    known: dict[str, Any] = {**state.settings, LEVEL: state.cluster.level}
+    return {key: known.get(key) for key in request.settings} or None
 
 
 def _grants_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
@@ -85,7 +87,7 @@ def _quota_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
 
 
 def _user_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
-    """Whether a user can log in, and has which grants; never what is kept of the password."""
+    """Whether a user has a password, and its grants; never the password's keys."""
     if request.action == "list":
         return None
     grants = list(map(str, state.grants.get(request.user, ())))
@@ -118,10 +120,28 @@ def _group_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
 
 
 def _import_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
-    """The partition whose import begins; what follows are records, of which nobody is told."""
+    """The partition whose import begins; its later requests are not audited."""
     if request.start_offset != 0:
         return None
     return {"topic": request.topic, "partition": request.partition}
+
+
+def _backup_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+    """Where the cluster is backed up to."""
+    if request.action == "status":
+        return None
+    return {"action": request.action, "backup": state.backup and state.backup.url}
+
+
+def _restore_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+    """How many topics there are while a restore begins or ends."""
+    return {"action": request.action, "topics": len(state.topics)}
+
+
+def _link_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+    """A link's settings; they hold no secret."""
+    link = state.links.get(request.name)
+    return {"action": request.action, f"link {request.name:.100}": link and link._asdict()}
 
 
 def _topics(names: Iterable[str], state: ClusterState) -> dict[str, Any]:
@@ -170,6 +190,9 @@ _TOLD: dict[ApiKey, Tell] = {
     ApiKey.ALTER_QUOTA: _quota_changed,
     ApiKey.ABORT_TRANSACTION: _abort_changed,
     ApiKey.IMPORT: _import_changed,
+    ApiKey.BACKUP: _backup_changed,
+    ApiKey.RESTORE: _restore_changed,
+    ApiKey.ALTER_LINK: _link_changed,
     ApiKey.ALTER_USER: _user_changed,
     ApiKey.NEW_TOKEN: _tokens_changed,
     ApiKey.REVOKE_CERTIFICATES: _revocation_changed,
@@ -177,6 +200,6 @@ _TOLD: dict[ApiKey, Tell] = {
 
 
 def tell_changes(api: ApiKey, state: ClusterState) -> Callable[[Any], dict[str, Any] | None] | None:
-    """Make the function that tells what a request to this API changes; None where nothing is."""
+    """Make the function that describes an API's changes; None if it changes nothing."""
     about = _TOLD.get(api)
     return None if about is None else lambda request: about(request, state)

@@ -1,12 +1,12 @@
 """FETCH: read several partitions up to the high watermark; wait where there is too little.
 
-Readers of committed records get what lies below the stable offset, without what was aborted. So
-they have nothing to filter. They are told where to go on behind records that were left out.
+Readers of committed records get the batches below the stable offset, except aborted batches. So
+they have nothing to filter. The answer gives the offset at which to continue after omitted records.
 
 A leader sends consumers on to the closest replica (KIP-392), and followers serve them. A follower
-serves only consumers that say where they stand: these return to the leader by themselves. It never
-gives more than is committed as far as it knows. A consumer that is ahead of that waits here until
-the leader has told more.
+serves only consumers that name their rack: these return to the leader by themselves. It never gives
+more than is committed as far as it knows. A consumer that is ahead of that waits here until the
+leader reports a higher watermark.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from streambus_broker.requests.lanes import FetchLane
     from streambus_protocol import FetchPartition
 
-_ROOM_BYTES = 256 * 1024  # of a frame: kept for everything that is not records
+_ROOM_BYTES = 256 * 1024  # reserved in a frame for everything but records
 NO_REPLICA = -1
 FetchResult = tuple[int, str | None, int, int, bytes, int, int]
 """The fields of a `FetchedPartition`."""
@@ -112,6 +112,9 @@ class FetchApi:
         for wait in due:
             if wait.timer is not None:
                 wait.timer.cancel()
+            if callable(wait.payload):  # the fetch of a link, which reads by itself
+                wait.payload()
+                continue
             later, request = wait.payload
             if later.is_gone:
                 later.drop()
@@ -130,10 +133,12 @@ class FetchApi:
             or (lane.leader_epoch != log.leader_epoch and lane.leader_epoch >= 0)
             or not self._serves(log, lane.rack)
             or log.transactions.matters
+            or log.deleted_to > log.log_start_offset
         ):
             return None
+        bytes_max = lane.bytes_max if lane.bytes_max < self._bytes_max else self._bytes_max
         try:
-            batches = self._node.store.read(log, offset, min(lane.bytes_max, self._bytes_max))
+            batches = self._node.store.read(log, offset, bytes_max)
         except StorageError:
             return None
         size_bytes = len(batches)
@@ -197,7 +202,7 @@ class FetchApi:
     # --- reading -------------------------------------------------------------------------------
 
     def _read(self, request: FetchRequest) -> tuple[list[FetchResult], int, bool]:
-        """Read what is there; give the results, their bytes, and whether waiting is pointless."""
+        """Read available records; return results, their bytes, and whether waiting is pointless."""
         results: list[FetchResult] = []
         size_bytes = 0
         final = not request.partitions or self._node.closing
@@ -225,14 +230,14 @@ class FetchApi:
             return _wrong_epoch(log, leader_epoch)
         committed = request.committed and log.transactions.matters
         watermark = log.stable_offset if committed else log.high_watermark
-        start = log.log_start_offset
+        start = log.earliest_offset
         if not start <= offset <= log.next_offset:
             return _out_of_range(log, offset)
         if rack is not None:
             replica = self.closer(log, offset, rack)
             if replica != NO_REPLICA:
                 return (0, None, watermark, start, b"", replica, -1)
-        if offset >= watermark:  # what lies between is not yet committed
+        if offset >= watermark:  # later records are not committed yet
             return (0, None, watermark, start, b"", NO_REPLICA, -1)
         try:
             bytes_max = min(bytes_max, room_bytes)
@@ -252,7 +257,7 @@ class FetchApi:
 
 def _out_of_range(log: PartitionLog, offset: int) -> FetchResult:
     """Nothing is at this offset; a follower may simply not have it yet."""
-    watermark, start = log.high_watermark, log.log_start_offset
+    watermark, start = log.high_watermark, log.earliest_offset
     detail = f"offset {offset} is not within {start} to {watermark}"
     if offset >= start and not log.leads:
         return (ErrorCode.OFFSET_NOT_AVAILABLE, detail, watermark, start, b"", NO_REPLICA, -1)
@@ -267,7 +272,7 @@ def _wrong_epoch(log: PartitionLog, leader_epoch: int) -> FetchResult:
 
 
 def encode_fetched(results: Any, call: Call) -> bytes:
-    """Build the answer's frame; that of a single good partition by one struct."""
+    """Build the answer's frame; one struct packs the case of a single good partition."""
     version, correlation_id = call.version, call.correlation_id
     if len(results) == 1 and not results[0][0] and results[0][5] == NO_REPLICA:
         _, _, watermark, log_start_offset, batches, _, next_offset = results[0]

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.grants import may_also
 from streambus_broker.coordinators.claims import NewOffset
+from streambus_broker.coordinators.classic import assigned_partitions, classic_members
 from streambus_broker.coordinators.coordinator import unknown_group
 from streambus_broker.coordinators.groups import check_name
 from streambus_broker.errors import RefusedError
@@ -38,7 +39,7 @@ class GroupsApi:
     """The handlers.
 
     Args:
-        coordinators: Those of this broker.
+        coordinators: This broker's coordinators.
         state: The metadata, with the grants.
     """
 
@@ -47,16 +48,16 @@ class GroupsApi:
         self._state = state
 
     def heartbeat(self, call: Call, request: GroupHeartbeatRequest) -> None:
-        """A member says that it lives."""
+        """GROUP_HEARTBEAT: keep a member alive, and tell it its assignment."""
         check_name(request.group)
         self._coordinators.of(request.group).heartbeat(call, request)
 
     def commit(self, call: Call, request: CommitOffsetsRequest) -> None:
-        """A member says how far it is."""
+        """COMMIT_OFFSETS: store a member's offsets."""
         self._coordinators.of(request.group).commit(call, request)
 
     async def describe(self, call: Call, request: DescribeGroupsRequest) -> DescribeGroupsResponse:
-        """Say who is in groups, and how far they are."""
+        """DESCRIBE_GROUPS: list the members and the offsets of groups."""
         del call
         found = []
         if request.groups is None:
@@ -125,8 +126,8 @@ def _described(coordinator: Coordinator, group: Group, *, details: bool) -> Grou
         detail=None,
         group=group.name,
         kind="" if value is None else value.kind,
-        empty_since_ms=-1 if value is None else value.emptied_ms,
-        member_count=len(group.members),
+        empty_since_ms=-1 if value is None or group.classic else value.emptied_ms,
+        member_count=len(group.members) + len(classic_members(group)),
         partition_count=len(group.claims),
         members=members,
         partitions=partitions,
@@ -140,20 +141,34 @@ def _members(coordinator: Coordinator, group: Group) -> tuple[GroupMember, ...]:
         presence = present.get(member_id)
         busy_ms = 0 if presence is None else presence.busy_ms
         silent_ms = 0 if presence is None else int((now_s - presence.heard_s) * 1000)
-        if busy_ms:  # it was so long ago
+        if busy_ms:  # add the time since it was reported
             busy_ms += silent_ms
-        found.append(GroupMember(member_id, *member, busy_ms, silent_ms))
+        busy_at = () if presence is None else presence.busy_at
+        found.append(GroupMember(member_id, *member, busy_ms, silent_ms, busy_at))
+    for one in classic_members(group):
+        topics = tuple(sorted({topic for topic, _ in assigned_partitions(one.assignment)}))
+        found.append(
+            GroupMember(one.member_id, one.name, one.client_id, one.host, None, topics, 0, -1)
+        )
     return tuple(found)
 
 
 def _partitions(coordinator: Coordinator, group: Group) -> tuple[GroupPartition, ...]:
     asked_back = coordinator.attendance(group.name).asked_back
     claims = sorted(group.claims.values(), key=lambda claim: (claim.topic, claim.partition))
+    owners = {
+        where: member.member_id
+        for member in classic_members(group)
+        for where in assigned_partitions(member.assignment)
+    }
+    owners |= {
+        (one.topic, one.partition): one.owner for one in claims if one.owner in group.members
+    }
     return tuple(
         GroupPartition(
             topic=claim.topic,
             partition=claim.partition,
-            member_id=claim.owner if claim.owner in group.members else "",
+            member_id=owners.get((claim.topic, claim.partition), ""),
             epoch=claim.epoch,
             offset=claim.offset,
             leader_epoch=claim.leader_epoch,

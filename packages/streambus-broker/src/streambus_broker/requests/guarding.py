@@ -1,4 +1,4 @@
-"""What a broker with certificates does beside serving: rules for the pipeline, and upkeep."""
+"""The duties of a broker with certificates: access rules for the pipeline, and upkeep."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 def set_rules(node: Node, pipeline: Pipeline, logins: Logins) -> None:
-    """Have the pipeline ask who calls, and whether it may, where that can be known."""
+    """Turn on authentication and authorisation, if the broker has certificates."""
     credentials = node.server.credentials
     if credentials is None:
         return
@@ -28,6 +28,7 @@ def set_rules(node: Node, pipeline: Pipeline, logins: Logins) -> None:
     node.grants_changed = lambda: pipeline.use_rules(rules)
     node.grants_changed()
     node.users_changed = logins.users_changed
+    credentials.when_reloaded = node.server.close_revoked
 
 
 def begin_upkeep(jobs: Jobs, node: Node, quorum: MetadataQuorum, logger: Logger) -> None:
@@ -43,7 +44,7 @@ def begin_upkeep(jobs: Jobs, node: Node, quorum: MetadataQuorum, logger: Logger)
 
 
 def problems(node: Node) -> tuple[str, ...]:
-    """What an operator has to look at: certificates that end, an audit log that is not written."""
+    """Problems for an operator: expiring certificates, an audit log that cannot be written."""
     credentials, audit = node.server.credentials, node.server.audit
     found = []
     if credentials is not None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.controller.links import refuse_copy
 from streambus_broker.coordinators.topic import refuse_clients
 from streambus_broker.errors import RefusedError
 from streambus_broker.partitions.importing import import_batches
@@ -31,7 +32,7 @@ class ImportsApi:
         self._node = node
 
     async def handle(self, call: Call, request: ImportRequest) -> ImportResponse:
-        """Import what a request carries, and say where the log begins and ends now."""
+        """Import a request's batches, and report the log's new start and end."""
         del call
         try:
             replica = self._replica(request)
@@ -40,6 +41,7 @@ class ImportsApi:
         code, detail = 0, None
         try:
             if request.start_offset != _ASKS:
+                refuse_copy(self._node.state, request.topic)
                 await import_batches(self._node, replica, request)
         except StorageError as error:
             code, detail = self._node.storage.failed("import", error)
@@ -56,15 +58,16 @@ class ImportsApi:
             RefusedError: Another broker leads it, or there is another topic of that name by now.
         """
         node, name = self._node, request.topic
-        refuse_clients(name)
         log = node.logs.get((name, request.partition))
+        if log is None or not log.settings.importing:  # only a restore sets an internal one to it
+            refuse_clients(name)
         replica = None if log is None else node.replicas.get(log.partition_id)
         if replica is None or replica.leading is None or node.closing or node.lapsed():
             raise RefusedError(*node.why_not(name, request.partition))
         if request.topic_id not in (b"", node.state.topics[name].topic_id):
             raise RefusedError(
                 ErrorCode.IMPORT_CONFLICT,
-                f"topic {name!r} was deleted and created again since the import began: begin anew",
+                f"topic {name!r} was deleted and created again since the import began: start over",
             )
         return replica
 

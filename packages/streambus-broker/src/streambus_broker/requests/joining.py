@@ -1,7 +1,7 @@
 """NEW_TOKEN and ENROL: how a new broker gets its certificate.
 
-A token is ``sb1.HASH.ID.SECRET``. The hash is that of the authorities' certificates: by it the new
-broker knows the cluster before it says anything. Its key never leaves its machine.
+A token is ``sb1.HASH.ID.SECRET``. The hash covers the authorities' certificates. With it, the new
+broker verifies the cluster before sending anything. Its key never leaves its machine.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class JoiningApi:
     Args:
         node: This broker.
         quorum: The metadata quorum.
-        logins: Slows down who guesses.
+        logins: Delays clients that guess tokens.
     """
 
     def __init__(self, node: Node, quorum: MetadataQuorum, logins: Logins) -> None:
@@ -102,7 +102,7 @@ class JoiningApi:
         return credentials
 
     async def _check(self, call: Call, request: EnrolRequest) -> None:
-        """See that the caller knows the token's secret."""
+        """Check that the caller knows the token's secret."""
         await self._quorum.catch_up(_SIGN_S)
         token = self._node.state.join_tokens.get(request.token_id)
         kept = b"" if token is None else token.digest
@@ -111,7 +111,7 @@ class JoiningApi:
             raise RefusedError(ErrorCode.NOT_AUTHENTICATED, _NO_TOKEN)
 
     async def _pass_on(self, call: Call, request: EnrolRequest) -> EnrolResponse:
-        """Have a broker answer that has the authority's key; they do not pass it on again."""
+        """Forward the request to a broker that has the authority's key; one hop at most."""
         caller = call.connection.principal
         problem = "no broker that lives has the authority's key (ca.key)"
         if caller is None or caller.kind != BROKER:

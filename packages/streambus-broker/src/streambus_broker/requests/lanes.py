@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 
 from streambus_protocol import (
     FetchRequest,
-    ProducePartition,
     ProduceRequest,
     ProtocolError,
     decode_message,
@@ -33,12 +32,12 @@ _UINT_64 = b"\xcf"
 
 
 class ProduceLane:
-    """What a connection's last produce request for one partition began with.
+    """The prefix of a connection's last produce request for one partition.
 
     Attributes:
         prefix: The request's bytes before the batch: topic, partition, acks, timeout.
         version: The version of the request.
-        generation: See the module.
+        generation: The server's lane generation when this lane was made.
         replica: The partition.
         acks: How it is acknowledged.
         timeout_ms: How long the request may wait.
@@ -67,11 +66,6 @@ class ProduceLane:
         self.acks = request.acks
         self.timeout_ms = request.timeout_ms
 
-    def request(self, batch: bytes | memoryview) -> ProduceRequest:
-        """The request that this lane was spared to decode."""
-        part = ProducePartition(self.replica.topic, self.replica.partition, bytes(batch))
-        return ProduceRequest(self.acks, self.timeout_ms, (part,))
-
 
 def remember_produce(call: Call, request: ProduceRequest, replica: Replica) -> None:
     """Remember what a request of one batch begins with, if it ends with the batch."""
@@ -81,7 +75,9 @@ def remember_produce(call: Call, request: ProduceRequest, replica: Replica) -> N
     size = len(batch)
     mark_bytes = 2 if size < 1 << 8 else 3 if size < 1 << 16 else 5
     prefix = call.body[: len(call.body) - size - mark_bytes]
-    if batch_behind(call.body, len(prefix)) == batch:
+    last = batch_behind(call.body, len(prefix))
+    # Not `last == batch`: a memoryview compares byte by byte, for milliseconds.
+    if last is not None and len(last) == size and call.body.endswith(batch):
         call.connection.produce_lane = ProduceLane(prefix, call, replica, request)
 
 
@@ -107,7 +103,7 @@ def batch_behind(body: bytes, start: int) -> bytes | memoryview | None:
 
 
 class FetchLane:
-    """A connection's last fetch of one partition: what it said, apart from the offset.
+    """A connection's last fetch of one partition, apart from the offset.
 
     It is followed only where an answer would hold records, and only for consumers that would not be
     sent on to another replica.
@@ -117,12 +113,12 @@ class FetchLane:
         tail: The request's bytes behind the offset.
         size: Length of the whole request.
         version: The version of the request.
-        generation: See the module.
+        generation: The server's lane generation when this lane was made.
         log: The partition.
         leader_epoch: The leader epoch that the consumer knows; -1 for any.
         bytes_min: With fewer bytes the request waits for more.
         bytes_max: More bytes are not given, beyond one batch.
-        rack: Where the consumer stands; None where it reads from leaders.
+        rack: The consumer's rack; None where it reads from leaders.
     """
 
     __slots__ = (

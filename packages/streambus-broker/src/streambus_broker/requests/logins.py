@@ -34,15 +34,15 @@ if TYPE_CHECKING:
     from streambus_protocol.sasl import ScramKeys
 
 _PASSWORDS_AT_ONCE, _TOKENS_AT_ONCE = 2, 4
-"""Logins that are judged on threads. Those that wait for an issuer's keys keep no password out."""
+"""Concurrent login checks in threads. Tokens that wait for an issuer's keys block no passwords."""
 _WAITING_MAX = 100
 """Logins that need a thread; more are refused as too many."""
 _HELD_MAX = 200
-"""Refusals that are held back. More are given at once: they would take the room of requests."""
+"""The most refusals that are delayed. Further ones are sent at once, to leave room for requests."""
 
 
 class _UnderWay(NamedTuple):
-    """A login, the users as they were when it began, and its mechanism, which is one for sure."""
+    """A login in progress, the users as of its start, and its validated mechanism."""
 
     login: Login
     users: Users
@@ -50,11 +50,11 @@ class _UnderWay(NamedTuple):
 
 
 class LoginAnswer(NamedTuple):
-    """What the client is told.
+    """The answer to one step of a login.
 
     Attributes:
         data: The mechanism's message.
-        session_ms: -1 while the login goes on; then the time until the next one, 0 for never.
+        session_ms: -1 while the login continues; then the time until the next one, 0 for never.
     """
 
     data: bytes
@@ -62,14 +62,14 @@ class LoginAnswer(NamedTuple):
 
 
 class Logins:
-    """See the module.
+    """Runs SASL logins, and manages the sessions that they open.
 
     Args:
         node: This broker.
-        logger: Told of logins.
+        logger: Logs failed logins.
 
     Attributes:
-        attempts: How often somebody has guessed.
+        attempts: Counts failed logins by address.
     """
 
     def __init__(self, node: Node, logger: Logger) -> None:
@@ -86,9 +86,9 @@ class Logins:
         """Take a client's next message.
 
         Args:
-            connection: The client's.
-            mechanism: How it logs in; looked at with the first message.
-            message: What it says.
+            connection: The client's connection.
+            mechanism: The SASL mechanism; read with the first message only.
+            message: The client's SASL message.
 
         Raises:
             RefusedError: The login has failed; the next message begins another.
@@ -122,7 +122,7 @@ class Logins:
             connection.is_judged = False
 
     async def read_header(self, address: str, header: str) -> Principal | None:
-        """Say who logs in with an ``Authorization`` header over HTTPS; None for nobody.
+        """Authenticate an HTTPS ``Authorization`` header; return None if that fails.
 
         Args:
             address: Where the client is.
@@ -142,7 +142,7 @@ class Logins:
             found = begin(mechanism, checks, Channel(True, None, False), "").step(message)
             assert isinstance(found, Slow), "both mechanisms have one message"
             passed = await self._judge(found)
-        except RefusedError:  # too many are judged
+        except RefusedError:  # too many logins are being checked
             return None
         except (ValueError, SaslError) as error:
             problem = str(error) if isinstance(error, SaslError) else "the header is no login"
@@ -158,7 +158,7 @@ class Logins:
         return _UnderWay(login, users, mechanism)
 
     async def _judge(self, slow: Slow) -> Passed:
-        """Have a thread judge."""
+        """Run a slow login check in a thread."""
         if self._waiting >= _WAITING_MAX:
             raise RefusedError(ErrorCode.TOO_BUSY, ErrorCode.TOO_BUSY.advice)
         self._waiting += 1
@@ -169,7 +169,7 @@ class Logins:
             self._waiting -= 1
 
     async def refuse(self, address: str, problem: str) -> None:
-        """Let the client wait for its refusal."""
+        """Record a failed login, and delay its refusal."""
         server = self._server
         server.count_login("refused")
         if server.audit is not None:
@@ -198,7 +198,7 @@ class Logins:
             left_ms = passed.ends_ms - node.clock_ms()
             lasts_ms = left_ms if lasts_ms < 0 else min(lasts_ms, left_ms)
             if lasts_ms <= 0:
-                raise SaslError("what the client shows has ended already")
+                raise SaslError("the client's credentials have expired")
         connection.principal = principal
         connection.keys = keys
         whole_s = -(-lasts_ms // 1000)
@@ -211,7 +211,7 @@ class Logins:
         return max(lasts_ms, 0)
 
     def users_changed(self) -> None:
-        """End the sessions of those who were removed, or have another password."""
+        """End the sessions of users who were removed, or whose password has changed."""
         passwords: Mapping[str, Mapping[str, ScramKeys]] = self._node.state.users.passwords
         for connection in list(self._server.connections):
             caller = connection.principal

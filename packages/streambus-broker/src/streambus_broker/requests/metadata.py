@@ -1,4 +1,4 @@
-"""HANDSHAKE, METADATA and HEALTH: who this broker is, what the cluster holds, how it does."""
+"""HANDSHAKE, METADATA and HEALTH: this broker's identity, the cluster's topics, and health."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 FRESH_S = 2.0
 """How long a client that asks for unknown topics waits for metadata that is up to date."""
 LISTED_S = 0.5
-"""How long somebody who asks for all there is waits for it; then this broker's copy has to do."""
+"""How long a request for a full listing waits for fresh metadata before the local copy is used."""
 
 
 class MetadataApi:
@@ -60,8 +60,19 @@ class MetadataApi:
         self._ranges: tuple[ApiRange, ...] = ()
 
     def handshake(self, call: Call, request: HandshakeRequest) -> HandshakeResponse:
-        """Say who this is; from here on the client may log in, and send requests."""
+        """Say who this is; from here on the client may log in, and send requests.
+
+        Raises:
+            RefusedError: The client's certificate was revoked.
+        """
         node = self._node
+        revoked = node.server.revoked(call.connection)
+        if revoked is not None:
+            raise RefusedError(
+                ErrorCode.NOT_AUTHENTICATED,
+                f"the certificate of {revoked} was revoked; `streambus security issue`, where"
+                " ca.key is, issues a valid one",
+            )
         cluster_id = node.state.cluster.cluster_id
         error, detail = ErrorCode.NONE, None
         if cluster_id and request.cluster_id not in (None, cluster_id):
@@ -80,7 +91,7 @@ class MetadataApi:
         )
 
     def _served(self) -> tuple[ApiRange, ...]:
-        """What this broker serves of what the protocol knows; the same for all its life."""
+        """The API versions that this broker serves; they never change while it runs."""
         if not self._ranges:
             routes = self._node.server.routes
             self._ranges = tuple(
@@ -93,8 +104,8 @@ class MetadataApi:
     ) -> MetadataResponse | Coroutine[Any, Any, MetadataResponse]:
         """Say which topics there are and who leads their partitions.
 
-        From this broker's copy; about unknown topics only when that is up to date, about all
-        topics as well, if it can be brought up to date soon.
+        The answer comes from this broker's copy. For unknown topics, and for a list of all topics,
+        the broker first tries to bring that copy up to date.
 
         Raises:
             RefusedError: The copy may be old for as long as this broker is cut off.
@@ -102,7 +113,10 @@ class MetadataApi:
         if request.topics is None:
             known = not self._quorum.has_quorum
         elif self._node.lapsed():
-            detail = "this broker has not heard from the controller for too long"
+            detail = (
+                "this broker runs, but has not heard from the controller for too long; it serves"
+                " records again when it reaches a majority of the voters"
+            )
             raise RefusedError(ErrorCode.NO_QUORUM, detail)
         else:
             topics = self._node.state.topics
@@ -117,12 +131,13 @@ class MetadataApi:
         if COORDINATION_TOPIC in missing and not node.closing:
             missing.remove(COORDINATION_TOPIC)
             await self._topics.create_coordination()
-        if missing and node.config.auto_create_topics and not node.closing:
+        creates = request.create and node.config.auto_create_topics
+        if missing and creates and not node.closing:
             grants, caller = node.state.grants, call.connection.principal
             await self._topics.create_missing(
                 name for name in missing if may_also(grants, caller, "manage", "topic", name)
             )
-        # Whether there is such a topic nobody can know now, if this broker does not.
+        # A stale copy cannot tell that a topic does not exist.
         unknown = ErrorCode.UNKNOWN_TOPIC if fresh else ErrorCode.LEADER_NOT_AVAILABLE
         return self._describe(request, unknown)
 
@@ -170,5 +185,10 @@ class MetadataApi:
             ComponentHealth(part.name, part.status, part.reason) for part in health.components
         )
         return HealthResponse(
-            self._node.config.node_id, health.live, health.ready, health.uptime_ms, components
+            self._node.config.node_id,
+            health.live,
+            health.ready,
+            health.uptime_ms,
+            components,
+            __version__,
         )

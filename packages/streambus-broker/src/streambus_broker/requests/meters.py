@@ -1,4 +1,4 @@
-"""What callers use of this broker, counted against their quotas. Pure.
+"""The callers' use of this broker, counted against their quotas. Pure.
 
 For each limit a meter keeps the time at which the use so far is paid for. Use beyond the rate is a
 debt, and the client waits until it is paid. A short burst costs no wait.
@@ -20,15 +20,15 @@ if TYPE_CHECKING:
 BYTES_IN, BYTES_OUT = "bytes_in_per_s", "bytes_out_per_s"
 HANDLER, CHANGES = "handler_percent", "changes_per_min"
 _PER_S = {BYTES_IN: 1.0, BYTES_OUT: 1.0, HANDLER: 0.01, CHANGES: 1 / 60}
-"""What a limit of 1 allows in a second: bytes, seconds of a core, changes."""
+"""The amount per second that a limit of 1 allows: bytes, seconds of a core, changes."""
 _AT_ONCE_S = {BYTES_IN: 1.0, BYTES_OUT: 1.0, HANDLER: 1.0, CHANGES: 60.0}
 
 
 class Meter:
-    """What one user has used.
+    """One user's usage.
 
     Args:
-        limits: Those in force; others are not counted.
+        limits: The limits in force; others are not counted.
     """
 
     __slots__ = ("_limits", "_paid_s")
@@ -38,10 +38,10 @@ class Meter:
         self._paid_s = dict.fromkeys(limits, float("-inf"))
 
     def spend(self, limit: str, amount: float, now_s: float) -> None:
-        """Count what was used.
+        """Count usage.
 
         Args:
-            limit: Which one it counts against.
+            limit: The limit that it counts against.
             amount: Bytes, seconds of a core, or changes.
             now_s: Monotonic time.
         """

@@ -72,10 +72,10 @@ class OffsetsApi:
         log, leading = replica.stored.log, replica.leading
         end = log.stable_offset if committed else log.high_watermark
         if timestamp_ms == EARLIEST:
-            return FoundOffset(0, None, log.log_start_offset, -1, log.leader_epoch)
+            return FoundOffset(0, None, log.earliest_offset, -1, log.leader_epoch)
         if timestamp_ms == LATEST:
             if leading.followers and leading.high_watermark < leading.epoch_start:
-                # A new leader's end may still lie before what its predecessor has shown.
+                # A new leader's end may still be below the end that its predecessor reported.
                 code = ErrorCode.OFFSET_NOT_AVAILABLE
                 return FoundOffset(code, code.advice, -1, -1, -1)
             return FoundOffset(0, None, end, -1, log.leader_epoch)

@@ -7,8 +7,14 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller import commands as c
 from streambus_broker.controller import replacing
 from streambus_broker.controller.balancing import rebalance
-from streambus_broker.controller.settings import list_in_force, parse_cluster_settings
+from streambus_broker.controller.settings import (
+    LEVEL,
+    list_in_force,
+    parse_cluster_settings,
+    parse_level,
+)
 from streambus_broker.errors import RefusedError
+from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.comparing import digest_of
 from streambus_broker.partitions.copying import is_copied, progress_of
 from streambus_broker.quorum.describe import describe_cluster
@@ -18,6 +24,7 @@ from streambus_protocol import (
     AlterClusterResponse,
     AlterMemberRequest,
     AlterMemberResponse,
+    ClusterSetting,
     DescribeClusterRequest,
     DescribeClusterResponse,
     DescribeReplicasRequest,
@@ -44,6 +51,10 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
+
+
+_RESTART_S = 5.0
+"""How long a broker may take to say that it is going to restart."""
 
 
 class OperationsApi:
@@ -83,16 +94,42 @@ class OperationsApi:
     async def _alter_member(self, request: AlterMemberRequest) -> None:
         action, broker_id = request.action, request.broker_id
         quorum = self._quorum
+        if action == "restart" and broker_id == self._node.config.node_id:
+            self._node.restart()
+            return
         if action in ("maintenance_on", "maintenance_off"):
             await quorum.propose(c.SetMaintenance(broker_id, action == "maintenance_on"))
             return
-        if action not in ("add", "promote", "demote", "remove", "transfer"):
+        if action not in ("add", "promote", "demote", "remove", "transfer", "restart"):
             raise RefusedError(ErrorCode.INVALID_REQUEST, f"action {action[:40]!r} is unknown")
         if not quorum.is_controller:
             raise RefusedError(
                 ErrorCode.NOT_CONTROLLER, f"broker {quorum.controller} is the controller; ask there"
             )
+        if action == "restart":
+            await self._have_restarted(request)
+            return
         await quorum.change_member(action, broker_id, (request.host, request.port))
+
+    async def _have_restarted(self, request: AlterMemberRequest) -> None:
+        """Forward a restart request to another broker.
+
+        Raises:
+            RefusedError: It cannot be reached, or does not do it.
+        """
+        broker_id = request.broker_id
+        self._node.state.broker(broker_id)
+        link = self._quorum.transport.link(broker_id)
+        if link is None:
+            raise RefusedError(ErrorCode.INVALID_REQUEST, f"broker {broker_id} is not connected")
+        try:
+            answer = await link.request(request, AlterMemberResponse, _RESTART_S)
+        except PeerError as error:
+            raise RefusedError(
+                ErrorCode.REQUEST_TIMED_OUT, f"broker {broker_id} has not answered: {error}"
+            ) from error
+        if answer.error:
+            raise RefusedError(ErrorCode(answer.error), f"broker {broker_id}: {answer.detail}")
 
     async def replace(self, call: Call, request: ReplaceBrokerRequest) -> ReplaceBrokerResponse:
         """REPLACE_BROKER."""
@@ -139,7 +176,7 @@ class OperationsApi:
         return SetReplicationFactorResponse(*await self._proposed(command))
 
     async def _proposed(self, command: c.Command) -> tuple[int, str | None]:
-        """Have a command carried out; return the error code, 0 for none, and what was wrong."""
+        """Propose a command; return the error code, 0 for none, and the detail."""
         try:
             await self._quorum.propose(command)
         except RefusedError as error:
@@ -222,11 +259,16 @@ class OperationsApi:
     async def settings(self, call: Call, request: AlterClusterRequest) -> AlterClusterResponse:
         """ALTER_CLUSTER."""
         del call
-        node = self._node
+        node, wanted = self._node, dict(request.settings)
         try:
-            if request.settings:
-                parsed = parse_cluster_settings(request.settings)
+            level = parse_level(wanted.pop(LEVEL)) if LEVEL in wanted else None
+            if wanted:
+                parsed = parse_cluster_settings(wanted)
                 await self._quorum.propose(c.SetClusterSettings(parsed))
+            if level is not None:
+                await self._quorum.propose(c.SetLevel(level))
         except RefusedError as error:
             return AlterClusterResponse(error.code, error.detail, ())
-        return AlterClusterResponse(0, None, list_in_force(node.state.settings, node.config))
+        present = ClusterSetting(LEVEL, str(node.state.cluster.level), "cluster")
+        listed = list_in_force(node.state.settings, node.config)
+        return AlterClusterResponse(0, None, (*listed, present))

@@ -37,7 +37,7 @@ from streambus_protocol import (
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Callable, Coroutine, Iterable, Mapping
+    from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 
     from streambus_broker.network.connection import Connection
     from streambus_broker.network.server import DataServer
@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from streambus_broker.security.audit import AuditLog
 
     Serve = Callable[[Connection, int, int, bytes], bytes | None]
+    Tell = Callable[[], Mapping[str, Any] | None]
 
 _REST_MS_MAX = 10_000
 _TASKS_MAX = 1_000
@@ -66,12 +67,12 @@ class Row(NamedTuple):
         api: Its number.
         handle: The handler.
         callers: Who may call it.
-        operation: What it does.
-        resources: To what, as the request names it.
+        operation: The operation that the caller must be granted.
+        resources: Lists the resources that a request names.
         encode: Builds the answer's frame.
-        shown: Leaves in an answer what the caller may see, where a request may ask for everything.
+        shown: Filters an answer down to the resources that the caller may see.
         lane: Puts a fast lane before the pipeline.
-        changes: Tells the audit log what a request is about to change (`requests.changed`).
+        changes: Describes a request's change for the audit log (`requests.changed`).
     """
 
     api: ApiKey
@@ -86,16 +87,17 @@ class Row(NamedTuple):
 
 
 def _result(answer: Any) -> str:
-    """What became of a change: ``ok``, or the first error in its answer."""
+    """The outcome of a change: ``ok``, or the first error in its answer."""
     parts = getattr(answer, "topics", None)
     for each in parts if isinstance(parts, tuple) else (answer,):
         if getattr(each, "error", 0):
             return str(each.detail or ErrorCode(each.error).name)
-    return "ok"
+    code = getattr(answer, "error_code", 0)
+    return f"Kafka's error {code:d}" if code else "ok"
 
 
 class Pipeline:
-    """See the module.
+    """Takes every request through the stages, from decoding to encoding.
 
     Args:
         server: The data port, whose routes lead here.
@@ -142,13 +144,13 @@ class Pipeline:
         self._verdicts_changed()
 
     def _verdicts_changed(self) -> None:
-        """Have every connection pass all stages anew before it may use a fast lane."""
+        """Make every connection pass all stages again before it may use a fast lane."""
         self._generation += 1
         traced = self._server.tracer is not None
         self._server.lane_generation = -1 if traced else self._generation
 
     def trace(self) -> None:
-        """Take note that the server has a tracer now: every request has its span."""
+        """Close the fast lanes once the server has a tracer, so that every request has a span."""
         self._verdicts_changed()
 
     # --- the stages ----------------------------------------------------------------------------
@@ -172,8 +174,8 @@ class Pipeline:
 
         Args:
             call: The request's.
-            message: What the handler is given.
-            named: What the rules are asked about, where that is more than the message names.
+            message: The decoded request, for the handler.
+            named: The request to authorise, if it names more resources than ``message``.
 
         Returns:
             The answer's frame; None where it comes later, or where there is none.
@@ -184,12 +186,11 @@ class Pipeline:
         row, server = self._row_of[call.api], self._server
         if self._rules is not None:
             self._judge(self._rules, row, call, message if named is None else named)
-        if server.audit is not None and row.changes is not None:
-            before = row.changes(message)
-            if before is not None:
-                self.find(call, self._change(server.audit, row, call, message, before))
-                return None
-        answer = self._handle(row, call, message)
+        if server.audit is not None and row.changes and row.changes(message) is not None:
+            work = partial(self._handle, row, call, message)
+            answer: Any = self._change(server.audit, call, partial(row.changes, message), work)
+        else:
+            answer = self._handle(row, call, message)
         if answer is None:
             return None
         if self._rules is not None and row.shown is not None:
@@ -200,7 +201,7 @@ class Pipeline:
         return call.finish(answer)
 
     def _handle(self, row: Row, call: Call, message: Any) -> Any:
-        """Have the handler serve a request, in its span where there is a tracer."""
+        """Call the handler, within a span if there is a tracer."""
         tracer, meter = self._server.tracer, call.meter
         if tracer is None and meter is None:
             return row.handle(call, message)
@@ -211,20 +212,19 @@ class Pipeline:
             meter.spend(HANDLER, perf_counter() - began_s, self._server.loop.time())
         return answer
 
-    async def _change(
-        self, audit: AuditLog, row: Row, call: Call, message: Any, before: Mapping[str, Any]
-    ) -> Any:
+    @staticmethod
+    async def _change(audit: AuditLog, call: Call, tell: Tell, work: Callable[[], Any]) -> Any:
         """Carry a change out between two entries of the audit log.
 
         Raises:
             RefusedError: The log cannot be written; nothing was changed. Or as the handler.
         """
-        caller, name = call.connection.principal, row.api.name.lower()
-        number = audit.begin_change(caller, call.connection.address, name, before)
+        caller, name = call.connection.principal, call.api.name.lower()
+        number = audit.begin_change(caller, call.connection.address, name, tell() or {})
         await audit.sync()
         result = "it has failed"
         try:
-            answer = self._handle(row, call, message)
+            answer = work()
             if type(answer) is CoroutineType:
                 answer = await answer
             result = _result(answer)
@@ -232,13 +232,12 @@ class Pipeline:
             result = str(error)
             raise
         finally:
-            assert row.changes is not None
-            audit.end_change(number, result, row.changes(message) or {})
+            audit.end_change(number, result, tell() or {})
         return answer
 
     @staticmethod
     def _show(rules: Rules, shown: Callable[..., Any], call: Call, answer: Any) -> Any:
-        """Leave in an answer what the caller may see; also in one that is still to be found."""
+        """Filter a ready or pending answer down to the parts that the caller may see."""
         shows = partial(rules.shows, call.connection)
         if type(answer) is not CoroutineType:
             return shown(answer, shows)
@@ -249,18 +248,39 @@ class Pipeline:
         return find()
 
     def admit(self, call: Call, named: Any) -> None:
-        """Ask the rules about a request that a dialect serves itself, and write changes down.
+        """Ask the rules about a request that a dialect serves itself.
+
+        Each change of that request has to go through `carry_out`.
 
         Raises:
-            RefusedError: The caller may not do this, or the audit log cannot be written.
+            RefusedError: The caller may not do this.
+        """
+        if self._rules is not None:
+            self._judge(self._rules, self._row_of[call.api], call, named)
+
+    async def carry_out(
+        self, call: Call, message: Any, work: Callable[[], Awaitable[Any]], tell: Tell | None = None
+    ) -> Any:
+        """Authorise and audit one part of an admitted request; return the result of ``work``.
+
+        Args:
+            call: The request's.
+            message: The native request that stands for this part.
+            work: Does it.
+            tell: Describes the changed state, where no native request does the same.
+
+        Raises:
+            RefusedError: The caller may not do this, or the audit log cannot be written; nothing
+                was changed. Or as ``work``.
         """
         row, audit = self._row_of[call.api], self._server.audit
         if self._rules is not None:
-            self._judge(self._rules, row, call, named)
+            self._permit(self._rules, row, call.connection, row.resources(message))
         if audit is not None and row.changes is not None:
-            about = {each.kind: each.name for each in row.resources(named)}
-            name = row.api.name.lower()
-            audit.begin_change(call.connection.principal, call.connection.address, name, about)
+            tell = tell or partial(row.changes, message)
+            if tell() is not None:
+                return await self._change(audit, call, tell, work)
+        return await work()
 
     def judge_one(
         self, connection: Connection, api: ApiKey, resource: Resource
@@ -321,7 +341,7 @@ class Pipeline:
     # --- answers that take their time ----------------------------------------------------------
 
     def find(self, call: Call, finding: Coroutine[Any, Any, Any]) -> None:
-        """Have a task find the answer.
+        """Compute the answer in a task.
 
         Raises:
             RefusedError: Too many are being found.

@@ -8,15 +8,18 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from streambus_broker.coordinators.topic import refuse_clients
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.transactions import TRANSACTIONAL
-from streambus_broker.network.calls import Later
+from streambus_broker.network.calls import Call, Later
 from streambus_broker.network.connection import response_frame
 from streambus_broker.partitions.appending import append, is_unannounced
+from streambus_broker.partitions.committing import call_when_committed
 from streambus_broker.requests.lanes import batch_behind, remember_produce
+from streambus_broker.security.principal import user_of
 from streambus_protocol import (
     ACKS_ALL,
     ACKS_LEADER,
     ACKS_NONE,
     BATCH_HEADER_BYTES,
+    COORDINATION_TOPIC,
     KAFKA_MAGIC,
     ApiKey,
     Enlistment,
@@ -33,7 +36,6 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
 
-    from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.leader import LeaderReplication
     from streambus_broker.partitions.node import Node
@@ -44,9 +46,11 @@ if TYPE_CHECKING:
 _Result = tuple[int, str | None, int, int, int]
 """The fields of a `ProducedPartition`."""
 
+_PRODUCE = ApiKey.PRODUCE
 _STALL_RETRY_S = 0.002
 _TIMEOUT_MS = 10_000  # the longest that a request waits for storage; then it is too busy
 _MAGIC_AT, _FLAGS_AT, _PRODUCER_AT = 24, 27, 56  # in a batch; of the flags the low byte
+_EPOCH_AT = _PRODUCER_AT + 12
 _TURN_BYTES = 256 * 1024  # appended in a row for one request, before others have their turn
 
 
@@ -57,10 +61,11 @@ class _Announcement(NamedTuple):
     replica: Replica
     leading: LeaderReplication
     transaction_id: int
+    epoch: int
 
 
 class _End(NamedTuple):
-    """One batch of a request: under whom it was appended, and what must be committed."""
+    """One batch of a request: the leadership that appended it, and the offset to commit."""
 
     place: int
     replica: Replica
@@ -69,7 +74,7 @@ class _End(NamedTuple):
 
 
 class _Pending:
-    """A request under way: what was appended of it, and until when it may wait for storage."""
+    """A request in progress: its appended batches, and its deadline for waiting on storage."""
 
     __slots__ = (
         "call",
@@ -97,19 +102,23 @@ class _Pending:
 
 
 class _Commit:
-    """A request that waits until what it appended is committed, in every partition of it."""
+    """A request that waits until its batches are committed in all its partitions."""
 
     __slots__ = ("_later", "_missing", "_results", "_timer", "_waits")
 
-    def __init__(self, node: Node, pending: _Pending, ends: list[_End]) -> None:
-        self._later = pending.later or Later(pending.call)
-        self._results = pending.results
+    def __init__(
+        self, node: Node, later: Later, timeout_ms: int, results: list[_Result], ends: list[_End]
+    ) -> None:
+        self._later = later
+        self._results = results
         self._missing = {end.place for end in ends}
-        self._timer = node.loop.call_later(pending.request.timeout_ms / 1000, self._expire)
+        self._timer = node.loop.call_later(timeout_ms / 1000, self._expire)
         self._waits: list[tuple[Replica, Waiting]] = [
             (
                 end.replica,
-                node.when_committed(end.replica, end.offset, partial(self._settle, end.place)),
+                call_when_committed(
+                    node, end.replica, end.offset, partial(self._settle, end.place)
+                ),
             )
             for end in ends
         ]
@@ -125,7 +134,7 @@ class _Commit:
             self._answer()
 
     def _expire(self) -> None:
-        """The request's time ran out; what is written may still be committed."""
+        """Time out a request; its written batches may still be committed."""
         for place in self._missing:
             code = ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND
             detail = "written, and not yet on enough replicas when the time ran out"
@@ -137,6 +146,7 @@ class _Commit:
 
     def _answer(self) -> None:
         self._timer.cancel()
+        self._waits = []  # ends a reference cycle, which would keep the request's records in memory
         self._later.answer(self._results)
 
 
@@ -199,7 +209,6 @@ class ProduceApi:
                 or not body.startswith(lane.prefix)
                 or version != lane.version
                 or lane.generation != server.lane_generation
-                or lane.acks == ACKS_ALL
             ):
                 return serve(connection, version, correlation_id, body)
             batch = batch_behind(body, lane.size)
@@ -208,16 +217,22 @@ class ProduceApi:
             if batch is None or log.rewrite is not None:
                 return serve(connection, version, correlation_id, body)
             try:
-                done = append(node, replica, batch, lane.acks)
+                offset, end, _, count, size_bytes = append(node, replica, batch, lane.acks)
             except (ProtocolError, StorageError, RefusedError):
                 # Nothing was appended. The pipeline meets the same error, and knows what to do.
                 return serve(connection, version, correlation_id, body)
-            self.batches += 1
-            self.records += done.record_count
-            self.record_bytes += done.size_bytes
-            if lane.acks == ACKS_NONE:
-                return None
-            return lane.answer(correlation_id, done.base_offset, log.log_start_offset)
+            if count:  # else it was a duplicate
+                self.batches += 1
+                self.records += count
+                self.record_bytes += size_bytes
+            if lane.acks == ACKS_LEADER or (lane.acks == ACKS_ALL and _is_committed(replica, end)):
+                return lane.answer(correlation_id, offset, log.log_start_offset)
+            if lane.acks == ACKS_ALL:
+                call = Call(connection, _PRODUCE, version, correlation_id, b"", encode_produced)
+                results: list[_Result] = [(0, None, offset, -1, log.log_start_offset)]
+                ends = [_End(0, replica, replica.leading, end)]
+                _Commit(node, Later(call), lane.timeout_ms, results, ends)
+            return None
 
         return quick
 
@@ -232,30 +247,30 @@ class ProduceApi:
             log = self._node.logs.get((topic, partition))
             replica = None if log is None else self._node.replicas.get(log.partition_id)
             if log is None or replica is None or replica.leading is None:
-                continue  # whoever appends says why not
+                continue  # the append reports the error
             transaction_id = int.from_bytes(batch[_PRODUCER_AT : _PRODUCER_AT + 8], "big")
-            if is_unannounced(replica.leading, log, transaction_id):
-                found.append(_Announcement(place, replica, replica.leading, transaction_id))
+            epoch = int.from_bytes(batch[_EPOCH_AT : _EPOCH_AT + 2], "big", signed=True)
+            if is_unannounced(replica.leading, log, transaction_id, epoch):
+                found.append(_Announcement(place, replica, replica.leading, transaction_id, epoch))
         return found
 
     async def _announce(self, pending: _Pending, several: list[_Announcement]) -> None:
         """Tell the coordinators of transactions which partitions take part, then append."""
-        client, epoch_at = pending.call.connection.address, _PRODUCER_AT + 12
+        client, user = pending.call.connection.address, user_of(pending.call.connection.principal)
         numbers, asked = [], []
-        for place, replica, leading, transaction_id in several:
+        for place, replica, leading, transaction_id, epoch in several:
             batch = pending.request.partitions[place].batch
-            epoch = int.from_bytes(batch[epoch_at : epoch_at + 2], "big", signed=True)
             numbers.append(leading.announced.begin(transaction_id))
             asked.append(
                 Enlistment(
                     transaction_id, epoch, replica.partition_id, replica.topic, replica.partition,
-                    client, batch[_MAGIC_AT] == KAFKA_MAGIC,
+                    client, batch[_MAGIC_AT] == KAFKA_MAGIC, user,
                 )
             )  # fmt: skip
         answers = await self._node.enlist(asked)
         for one, number, answer in zip(several, numbers, answers, strict=True):
             accepted = not answer.error
-            one.leading.announced.answered(one.transaction_id, number, accepted=accepted)
+            one.leading.announced.answered(one.transaction_id, number, one.epoch, accepted=accepted)
             if not accepted:
                 pending.refused[one.place] = answer
         self._try_again(pending)
@@ -263,10 +278,10 @@ class ProduceApi:
     # --- appending -----------------------------------------------------------------------------
 
     def _append_all(self, pending: _Pending) -> bool:
-        """Append what is left of a request; False where it has to go on later.
+        """Append a request's remaining batches; False if it must continue later.
 
-        That is so where storage is behind, and where the request is so large that others must have
-        their turn in between.
+        There are two reasons to continue later. The storage is behind with flushing; or the request
+        is so large that other requests get a turn in between.
         """
         results = pending.results
         size_bytes = 0
@@ -287,13 +302,14 @@ class ProduceApi:
         return True
 
     def _append(self, pending: _Pending, topic: str, partition: int, batch: bytes) -> _Result:
-        """Append the next batch of a request; what it raises is about this batch alone."""
+        """Append the next batch of a request; an error concerns this batch alone."""
         node = self._node
         log = node.logs.get((topic, partition))
         replica = None if log is None else node.replicas.get(log.partition_id)
         if log is None or replica is None:
             raise RefusedError(*node.why_not(topic, partition))
-        refuse_clients(topic)
+        if topic == COORDINATION_TOPIC:
+            refuse_clients(topic)
         refused = pending.refused.get(len(pending.results))
         if refused is not None:
             raise RefusedError(ErrorCode(refused.error), refused.detail or "")
@@ -316,7 +332,7 @@ class ProduceApi:
         return (code, detail, -1, -1, -1)
 
     def _go_on_later(self, pending: _Pending) -> None:
-        """Go on soon: at the loop's next turn, or a little later.
+        """Continue soon: at the loop's next turn, or a little later.
 
         Later where flush and compaction are behind: so a producer that is faster than the disk is
         slowed down, and sees no error. Its next requests are held until this one has its turn.
@@ -358,12 +374,18 @@ class ProduceApi:
             if leading is None or end.replica.leading is not leading:  # since it was appended
                 detail = "written; the leader has changed since, look whether it is there"
                 results[end.place] = (ErrorCode.NOT_LEADER, detail, -1, -1, -1)
-            elif acks == ACKS_ALL and leading.high_watermark < end.offset:
+            elif acks == ACKS_ALL and not _is_committed(end.replica, end.offset):
                 waiting.append(end)
         if waiting:
-            _Commit(self._node, pending, waiting)
+            later = pending.later or Later(pending.call)
+            _Commit(self._node, later, pending.request.timeout_ms, results, waiting)
             return None
         return results
+
+
+def _is_committed(replica: Replica, end: int) -> bool:
+    """Whether every in-sync replica has synced the offsets before ``end``."""
+    return replica.leading is not None and replica.leading.high_watermark >= end
 
 
 class InvalidAcksError(ProtocolError):
@@ -376,11 +398,11 @@ class InvalidAcksError(ProtocolError):
 
 
 def encode_produced(results: Any, call: Call) -> bytes:
-    """Build the answer's frame; that of a single good batch by one struct."""
+    """Build the answer's frame; one struct packs the case of a single good batch."""
     version, correlation_id = call.version, call.correlation_id
     if len(results) == 1 and not call.throttle_ms:
         code, _, base_offset, append_time_ms, log_start_offset = results[0]
         if not code and append_time_ms < 0:
             return plain_produced(version).frame(correlation_id, base_offset, log_start_offset)
     response = encode_message(ProduceResponse(call.throttle_ms, results), version)
-    return response_frame(ApiKey.PRODUCE, version, correlation_id, response)
+    return response_frame(_PRODUCE, version, correlation_id, response)

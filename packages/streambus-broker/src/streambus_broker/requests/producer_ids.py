@@ -1,12 +1,13 @@
 """INIT_PRODUCER_ID: ids for idempotent producers, and the next epoch of an id.
 
-An id is a number that counts up, which makes it unique, and 32 random bits, which nobody can guess
-before it is given out: a batch with a forged id cannot stand in the way of a producer that gets
-that id later. Numbers are taken in blocks that are durable before the first id of them is given
-out; what is left of a block when a broker ends is never used.
+An id consists of a number that counts up and 32 random bits. The number makes it unique. The random
+bits make it hard to guess, so a batch with a forged id cannot block the producer that gets this id
+later. Brokers take the numbers in blocks. A block is durable before its first id is given out, and
+a broker that ends leaves the rest of its block unused.
 
 The next epoch of an id is the one after the epoch that the request names; nothing is remembered for
-it. Only the one producer that was given the id asks, and the partitions go by the batches they see.
+it. Only the one producer that was given the id asks, and the partitions learn the epoch from the
+batches they see.
 
 Source: KIP-98, KIP-360.
 """
@@ -35,7 +36,7 @@ PRODUCER_EPOCH_MAX = 2**15 - 1  # the batch header has 16 bits for it
 
 
 class ProducerIdentity(NamedTuple):
-    """What a producer puts into its batches."""
+    """The identity that a producer puts into its batches."""
 
     producer_id: int
     epoch: int
@@ -45,7 +46,7 @@ class ProducerIds:
     """Gives ids out; one for each broker.
 
     Args:
-        take_block: Takes so many numbers for good, and returns the first.
+        take_block: Reserves a count of numbers permanently, and returns the first.
         taken: Says below which number all have been taken, as far as this broker knows.
         random: Makes ids that cannot be guessed.
     """
@@ -63,7 +64,7 @@ class ProducerIds:
         self._taking = asyncio.Lock()
 
     async def take(self) -> ProducerIdentity:
-        """Give an id that nobody else has.
+        """Allocate an unused id.
 
         Raises:
             RefusedError: The metadata cannot be changed now.

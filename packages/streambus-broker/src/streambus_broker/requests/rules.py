@@ -1,7 +1,7 @@
-"""Who may do what: the questions that the pipeline asks before a request is served.
+"""Access rules: the questions that the pipeline asks before a request is served.
 
-A broker without rules lets everybody do everything; it then listens on loopback only, or was told
-to be insecure.
+A broker without rules allows every request. It then listens on loopback only, unless it is
+configured as insecure.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class Callers(IntEnum):
-    """Who may call an API, whatever else is asked; each kind may do what those before it may."""
+    """The kinds of caller that an API admits; each kind may do what the lower ones may."""
 
     ANYBODY = 0
     """Also before a login: greeting, login, health."""
@@ -34,7 +34,7 @@ class Callers(IntEnum):
 
 
 class Operation(StrEnum):
-    """What an API does to the resources that a request names."""
+    """The operation that an API performs on the resources of a request."""
 
     DESCRIBE = "describe"
     READ = "read"
@@ -44,7 +44,7 @@ class Operation(StrEnum):
     OPERATE = "operate"
     """Change how the cluster works: members, replicas, leaders, settings."""
     AUDIT = "audit"
-    """Read who did what."""
+    """Read the audit log."""
 
 
 class Resource(NamedTuple):
@@ -62,36 +62,41 @@ class Resource(NamedTuple):
 
 CLUSTER = Resource("cluster", "")
 GRANTS = Resource("grants", "")
+LINK_SOURCES = Resource("link sources", "")
+"""Which clusters this one copies from. No grant but ``admin`` covers it."""
+BACKUP_PLACE = Resource("the backup's place", "")
+"""Where all records and the keys of passwords are copied to. No grant but ``admin`` covers it."""
 AUDIT = Resource("audit", "")
 WRITABLE = Resource(SOME_TOPIC, "")
 """Whichever topic the caller may write to."""
 _COORDINATION = Resource("topic", COORDINATION_TOPIC)
-_PASSED_MAX = 10_000
+_ALLOWED_MAX = 10_000
+"""Verdicts that are kept, of all callers."""
 
 
 class Rules(Protocol):
-    """What the pipeline asks; every method raises `RefusedError` to refuse."""
+    """The pipeline's access checks; every method raises `RefusedError` to refuse."""
 
     def authenticate(self, connection: Connection, callers: Callers) -> None:
-        """Let a connection pass that may call such an API."""
+        """Refuse a connection that is not of the required kind of caller."""
 
     def authorise(self, connection: Connection, operation: Operation, resource: Resource) -> None:
-        """Let a connection pass that may do this to the resource."""
+        """Refuse a connection that may not perform the operation on the resource."""
 
     def shows(self, connection: Connection, resource: Resource) -> bool:
-        """Tell whether a list for this connection may name the resource."""
+        """Report whether a list for this connection may name the resource."""
 
     def meter(self, connection: Connection) -> Meter | None:
-        """Give what counts the caller's requests; None where it has no quota."""
+        """Return the caller's quota meter; None if it has no quota."""
 
 
 class GrantRules:
-    """The rules where every client proves who it is: users do what they were granted.
+    """The rules for authenticated clients: each user is limited to its grants.
 
     Brokers may do everything, each in its own name. Requests between brokers are theirs alone.
 
     Args:
-        domain: Of this broker's own certificate.
+        domain: The trust domain of this broker's own certificate.
         state: The metadata, with the grants.
         optional: Whether clients without a certificate may do everything, as before there were any.
     """
@@ -100,8 +105,9 @@ class GrantRules:
         self._optional = optional
         self._domain = domain
         self._state = state
-        self._passed: set[tuple[Principal | None, Operation, Resource]] = set()
-        self._passed_with = state.grants  # a change makes new ones
+        self._allowed: dict[Principal, set[tuple[Operation, Resource]]] = {}
+        self._allowed_by = state.grants  # replaced whenever a grant changes
+        self._allowed_count = 0
         self._meters = Meters(state)
 
     def authenticate(self, connection: Connection, callers: Callers) -> None:
@@ -121,14 +127,28 @@ class GrantRules:
 
         Cost: one look into a set, where the same was allowed before.
         """
-        asked = (connection.principal, operation, resource)
-        if self._passed_with is not self._state.grants or len(self._passed) > _PASSED_MAX:
-            self._passed.clear()
-            self._passed_with = self._state.grants
-        elif asked in self._passed:
+        asked = (operation, resource)
+        if asked in connection.allowed and self._allowed_by is self._state.grants:
             return
         self._judge(connection, operation, resource)
-        self._passed.add(asked)
+        if connection.principal is not None:  # an anonymous client may still log in
+            self._remember(connection, connection.principal, asked)
+
+    def _remember(
+        self, connection: Connection, caller: Principal, allowed: tuple[Operation, Resource]
+    ) -> None:
+        """Keep a verdict for all connections of the caller, until any grant changes.
+
+        Connections refer to the sets. So a set is emptied before it is forgotten here.
+        """
+        grants = self._state.grants
+        if self._allowed_by is not grants or self._allowed_count >= _ALLOWED_MAX:
+            for each in self._allowed.values():
+                each.clear()
+            self._allowed, self._allowed_by, self._allowed_count = {}, grants, 0
+        connection.allowed = known = self._allowed.setdefault(caller, set())
+        known.add(allowed)
+        self._allowed_count += 1
 
     def _judge(self, connection: Connection, operation: Operation, resource: Resource) -> None:
         """Raise `RefusedError`, unless the caller may do this."""
@@ -155,7 +175,7 @@ class GrantRules:
             return True
         caller = connection.principal
         if caller is None or caller.domain != self._domain:
-            return False  # who asks for health need not have logged in
+            return False  # a health request needs no login
         return self._may(caller, Operation.DESCRIBE, resource)
 
     def meter(self, connection: Connection) -> Meter | None:
@@ -180,7 +200,7 @@ class GrantRules:
 
 def _missing(operation: Operation, resource: Resource) -> str:
     """The grant that would allow this, as it is typed."""
-    if resource.kind == "grants":
+    if resource.kind in (GRANTS.kind, LINK_SOURCES.kind, BACKUP_PLACE.kind):
         return ADMIN
     if resource.kind == "audit":
         return resource.kind

@@ -1,10 +1,11 @@
-"""Every API in one table: who serves it, who may call it, which right on what it needs."""
+"""Every API in one table: its handler, its allowed callers, and the right that it needs."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_broker.requests.audit import AuditApi
+from streambus_broker.requests.backup import BackupApi
 from streambus_broker.requests.certificates import CertificatesApi
 from streambus_broker.requests.changed import tell_changes
 from streambus_broker.requests.fetch import FetchApi, encode_fetched
@@ -21,13 +22,16 @@ from streambus_broker.requests.producer_ids import ProducersApi
 from streambus_broker.requests.quotas import QuotasApi
 from streambus_broker.requests.rules import (
     AUDIT,
+    BACKUP_PLACE,
     CLUSTER,
     GRANTS,
+    LINK_SOURCES,
     WRITABLE,
     Callers,
     Operation,
     Resource,
 )
+from streambus_broker.requests.schemas import SchemasApi
 from streambus_broker.requests.topics import TopicsApi
 from streambus_broker.requests.transactions import TransactionsApi
 from streambus_broker.requests.users import UsersApi
@@ -36,12 +40,15 @@ from streambus_protocol import ApiKey
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
+    from streambus_broker.backup.conducting import Conductor
     from streambus_broker.coordinators.enlisting import Enlisting
     from streambus_broker.coordinators.office import Coordinators
     from streambus_broker.liveness.control import Control
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
+    from streambus_broker.requests.links import LinksApi
     from streambus_broker.requests.logins import Logins
+    from streambus_broker.schemas.registry import Registry
     from streambus_broker.telemetry.health import Health
 
 
@@ -70,6 +77,8 @@ def make_table(
     coordinators: Coordinators,
     enlisting: Enlisting,
     logins: Logins,
+    schemas: Registry,
+    conductor: Conductor,
     health: Callable[[], Health],
 ) -> Iterable[Row]:
     """Give the row of each API.
@@ -78,10 +87,12 @@ def make_table(
         handlers: Those with counters.
         node: This broker.
         quorum: The metadata quorum.
-        control: What this broker does as the controller.
+        control: The broker's role as controller.
         coordinators: Those of this broker.
         enlisting: Announces transactions to their coordinators.
         logins: Judges logins.
+        schemas: The schema registry.
+        conductor: The broker's role in backups.
         health: Judges how the broker does.
     """
     produce, fetch = handlers
@@ -94,6 +105,7 @@ def make_table(
     transactions = TransactionsApi(node, coordinators, enlisting)
     users = UsersApi(node, quorum, logins)
     joining = JoiningApi(node, quorum, logins)
+    backup, saving = BackupApi(node, quorum, conductor), conductor.saving
     anybody, client, broker = Callers.ANYBODY, Callers.CLIENT, Callers.BROKER
     describe, read, write = Operation.DESCRIBE, Operation.READ, Operation.WRITE
     manage, operate = Operation.MANAGE, Operation.OPERATE
@@ -132,10 +144,13 @@ def make_table(
         Row(key.REVOKE_CERTIFICATES, certificates.revoke, client, manage, _grants),
         Row(key.READ_AUDIT, AuditApi(node).read, client, Operation.AUDIT, _audit),
         Row(key.IMPORT, ImportsApi(node).handle, client, operate, _cluster),
+        Row(key.BACKUP, backup.backup, client, operate, _backup_action),
+        Row(key.RESTORE, backup.restore, client, manage, _grants),
         Row(key.AUTHENTICATE, users.authenticate, anybody, describe, _nothing),
         Row(key.NEW_TOKEN, joining.new_token, client, manage, _grants),
         Row(key.ENROL, joining.enrol, anybody, describe, _nothing),
         Row(key.ALTER_USER, users.alter, client, manage, _user, shown=_users_shown),
+        Row(key.SCHEMAS, SchemasApi(schemas).ask, client, describe, _nothing),
         Row(key.DESCRIBE_REPLICAS, operations.replicas, client, describe, _cluster),
         Row(key.REPLICA_DIGEST, operations.digest, client, describe, _cluster),
         Row(key.REPLICA_FETCH, node.sessions.fetch, broker, operate, _broker),
@@ -144,8 +159,32 @@ def make_table(
         Row(key.RAFT_MESSAGES, quorum.messages_came, broker, operate, _sender),
         Row(key.ENLIST, transactions.enlist, broker, operate, _broker),
         Row(key.WRITE_MARKERS, transactions.markers, broker, operate, _broker),
+        Row(key.BACKUP_ENDS, _answering(saving.ends), broker, operate, _broker),
+        Row(key.BACKUP_SAVE, _answering(saving.save), broker, operate, _broker),
+        Row(key.BACKUP_CHECK, _answering(saving.check), broker, operate, _broker),
     )
     return tuple(row._replace(changes=tell_changes(row.api, node.state)) for row in rows)
+
+
+def link_rows(links: LinksApi, node: Node) -> Iterable[Row]:
+    """Give the rows of links between clusters. The source lists only what its caller may read."""
+    client, broker, key = Callers.CLIENT, Callers.BROKER, ApiKey
+    describe, read, operate = Operation.DESCRIBE, Operation.READ, Operation.OPERATE
+    changes = tell_changes(key.ALTER_LINK, node.state)
+    return (
+        Row(key.ALTER_LINK, links.handle, client, operate, _link_action, changes=changes),
+        Row(key.DESCRIBE_LINKS, links.describe, client, describe, _cluster),
+        Row(key.LINK_TOPICS, links.handle, client, describe, _nothing),
+        Row(key.LINK_GROUPS, links.handle, client, describe, _nothing),
+        Row(key.LINK_FETCH, links.handle, client, read, _partitions),
+        Row(key.LINK_PROGRESS, links.handle, broker, operate, _broker),
+        Row(key.LINK_OFFSETS, links.handle, broker, operate, _broker),
+    )
+
+
+def _answering(handle: Callable[[Any], Any]) -> Callable[[Any, Any], Any]:
+    """Make a handler of a function that needs no more than the request."""
+    return lambda _call, request: handle(request)
 
 
 # --- what a request names ----------------------------------------------------------------------
@@ -156,7 +195,7 @@ def _nothing(_: Any) -> Iterable[Resource]:
 
 
 def _writable(_: Any) -> Iterable[Resource]:
-    """An idempotent producer's id is for whoever may write at all (KIP-679)."""
+    """Any caller that may write to some topic gets an idempotent producer's id (KIP-679)."""
     return (WRITABLE,)
 
 
@@ -166,6 +205,17 @@ def _audit(_: Any) -> Iterable[Resource]:
 
 def _grants(_: Any) -> Iterable[Resource]:
     return (GRANTS,)
+
+
+def _backup_action(request: Any) -> Iterable[Resource]:
+    """Only administrators choose the place of a backup: its owner can read everything."""
+    return (CLUSTER,) if request.action in ("status", "stop") else (BACKUP_PLACE,)
+
+
+def _link_action(request: Any) -> Iterable[Resource]:
+    """Only administrators choose a source: it gets credentials, and fills topics and groups."""
+    by_operators = request.action in ("promote", "promote_now", "cancel", "delete")
+    return (CLUSTER,) if by_operators else (LINK_SOURCES,)
 
 
 def _user(request: Any) -> Iterable[Resource]:
@@ -192,7 +242,7 @@ def _topics_shown(answer: Any, shows: Callable[[Resource], bool]) -> Any:
 
 
 def _health_shown(answer: Any, shows: Callable[[Resource], bool]) -> Any:
-    """How a broker does; the reasons are for those who may see the cluster."""
+    """A broker's health; only callers who may see the cluster get the reasons."""
     if shows(CLUSTER):
         return answer
     return answer._replace(components=tuple(one._replace(reason=None) for one in answer.components))

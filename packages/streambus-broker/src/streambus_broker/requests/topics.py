@@ -122,7 +122,7 @@ class TopicsApi:
             )
 
     def _id_of(self, topic: NewTopic) -> bytes:
-        """The id that a topic is to have.
+        """The id for a new topic.
 
         Raises:
             RefusedError: It is not 16 bytes, or another topic's.
@@ -197,8 +197,8 @@ class TopicsApi:
     ) -> tuple[TopicResult, ...]:
         """Make changes, each after the other.
 
-        A change whose turn comes when the request's time is over is not made: the client has given
-        it up, and may have changed the same topic to something else since.
+        A change is skipped once the request has timed out. The client has given up, and may have
+        changed the topic again since.
         """
         ends_s = self._node.loop.time() + timeout_ms / 1000
         return tuple([await self._outcome(change, ends_s) for change in changes])

@@ -1,4 +1,4 @@
-"""What producers, operators and other brokers ask about transactions.
+"""Requests of producers, operators and other brokers about transactions.
 
 A coordinator decides (`streambus_broker.coordinators.transactions`); another broker's answer is
 NOT_LEADER.
@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.grants import may_also
 from streambus_broker.errors import RefusedError
 from streambus_broker.partitions.marking import write_markers
+from streambus_broker.security.principal import user_of
 from streambus_protocol import (
+    COORDINATION_TOPIC,
     AbortTransactionRequest,
     AbortTransactionResponse,
     DescribeTransactionsRequest,
@@ -30,7 +31,6 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from streambus_broker.coordinators.enlisting import Enlisting
     from streambus_broker.coordinators.office import Coordinators
-    from streambus_broker.coordinators.transactions import Transactions
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
 
@@ -59,27 +59,10 @@ class TransactionsApi:
                 " coordinators",
             )
         coordinator = await self._coordinators.loaded(number)
-        self._check(call, coordinator.transactor.known, request.transaction_id)
+        coordinator.transactor.authorise(user_of(call.connection.principal), request.transaction_id)
         coordinator.transactor.end(request)
         await coordinator.committed()
         return EndTransactionResponse(0, None)
-
-    def _check(self, call: Call, known: Transactions, transaction_id: int) -> None:
-        """See that the caller may write to the topics whose records it is about to decide on.
-
-        Ids are no secret: whoever reads a topic sees those of its producers. A later transaction
-        ends the one before it, so that both count.
-
-        Raises:
-            RefusedError: It may not.
-        """
-        grants, caller = self._node.state.grants, call.connection.principal
-        for each in (transaction_id, known.latest_of(transaction_id)):
-            value = known.by_id.get(each)
-            for participant in () if value is None else value.partitions:
-                if not may_also(grants, caller, "write", "topic", participant.topic):
-                    detail = "a transaction is ended by those who may write to its topics"
-                    raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
 
     async def abort(self, call: Call, request: AbortTransactionRequest) -> AbortTransactionResponse:
         """An operator aborts a transaction."""
@@ -115,6 +98,18 @@ class TransactionsApi:
         return EnlistResponse(tuple(answers))
 
     async def markers(self, call: Call, request: WriteMarkersRequest) -> WriteMarkersResponse:
-        """A coordinator says how transactions have ended."""
+        """A coordinator says how transactions have ended.
+
+        Raises:
+            RefusedError: The sender is deposed. Its late marker could end a later transaction of a
+                producer that reuses its id and epoch.
+        """
         del call
+        topic = self._node.state.topics.get(COORDINATION_TOPIC)
+        for marker in request.markers:
+            number = transaction_coordinator(marker.transaction_id)
+            leader = None if topic is None else topic.partitions[number].leader
+            if marker.reused and leader != request.broker_id:
+                detail = f"broker {request.broker_id} does not coordinate this transaction"
+                raise RefusedError(ErrorCode.FENCED_LEADER_EPOCH, detail)
         return WriteMarkersResponse(await write_markers(self._node, request.markers))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.commands import RemoveUser, SetPassword
+from streambus_broker.controller.grants import ROLE
 from streambus_broker.errors import RefusedError
 from streambus_protocol import (
     AlterUserRequest,
@@ -30,7 +31,7 @@ class UsersApi:
     Args:
         node: This broker.
         quorum: The metadata quorum.
-        logins: Judges logins.
+        logins: Authenticates clients.
     """
 
     def __init__(self, node: Node, quorum: MetadataQuorum, logins: Logins) -> None:
@@ -67,6 +68,9 @@ class UsersApi:
             is_new = request.action == "add"
             await self._quorum.propose(SetPassword(request.user, is_new, request.keys, secret))
         elif request.action == "remove":
+            if request.user.startswith(ROLE):  # only administrators change grants
+                detail = f"{request.user!r:.120} is a role; see `streambus role`"
+                raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
             await self._quorum.propose(RemoveUser(request.user))
         elif request.action != "list":
             detail = f"{request.action!r:.60} is none of add, password, remove and list"

@@ -1,10 +1,10 @@
-"""How often somebody may guess a password. Pure.
+"""Rate limits for guessing passwords. Pure.
 
 Rules:
 
 - A wrong login is answered late, and later with each further one from the same address.
-- Until then it holds one of a few places, whether the client waits for the answer or not. With all
-  places held nobody from that address is judged.
+- Until then it holds one of a few slots, whether the client waits for the answer or not. While all
+  slots are held, no login from that address is checked.
 - A right login is answered at once. So a program with an old password costs its neighbours nothing,
   and nobody can lock a user out.
 """
@@ -29,13 +29,13 @@ class _Address:
 
 
 class Attempts:
-    """See the module."""
+    """Rate-limits failed logins by address."""
 
     def __init__(self) -> None:
         self._addresses: dict[str, _Address] = {}
 
     def may_try(self, address: str, now_s: float) -> bool:
-        """Tell whether a login from this address is judged now."""
+        """Report whether a login from this address is judged now."""
         known = self._addresses.get(network_of(address))
         if known is None:
             return True
@@ -43,7 +43,7 @@ class Attempts:
         return len(known.held_until_s) < PLACES
 
     def failed(self, address: str, now_s: float) -> float:
-        """Take note of a wrong login; return in how many seconds it is to be answered."""
+        """Record a failed login; return the seconds by which to delay the answer."""
         if len(self._addresses) >= _ADDRESSES_MAX:
             self._forget(now_s)
         known = self._addresses.setdefault(network_of(address), _Address())
@@ -64,7 +64,7 @@ class Attempts:
 
 
 def network_of(address: str) -> str:
-    """What counts as one address: of IPv6 the first half, since the rest is free to choose."""
+    """The network that counts as one address: for IPv6 the /64, as hosts choose the rest."""
     if ":" not in address:
         return address
     try:

@@ -1,11 +1,11 @@
-"""The audit log of one broker: who came, what was refused, what was changed.
+"""The audit log of one broker: logins, refusals and changes.
 
 Rules:
 
-- A change is written down before it is made, and what came of it afterwards. Where that cannot be
+- A change is written down before it is made, and its outcome afterwards. Where that cannot be
   written, nothing is changed; records flow on.
-- Logins and refusals that repeat are counted (`streambus_broker.security.tally`). What could not be
-  written is counted, too, and the next entry says how many there were.
+- Logins and refusals that repeat are counted (`streambus_broker.security.tally`). Events that could
+  not be written are counted, too, and the next entry says how many there were.
 - Each file begins with a whole entry. The oldest files go when all together are too large, and an
   entry says so before they do.
 
@@ -37,7 +37,7 @@ _PIECE_BYTES = 4 * 1024 * 1024
 
 
 class AuditLog:
-    """See the module.
+    """Appends sealed entries to the audit files, and reads them back.
 
     Args:
         folder: Where its files are.
@@ -45,10 +45,10 @@ class AuditLog:
         node_id: This broker.
         clock_ms: The wall clock, milliseconds since 1970.
         bytes_max: Room for all files together.
-        logger: Told when the log cannot be written, and when it can again.
+        logger: Logs when the log cannot be written, and when it can again.
 
     Attributes:
-        number: Of the newest entry; 0 while there is none.
+        number: The number of the newest entry; 0 while there is none.
         seal: Its hash.
         synced: The newest entry that is on disk for sure, and its hash.
         lost: Events that could not be written since the newest entry.
@@ -91,7 +91,7 @@ class AuditLog:
 
         Args:
             event: ``login``, ``no_login`` or ``refusal``.
-            who: The caller; None for nobody known.
+            who: The caller; None if unknown.
             address: Where the caller is.
             what: How it logged in, or what it may not do.
         """
@@ -109,7 +109,7 @@ class AuditLog:
             who: The caller; None where everybody may do everything.
             address: Where the caller is.
             what: The API, in lower case.
-            before: What the change is about, as it is now.
+            before: The state of the change's subject before the change.
 
         Raises:
             RefusedError: It cannot be written down, and must not be made.
@@ -121,12 +121,12 @@ class AuditLog:
         return self.number
 
     def end_change(self, number: int, result: str, after: Mapping[str, Any]) -> None:
-        """Write down what came of a change.
+        """Log the outcome of a change.
 
         Args:
             number: As `begin_change` gave it.
-            result: ``ok``, or what was wrong.
-            after: What the change was about, as it is now.
+            result: ``ok``, or the error.
+            after: The state of the change's subject after the change.
         """
         self._try("outcome", {"of": number, "result": result, "after": after})
 
@@ -144,13 +144,13 @@ class AuditLog:
                 await self._loop.run_in_executor(None, file.sync)
             except OSError as error:
                 self._fail(error)
-                self._file = None  # what a failed sync has dropped would be in the middle
+                self._file = None  # a failed sync may have left a hole: start a new file
                 detail = f"nothing is changed while the audit log cannot be written: {error}"
                 raise RefusedError(ErrorCode.STORAGE_FAILED, detail) from error
             self.synced = newest
 
     async def tend(self) -> None:
-        """Tell what was counted, sync, and remove what is too old; to be called each second."""
+        """Log the counts of repeated events, sync, and remove old files; call it each second."""
         for happening, times in self._tally.ended(self._loop.time()):
             self._try(happening.event, _facts(happening) | {"times": times})
         await self.sync()
@@ -161,7 +161,7 @@ class AuditLog:
             self._remove_oldest()
 
     def close(self) -> None:
-        """Write down what was counted, and that the broker stops."""
+        """Log the counts of repeated events, and that the broker stops."""
         for happening, times in self._tally.ended(float("inf")):
             self._try(happening.event, _facts(happening) | {"times": times})
         self._try("stop", {})
@@ -255,7 +255,7 @@ class AuditLog:
         return self._files.create(path)
 
     def _remove_oldest(self) -> None:
-        """Give room back: but for the newest files, after an entry that says so."""
+        """Delete the oldest files to free space, after an entry that says so."""
         numbers = self._numbers()
         size = 0
         for place in range(len(numbers) - 1, -1, -1):

@@ -45,7 +45,7 @@ class Pair(NamedTuple):
     """A certificate and its key, both as PEM.
 
     Attributes:
-        certificate: May be shown to everybody; what leads from it to an authority may follow it.
+        certificate: The public certificate, optionally followed by its chain to an authority.
         key: Must stay with its owner.
     """
 
@@ -57,13 +57,13 @@ class Authority:
     """Signs the certificates of one cluster.
 
     A new authority has the name of the old one and another key. The old one signs it, which makes
-    the *bridge*: whoever trusts the old one alone trusts what the new one signs.
+    the *bridge*: a peer that knows only the old authority still trusts what the new one signs.
 
     Args:
-        certificate: Its own.
-        key: What it signs with.
+        certificate: The authority's own certificate.
+        key: The authority's signing key.
         older: Certificates of former authorities that still count, as PEM.
-        bridge: See above; as PEM, empty without a former authority.
+        bridge: This authority's certificate as signed by the former one, as PEM; empty without one.
         clock: Says when a certificate is made.
 
     Attributes:
@@ -113,16 +113,16 @@ class Authority:
         )
 
     def alone(self) -> Authority:
-        """The same one without those before it: what they have signed counts no more."""
+        """This authority without its predecessors, whose certificates are then rejected."""
         return Authority(self._certificate, self._key)
 
     @property
     def trusted(self) -> bytes:
-        """What everybody has to trust, as PEM: its certificate, and those of former ones."""
+        """The trust roots, as PEM: the certificates of this authority and of former ones."""
         return _pem(self._certificate) + self._older
 
     def files(self) -> dict[str, bytes]:
-        """What `load` reads."""
+        """The files that `load` reads."""
         return {
             KEY_FILE: _key_pem(self._key),
             CERTIFICATE_FILE: self.trusted,
@@ -147,11 +147,11 @@ class Authority:
         Args:
             request: A signing request as PEM. Only its key counts; whom the certificate names is
                 for the caller to know.
-            principal: Whom it names.
-            hosts: As `issue`.
+            principal: The certificate's owner.
+            hosts: Names and addresses under which clients reach a broker.
 
         Raises:
-            AuthorityError: The request is none, or not signed by its own key.
+            AuthorityError: The request is malformed, or not signed by its own key.
         """
         try:
             asked = x509.load_pem_x509_csr(request)
@@ -188,12 +188,13 @@ def read_authority(certificate: Path, key: Path, bridge: bytes = b"") -> Authori
     """Read an authority's files.
 
     Args:
-        certificate: Its own comes first, then those of former ones that still count.
-        key: Without a password.
+        certificate: The certificate file: this authority's first, then former ones that are still
+            trusted.
+        key: The key file, without a password.
         bridge: See `Authority`.
 
     Raises:
-        AuthorityError: They are none, or do not belong together.
+        AuthorityError: The files are not an authority's, or do not belong together.
     """
     try:
         first, *others = x509.load_pem_x509_certificates(certificate.read_bytes())
@@ -209,7 +210,7 @@ def read_authority(certificate: Path, key: Path, bridge: bytes = b"") -> Authori
 
 
 def make_request() -> Pair:
-    """Make a key, and a request to sign a certificate for it; the request is in its place."""
+    """Make a key and its signing request; the request takes the certificate's field."""
     key = ec.generate_private_key(ec.SECP256R1())
     request = x509.CertificateSigningRequestBuilder().subject_name(_name("renewal"))
     signed = request.sign(key, hashes.SHA256())
@@ -273,7 +274,7 @@ def _begin(
     days: int,
     now: dt.datetime,
 ) -> x509.CertificateBuilder:
-    """What all certificates have; Python 3.13 refuses those without both key identifiers."""
+    """The common fields of certificates; Python 3.13 requires both key identifiers."""
     return (
         x509.CertificateBuilder()
         .subject_name(subject)

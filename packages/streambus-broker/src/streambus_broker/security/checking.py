@@ -1,4 +1,4 @@
-"""What is open on a machine: keys, certificates, data. For ``streambus security check``."""
+"""Security gaps on a machine: keys, certificates, data. For ``streambus security check``."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ class Checked(NamedTuple):
     """One thing that was looked at.
 
     Attributes:
-        owner: Whom a certificate names, or what else it is.
+        owner: The certificate's owner, or the kind of the checked item.
         ends: The last day of a certificate.
         file: Where it is.
-        problem: What is wrong, and what to do; empty where nothing is.
+        problem: The problem and its remedy; empty if there is none.
     """
 
     owner: str
@@ -53,7 +53,7 @@ def check_folder(folder: Path, now: dt.datetime) -> Iterator[Checked]:
 
 
 def check_data(data_dir: Path) -> Iterator[Checked]:
-    """See that others on this machine cannot read what a broker stores, nor a password."""
+    """Check that other users of this machine cannot read a broker's data."""
     for name, what in (("data", "records"), ("meta", "metadata"), ("audit", "audit log")):
         folder = data_dir / name
         if folder.exists():
@@ -61,7 +61,7 @@ def check_data(data_dir: Path) -> Iterator[Checked]:
 
 
 def check_password(profile: Path) -> Iterator[Checked]:
-    """See that others cannot read the password of a client profile, if it has one."""
+    """Check that others cannot read the password of a client profile, if it has one."""
     path = profile / "password"
     if path.exists():
         yield Checked("password", "", str(path), _reading_problem(path, profile))
@@ -84,7 +84,7 @@ def _end_problem(certificate: x509.Certificate, now: dt.datetime) -> str:
 
 
 def _key_problem(certificate: x509.Certificate, path: Path) -> str:
-    """What is wrong with the key beside a certificate; an authority's may be elsewhere."""
+    """Check the key beside a certificate; an authority's key may be elsewhere."""
     key_path = path.with_suffix(".key")
     try:
         if stat.S_IMODE(key_path.stat().st_mode) & 0o077:

@@ -2,8 +2,8 @@
 
 Rules:
 
-- TLS 1.3 alone. Whoever shows a certificate at the data port shows one of the same authority; who
-  shows none has to log in.
+- TLS 1.3 alone. A client certificate at the data port must come from the same authority. A client
+  without a certificate must log in.
 - The files are looked at every ten seconds. New ones are tried out before they are used; bad
   ones leave the old ones in force, and are in the log.
 - A certificate that clients would refuse is noticed at the start: the broker greets itself first.
@@ -15,18 +15,20 @@ import os
 import ssl
 import time
 from typing import TYPE_CHECKING, Any
+from weakref import WeakSet
 
 from streambus_broker.errors import BrokerError
+from streambus_broker.security.alerts import Alerting
 from streambus_broker.security.principal import BROKER, Principal, principal_of
 from streambus_protocol.sasl import end_point_of
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from streambus_broker.telemetry.logs import Logger
 
 WARN_S = 14 * 86_400
-"""A certificate that has less time left was not renewed: somebody has to look."""
+"""A certificate that has less time left was not renewed: an operator must check it."""
 _RENEWED_AT = 1 / 3
 AUTHORITY, AUTHORITY_KEY = "ca.crt", "ca.key"
 CERTIFICATE, KEY = "broker.crt", "broker.key"
@@ -42,7 +44,7 @@ class CredentialsError(BrokerError):
 
     Attributes:
         folder: Where they are.
-        problem: What is wrong.
+        problem: A description of the problem.
         has_ended: Whether the certificate was good, and has ended.
     """
 
@@ -57,7 +59,7 @@ class CredentialsError(BrokerError):
 
 
 class Credentials:
-    """See the module.
+    """A running broker's certificates and TLS contexts.
 
     Args:
         folder: Holds ``ca.crt``, ``broker.crt`` and ``broker.key``.
@@ -66,9 +68,10 @@ class Credentials:
 
     Attributes:
         optional: Whether clients and brokers without certificates are served as well.
-        revoked: Owner → second since 1970; what it had of certificates by then is refused.
+        revoked: Owner → second since 1970; the owner's certificates up to then are refused.
+        when_reloaded: Called after new files were taken over.
         folder: Where the files are.
-        own: Whom the certificate names.
+        own: The certificate's owner.
         hosts: Under which names and addresses clients reach this broker, by the certificate.
         begins_s: From when the certificate counts, in seconds since 1970.
         expires_s: When the certificate ends, in seconds since 1970.
@@ -96,16 +99,23 @@ class Credentials:
         self.folder = folder
         self._node_id = node_id
         self._end_points: dict[ssl.SSLContext, bytes | None] = {}
+        self.when_reloaded: Callable[[], None] = lambda: None
+        self._authorities: set[bytes] = set()
+        self._trusted: WeakSet[ssl.SSLContext] = WeakSet()
         self._seen = self._stamps()
         self._load()
 
     def end_point_of(self, context: ssl.SSLContext | None) -> bytes | None:
-        """What binds a login to a new connection; None where nothing does.
+        """The channel binding for a login on a new connection; None if there is none.
 
         Args:
             context: That the connection was encrypted with: the present one, or the one before.
         """
         return None if context is None else self._end_points.get(context)
+
+    def trusts(self, context: ssl.SSLContext | None) -> bool:
+        """Whether every authority still counts that a connection's context has accepted."""
+        return context in self._trusted
 
     def look(self, now_ms: int, logger: Logger) -> None:
         """Use new files, if there are any; warn of a certificate that ends soon.
@@ -123,12 +133,13 @@ class Credentials:
                 logger.error("reload_certificates", str(error), category="config")
             else:
                 logger.info("reload_certificates", "new certificates are in use")
+                self.when_reloaded()
         left_s = self.expires_s - now_ms / 1000
         if left_s < WARN_S:
             logger.warning("check_certificates", self.problem(now_ms), sparse=True)
 
     def problem(self, now_ms: int) -> str:
-        """What an operator has to do about the certificate; empty while that is nothing.
+        """Advice for the operator about the certificate; empty if no action is needed.
 
         Args:
             now_ms: Milliseconds since 1970.
@@ -140,7 +151,7 @@ class Credentials:
         return f"the broker's certificate {end}, and was not renewed: `streambus security renew`"
 
     def is_due(self, now_ms: int) -> bool:
-        """Whether the certificate is to be renewed: a third of its time is left."""
+        """Whether the certificate needs renewal: a third of its lifetime is left."""
         left_s = self.expires_s - now_ms / 1000
         return left_s < _RENEWED_AT * (self.expires_s - self.begins_s)
 
@@ -150,7 +161,7 @@ class Credentials:
         return os.path.exists(self._path(AUTHORITY_KEY))
 
     def owner_of(self, certificate: Mapping[str, Any] | None) -> Principal | None:
-        """Whom a verified certificate names; None for nobody, and where it was revoked.
+        """The owner of a verified certificate; None if it has none or was revoked.
 
         Args:
             certificate: As ``ssl.SSLSocket.getpeercert`` gives it.
@@ -186,7 +197,7 @@ class Credentials:
         return f"{self.folder}/{name}"
 
     def _load(self) -> None:
-        """Make all contexts anew; after an error the former ones stay."""
+        """Rebuild all contexts; after an error the former ones stay."""
         data = self._context(ssl.PROTOCOL_TLS_SERVER)
         data.verify_mode = ssl.CERT_OPTIONAL
         peer = self._context(ssl.PROTOCOL_TLS_CLIENT)
@@ -205,6 +216,11 @@ class Credentials:
         http = self._context(ssl.PROTOCOL_TLS_SERVER)
         http.verify_mode = ssl.CERT_OPTIONAL
         self.own, self.data, self.peer, self.http = own, data, peer, http
+        authorities = set(data.get_ca_certs(binary_form=True))
+        if not self._authorities <= authorities:
+            self._trusted.clear()
+        self._authorities = authorities
+        self._trusted |= {data, http}
         former = list(self._end_points.items())[-1:]
         self._end_points = dict([*former, (data, end_point_of(in_der))])
         self.begins_s = ssl.cert_time_to_seconds(str(certificate["notBefore"]))
@@ -222,6 +238,7 @@ class Credentials:
         context.set_ecdh_curve(KEY_GROUP)
         if protocol == ssl.PROTOCOL_TLS_SERVER:
             context.num_tickets = 0  # nobody resumes; unread tickets turn a close into a reset
+            context.sslobject_class = Alerting
         try:
             context.load_verify_locations(self._path(AUTHORITY))
             context.load_cert_chain(self._path(CERTIFICATE), self._path(KEY))
@@ -242,7 +259,7 @@ def made_s(certificate: Mapping[str, Any]) -> float:
 
 
 def _greet(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[dict[str, object], bytes]:
-    """Have two contexts shake hands in memory; returns the server's certificate, read and in DER.
+    """Run a handshake in memory; return the server's certificate, parsed and as DER.
 
     Raises:
         ssl.SSLError: One refuses the other.

@@ -17,8 +17,8 @@ class TokenText(NamedTuple):
 
     Attributes:
         authorities: The hash of the authorities' certificates, in hexadecimal.
-        token_id: By which brokers find it.
-        secret: What only its owner knows.
+        token_id: The id by which brokers look it up.
+        secret: The secret, which only its owner knows.
     """
 
     authorities: str
@@ -44,7 +44,7 @@ class TokenText(NamedTuple):
         """Read one.
 
         Raises:
-            ValueError: It is none, or not whole.
+            ValueError: The text is not a complete token.
         """
         parts = text.strip().split(".")
         if len(parts) != 4 or parts[0] != _MARK:
@@ -56,10 +56,10 @@ class TokenText(NamedTuple):
 
 
 def hash_of(authorities: bytes) -> str:
-    """What stands in a token for the certificates of the authorities."""
+    """The hash by which a token identifies the authorities' certificates."""
     return hashlib.sha256(authorities).hexdigest()
 
 
 def digest_of(secret: bytes) -> bytes:
-    """What brokers keep of a token's secret."""
+    """The digest of a token's secret, which brokers store."""
     return hashlib.sha256(secret).digest()

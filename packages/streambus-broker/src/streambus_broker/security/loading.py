@@ -1,4 +1,4 @@
-"""Whether a broker has certificates; what needs ``ssl`` is only loaded where it has."""
+"""Detects whether a broker has certificates, and imports ``ssl`` only if it does."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ RELOAD_S = 10.0
 def load_tokens(
     config: BrokerConfig, clock_ms: Callable[[], int]
 ) -> Callable[[str], Passed] | None:
-    """Make what judges tokens; None where the broker is to take none.
+    """Create the verifier of OAuth tokens; None if the broker accepts none.
 
     Raises:
-        BrokerError: What is needed for that is not installed, or the file with keys is none.
+        BrokerError: The packages for tokens are not installed, or the key file is invalid.
     """
     if not config.oauth_issuer:
         return None

@@ -1,4 +1,4 @@
-"""One login, step by step: what a client says, and what it is told. Pure.
+"""One login, step by step: the client's messages and the broker's answers. Pure.
 
 Every dialect uses it: native clients send SASL's messages in AUTHENTICATE, Kafka's in their own
 requests. A step that takes long is given back as `Slow`, to be done off the event loop.
@@ -29,11 +29,11 @@ if TYPE_CHECKING:
 
 
 class Channel(NamedTuple):
-    """What a login comes through.
+    """The connection that carries a login.
 
     Attributes:
         is_encrypted: Whether it is TLS.
-        end_point: What binds a login to it; None where nothing does.
+        end_point: The channel binding; None if there is none.
         offers_binding: Whether its clients were told of mechanisms with ``-PLUS``.
     """
 
@@ -61,7 +61,7 @@ class Slow(NamedTuple):
 
     Attributes:
         judge: Does it; to be called on a thread. Raises `SaslError`.
-        asks_others: Whether it may wait for somebody else's server.
+        asks_others: Whether it may wait for an external server.
     """
 
     judge: Callable[[], Passed]
@@ -72,19 +72,18 @@ class Keys(Protocol):
     """Where passwords are looked up."""
 
     def mechanism_of(self, user: str) -> str:
-        """For which mechanism a password is kept that is shown as it is."""
+        """The SCRAM mechanism whose keys check a user's plaintext password."""
 
     def keys(self, mechanism: str, user: str) -> ScramKeys:
-        """What a password is checked against; some that none fits where nobody has the name."""
+        """The keys against which a password is checked; fake ones for an unknown user."""
 
 
 class Checks(NamedTuple):
-    """What a login is checked against.
+    """The credentials against which a login is checked.
 
     Attributes:
         passwords: Where they are looked up.
-        tokens: Judges a token that somebody else has signed; None where such are not taken. To be
-            called on a thread.
+        tokens: Verifies an OAuth token; None if tokens are not accepted. Call it on a thread.
     """
 
     passwords: Keys
@@ -153,7 +152,7 @@ class _Bearer:
         def judge() -> Passed:
             passed = self._judge(token)
             if name not in ("", passed.user):
-                raise SaslError("a login may not be for another name than the one that is proven")
+                raise SaslError("a login may not act under another name than its own")
             return passed
 
         return Slow(judge, asks_others=True)
@@ -168,11 +167,11 @@ _MECHANISMS: dict[str, Callable[[str, Checks, Channel, str], Login]] = {
     OAUTHBEARER: _Bearer,
 }
 _OPEN = (PLAIN, OAUTHBEARER)
-"""They show a secret to everybody on the way."""
+"""Mechanisms that send a secret in the clear."""
 
 
 def mechanisms(*, is_encrypted: bool) -> tuple[str, ...]:
-    """Name what clients may choose that know of no binding."""
+    """List the mechanisms for clients that do not support channel binding."""
     return tuple(
         name for name in _MECHANISMS if name[-5:] != PLUS and (is_encrypted or name not in _OPEN)
     )
@@ -183,8 +182,8 @@ def begin(mechanism: str, checks: Checks, channel: Channel, nonce: str) -> Login
 
     Args:
         mechanism: As the client names it.
-        checks: What it is checked against.
-        channel: What the login comes through.
+        checks: The credentials against which the login is checked.
+        channel: The connection that carries the login.
         nonce: Random text that was never used before.
 
     Raises:

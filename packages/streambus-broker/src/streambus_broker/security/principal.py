@@ -19,7 +19,7 @@ _URI = re.compile(r"streambus://([a-z0-9]{1,64})/(broker|user)/([A-Za-z0-9._-]{1
 
 
 class Principal(NamedTuple):
-    """Somebody whom a certificate names.
+    """The user or broker that a certificate names.
 
     Attributes:
         domain: The authority's own name.
@@ -41,6 +41,11 @@ class Principal(NamedTuple):
         return f"streambus://{self.domain}/{self.kind}/{self.name}"
 
 
+def user_of(caller: Principal | None) -> str:
+    """The name of a user; empty for a broker, and where the broker does not authenticate."""
+    return caller.name if caller is not None and caller.kind == USER else ""
+
+
 def is_name(text: str) -> bool:
     """Whether this can be the name of a user."""
     return _NAME.fullmatch(text) is not None
@@ -53,7 +58,7 @@ def parse_uri(uri: str) -> Principal | None:
 
 
 def principal_of(certificate: Mapping[str, Any] | None) -> Principal | None:
-    """Whom a verified certificate names; None for nobody, and where it names more than one.
+    """The owner of a verified certificate; None unless it names exactly one.
 
     Args:
         certificate: As ``ssl.SSLSocket.getpeercert`` gives it.

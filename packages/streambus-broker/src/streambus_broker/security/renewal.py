@@ -1,6 +1,6 @@
 """New certificates in place of old ones, for the same owners, where the authority's key is.
 
-Needs neither a broker nor a quorum, so that it helps when everything has ended.
+Needs neither a broker nor a quorum, so that it helps when all certificates have expired.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ STEMS = ("broker", "client")
 
 
 def owner_of(certificate: bytes) -> tuple[Principal, list[str]]:
-    """Whom a certificate names, and the hosts in it.
+    """A certificate's owner, and its hosts.
 
     Raises:
-        AuthorityError: It names nobody of a cluster.
+        AuthorityError: The certificate names no user or broker of a cluster.
     """
     try:
         read = x509.load_pem_x509_certificate(certificate)

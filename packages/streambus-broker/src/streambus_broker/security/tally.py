@@ -1,4 +1,4 @@
-"""Events that repeat: the first is told at once, the others are counted. Pure."""
+"""Events that repeat: the first is logged at once, the others are counted. Pure."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ KINDS_MAX = 1_000
 
 
 class Happening(NamedTuple):
-    """What happened; two of the same are told once.
+    """An event; equal events are logged once.
 
     Attributes:
         event: Its kind, such as ``refusal``.
         who: The caller, such as ``user bob``.
         address: Where the caller is.
-        what: What was asked or done.
+        what: The request or the action.
     """
 
     event: str
@@ -28,16 +28,16 @@ class Happening(NamedTuple):
 
 
 class Tally:
-    """See the module. Callers who never do the same twice are told together as ``others``."""
+    """Counts repeated events. Too many distinct ones are counted together as ``others``."""
 
     def __init__(self) -> None:
         self._known: dict[Happening, list[float]] = {}
 
     def is_new(self, happening: Happening, now_s: float) -> Happening | None:
-        """Count it, or give what to tell at once.
+        """Count an event; return the event to log at once, or None for a repetition.
 
         Args:
-            happening: What happened.
+            happening: The event.
             now_s: Monotonic time.
         """
         if len(self._known) >= KINDS_MAX and happening not in self._known:
@@ -50,7 +50,7 @@ class Tally:
         return happening
 
     def ended(self, now_s: float) -> Iterator[tuple[Happening, int]]:
-        """Give what was counted over a whole minute, and how often it came again."""
+        """Yield each event whose minute has ended, and how often it was repeated."""
         for happening, (began_s, count) in list(self._known.items()):
             if now_s - began_s >= QUIET_S:
                 del self._known[happening]

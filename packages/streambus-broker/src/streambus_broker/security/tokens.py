@@ -1,4 +1,4 @@
-"""Tokens that somebody else has signed: JSON Web Tokens for OAUTHBEARER (RFC 7519, 7628, 8725).
+"""Tokens from an identity provider: JSON Web Tokens for OAUTHBEARER (RFC 7519, 7628, 8725).
 
 Rules:
 
@@ -6,7 +6,7 @@ Rules:
 - The key decides the algorithm, never the token. A shared secret is no key here.
 - Keys come from the place that the settings name and from no other. Without new ones the old ones
   count on.
-- Nobody is the administrator by a token: what its issuer calls people is not ours to decide.
+- A token never identifies the administrator, because its issuer controls the names.
 
 Only a broker with the settings ``oauth_*`` imports this.
 """
@@ -38,7 +38,7 @@ _KINDS = ("RSA", "EC", "OKP")
 _KEYS_BYTES_MAX = 64 * 1024
 _FETCH_S = 5.0
 _FRESH_S, _PAUSE_S = 3600.0, 10.0
-"""Keys are fetched anew when they are so old. For an unknown one there is a pause between two."""
+"""Keys are fetched again at this age. Fetches for an unknown key have a pause between them."""
 _SLOW_CLOCKS_S = 60
 
 
@@ -115,14 +115,14 @@ class IssuerKeys:
 
 
 class Tokens:
-    """Judges tokens.
+    """Verifies OAuth tokens.
 
     Args:
         config: The settings of the broker.
         clock_ms: The wall clock, milliseconds since 1970.
 
     Raises:
-        TokensError: The file with keys is none.
+        TokensError: The key file is invalid.
     """
 
     def __init__(self, config: BrokerConfig, clock_ms: Callable[[], int]) -> None:
@@ -136,7 +136,7 @@ class Tokens:
         """Say who has logged in with a token, and until when. May block for some seconds.
 
         Raises:
-            SaslError: It is not good.
+            SaslError: The token is not valid.
         """
         try:
             header = jwt.get_unverified_header(token)
@@ -175,7 +175,7 @@ def _time(claims: dict[str, Any], name: str, missing: float) -> float:
     """Read a time.
 
     Raises:
-        SaslError: It is none.
+        SaslError: The claim is not a time.
     """
     found = claims.get(name, missing)
     if type(found) not in (int, float) or not 0 <= found < 1e11:

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def check_tracing() -> None:
-    """Refuse at once what would fail when the broker already serves.
+    """Refuse at startup any tracing settings that would fail later.
 
     Raises:
         ConfigError: Tracing is on and its packages are not installed.

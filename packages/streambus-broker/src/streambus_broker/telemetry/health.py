@@ -13,11 +13,12 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 LOOP_LAG_BAD_S = 1.0
+RECORDS = "records"
 
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """What is known.
+    """The facts from which a broker's health is judged.
 
     Attributes:
         uptime_ms: Since the data port opened.
@@ -25,6 +26,7 @@ class Facts:
         closing: Whether the shutdown has begun.
         storage_error: The last failed write, None where writes work.
         storage_is_final: Whether only a restart can end that.
+        damage: Stored bytes that no other broker could replace, with the way out; None for none.
         loop_lag_s: The longest time that a turn of the event loop was late in the last seconds.
         loop_turned_s_ago: Since the loop last turned.
         connections: Open connections.
@@ -33,7 +35,7 @@ class Facts:
         cluster_problem: Why the broker cannot take its part in the cluster; None where it can.
         untold: Which partition has not heard for long how a transaction has ended; None for none.
         failing_jobs: Background work that does not succeed at present → why.
-        security_problems: What is wrong with certificates and the audit log.
+        security_problems: Problems with certificates and the audit log.
     """
 
     uptime_ms: int
@@ -50,6 +52,7 @@ class Facts:
     untold: str | None = None
     failing_jobs: Mapping[str, str] = field(default_factory=dict)
     security_problems: tuple[str, ...] = ()
+    damage: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +79,7 @@ def judge(facts: Facts) -> Health:
     components = (
         _network(facts),
         _storage(facts),
+        Component(RECORDS, "ok" if facts.damage is None else "failed", facts.damage),
         _loop(facts),
         _partitions(facts),
         _background(facts),
@@ -84,7 +88,8 @@ def judge(facts: Facts) -> Health:
         _transactions(facts),
     )
     live = facts.loop_turned_s_ago < 10 * LOOP_LAG_BAD_S
-    ready = live and all(part.status != "failed" for part in components)
+    # Where some records are lost, all others are still served.
+    ready = live and all(part.status != "failed" or part.name == RECORDS for part in components)
     return Health(live, ready, facts.uptime_ms, components)
 
 

@@ -9,12 +9,16 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_INTERVAL_S = 0.1
-_RECENT_TURNS = 100  # with the interval: what "recent" means, in tenths of a second
+_BUSY_S, _CALM_S = 0.1, 1.0
+_CALM_BYTES_PER_S = 16 * 1024
+"""Three idle brokers send each other less than this."""
+_RECENT_S = 10.0
 
 
 class LoopLag:
-    """Measures by a timer of 100 ms; plain numbers, read when metrics are scraped.
+    """Measures by a timer: of 100 ms, or of a second while hardly any requests come.
+
+    Plain numbers, read when metrics are scraped.
 
     Attributes:
         turns: Timers that fired.
@@ -33,19 +37,35 @@ class LoopLag:
         """Seconds since the loop last turned; callable from any thread."""
         return time.monotonic() - self._turned_s
 
-    async def watch(self, each_second: Callable[[], None]) -> None:
-        """Measure, for ever."""
+    async def watch(
+        self, received_bytes: Callable[[], int], each_second: Callable[[], None]
+    ) -> None:
+        """Measure, for ever.
+
+        Args:
+            received_bytes: Gives how many bytes of requests have come so far.
+            each_second: Called about once a second.
+        """
         loop = asyncio.get_running_loop()
+        interval_s = _BUSY_S
+        second_s = window_s = loop.time()
+        before = received_bytes()
         while True:
-            due_s = loop.time() + _INTERVAL_S
-            await asyncio.sleep(_INTERVAL_S)
-            late_s = max(0.0, loop.time() - due_s)
+            due_s = loop.time() + interval_s
+            await asyncio.sleep(interval_s)
+            now_s = loop.time()
+            late_s = max(0.0, now_s - due_s)
             self._turned_s = time.monotonic()
             self.turns += 1
             self.total_s += late_s
             self._coming_max_s = max(self._coming_max_s, late_s)
             self.recent_max_s = max(self.recent_max_s, late_s)
-            if self.turns % _RECENT_TURNS == 0:
+            if now_s - window_s >= _RECENT_S:
+                window_s = now_s
                 self.recent_max_s, self._coming_max_s = self._coming_max_s, 0.0
-            if self.turns % 10 == 0:
+            received = received_bytes()
+            is_calm = received - before < _CALM_BYTES_PER_S * interval_s
+            interval_s, before = _CALM_S if is_calm else _BUSY_S, received
+            if now_s - second_s >= 0.95:
+                second_s = now_s
                 each_second()

@@ -8,8 +8,12 @@ import sys
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, TextIO
 
+from streambus_broker.errors import ConfigError, SettingError
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+
+    from streambus_broker.config.broker import BrokerConfig
 
 LEVEL_NUMBERS = {"debug": 10, "info": 20, "warning": 30, "error": 40}
 _SPARSE_PER_TICK = 10
@@ -30,15 +34,15 @@ class Logger:
         self._level = LEVEL_NUMBERS[level]
 
     def debug(self, operation: str, event: str, **facts: Any) -> None:
-        """Log what only somebody who looks for a fault wants to read."""
+        """Log a detail for debugging."""
         self._log("debug", operation, event, facts)
 
     def info(self, operation: str, event: str, **facts: Any) -> None:
-        """Log what an operator wants to read; ``sparse=True`` for what strangers can provoke."""
+        """Log an event for operators; use ``sparse=True`` if untrusted clients can provoke it."""
         self._log("info", operation, event, facts)
 
     def warning(self, operation: str, event: str, **facts: Any) -> None:
-        """Log what will become a problem."""
+        """Log a condition that will become a problem."""
         self._log("warning", operation, event, facts)
 
     def error(self, operation: str, event: str, *, category: str, **facts: Any) -> None:
@@ -142,6 +146,22 @@ def _iso(time_ms: int) -> str:
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-def stderr() -> TextIO:
-    """Where the command writes its log."""
-    return sys.stderr
+def open_log(config: BrokerConfig) -> TextIO:
+    """Open the stream that log lines go to: the file of ``log_file``, or standard error.
+
+    Raises:
+        ConfigError: The file cannot be opened.
+    """
+    if not config.log_file:
+        return sys.stderr
+    from streambus_broker.telemetry.rotation import RotatingLog  # few want it, and it takes 40 ms
+
+    try:
+        stream: TextIO = RotatingLog(  # type: ignore[assignment]  # it has all that is used of one
+            config.log_file, config.log_file_bytes_max, config.log_files_max
+        )
+    except OSError as error:
+        remedy = "name a file in a directory that exists and that the broker may write to"
+        problem = f"cannot be opened: {error.strerror}"
+        raise ConfigError([SettingError("log_file", config.log_file, problem, remedy)]) from error
+    return stream

@@ -3,7 +3,7 @@
 A request whose frame carries a trace context continues that trace; any other begins one of its own,
 if the sampler wants it (``OTEL_TRACES_SAMPLER``). A span covers the handler: waiting for records or
 for durability is not in it. Spans are exported in batches by a thread of the SDK, and dropped where
-the collector does not keep up: tracing never holds up a request.
+the collector does not keep up. Tracing never holds up a request.
 
 Needs the extra ``streambus-broker[tracing]``; imported only where tracing is on.
 """
@@ -82,5 +82,5 @@ class Traces:
         return self.request(None, api)
 
     def close(self) -> None:
-        """Export what is left, and stop. Blocks for as long as the exporter's timeout allows."""
+        """Export the remaining spans, and stop. Blocks for up to the exporter's timeout."""
         self._provider.shutdown()

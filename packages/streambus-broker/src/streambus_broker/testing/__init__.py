@@ -22,6 +22,7 @@ behind ``create_server`` and ``create_connection``, and the `SimulatedProcess`es
 system belongs to ``streambus_storage.testing``.
 """
 
+from streambus_broker.testing.bucket import SimulatedBucket
 from streambus_broker.testing.cluster import SimulatedCluster, first_failing_seed
 from streambus_broker.testing.loop import SimulatedLoop, SimulationError
 from streambus_broker.testing.machine import Machine
@@ -32,6 +33,7 @@ from streambus_broker.testing.world import Simulation
 __all__ = [
     "Faults",
     "Machine",
+    "SimulatedBucket",
     "SimulatedCluster",
     "SimulatedLoop",
     "SimulatedNetwork",

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from streambus_broker.broker import Broker
 from streambus_broker.config import BrokerConfig
 from streambus_broker.quorum.origin import JoinError
+from streambus_broker.testing.bucket import SimulatedBucket
 from streambus_broker.testing.loop import SimulationError
 from streambus_broker.testing.machine import Machine
 from streambus_broker.testing.world import Simulation
@@ -37,24 +38,42 @@ class SimulatedCluster:
     Args:
         seed: Decides everything that is random: latencies, elections, what a power cut loses.
         brokers: How many brokers there are, from 1.
-        faults: What the network does by itself; it only takes its time by default.
+        faults: The network's random faults; by default it only adds latency.
+        bucket: The store for all backups, regardless of their URL; None creates one.
+        beside: Another cluster, whose seed, network and time this one shares; for links. The `run`
+            of either runs both.
         settings: Settings of every broker, by name.
 
     Attributes:
         seed: The seed.
+        bucket: Where backups go.
         address: Every broker's address, comma-separated: what clients are given.
         simulation: The world below: loop, network, trace.
         machines: The brokers' machines by node id.
     """
 
     def __init__(
-        self, seed: int = 0, *, brokers: int = 3, faults: Faults | None = None, **settings: Any
+        self,
+        seed: int = 0,
+        *,
+        brokers: int = 3,
+        faults: Faults | None = None,
+        bucket: SimulatedBucket | None = None,
+        beside: SimulatedCluster | None = None,
+        **settings: Any,
     ) -> None:
         if brokers < 1:
             raise ValueError(f"{brokers} brokers; a cluster has at least 1")
-        self.seed = seed
-        self.simulation = Simulation(seed, faults)
-        self.machines = {each: Machine(self.simulation, each) for each in range(1, brokers + 1)}
+        self.simulation: Simulation = beside.simulation if beside else Simulation(seed, faults)
+        self.seed = self.simulation.seed
+        self._sites: list[SimulatedCluster] = beside._sites if beside else []
+        subnet = f"10.{len(self._sites)}.0"
+        self._sites.append(self)
+        self.bucket = bucket or SimulatedBucket(self.simulation.random)
+        self.machines = {
+            each: Machine(self.simulation, each, self.bucket, subnet)
+            for each in range(1, brokers + 1)
+        }
         self.address = ",".join(f"{each.name}:{PORT}" for each in self.machines.values())
         self._settings = settings
         self._starts = 0
@@ -64,7 +83,7 @@ class SimulatedCluster:
 
     @property
     def random(self) -> Random:
-        """The cluster's dice: give them to clients (``random=``) and use them in the program.
+        """The cluster's random generator: use it in the program and in clients (``random=``).
 
         A run repeats only if nothing in it is random otherwise.
         """
@@ -86,7 +105,7 @@ class SimulatedCluster:
             limit_s: Virtual seconds after which it counts as hanging.
 
         Returns:
-            What the program returns.
+            The program's return value.
 
         Raises:
             SimulationError: Nothing will ever happen again, or a broker met an unexpected error.
@@ -94,13 +113,15 @@ class SimulatedCluster:
         """
 
         async def main() -> _ResultT:
-            for node_id in self.machines:
-                self.start(node_id)
-            await self.ready()
+            for site in self._sites:
+                for node_id in site.machines:
+                    site.start(node_id)
+                await site.ready()
             process = self.simulation.process("program", _PROGRAM_HOST)
             result: _ResultT = await process.start(program)
-            for machine in self.machines.values():
-                machine.process.kill()
+            for site in self._sites:
+                for machine in site.machines.values():
+                    machine.process.kill()
             await asyncio.sleep(0)
             return result
 
@@ -131,8 +152,8 @@ class SimulatedCluster:
 
         Args:
             node_id: The broker.
-            power_loss: Its machine goes, too: what its disk had not synced may be lost, and nobody
-                is told. Otherwise its connections are reset.
+            power_loss: Also cut the machine's power: unsynced data may be lost, and peers get no
+                reset. Otherwise its connections are reset.
         """
         self.machines[node_id].kill(power_loss=power_loss)
 
@@ -141,7 +162,7 @@ class SimulatedCluster:
         self.machines[node_id].process.pause()
 
     def resume(self, node_id: int) -> None:
-        """Let a paused broker go on."""
+        """Let a paused broker continue."""
         self.machines[node_id].process.resume()
 
     def partition(self, one: int, other: int) -> None:
@@ -157,11 +178,11 @@ class SimulatedCluster:
         network.partition(name, _PROGRAM_HOST)
 
     def heal(self) -> None:
-        """End every partition; what was on its way arrives."""
+        """End every network partition; data in flight arrives."""
         self.simulation.network.heal()
 
     async def trouble(self, duration_s: float) -> None:
-        """Kill, pause and cut off one broker after the other, at random; then let all go on.
+        """Kill, pause and cut off one broker after the other, at random; then let all continue.
 
         Returns when every broker serves again.
         """
@@ -216,7 +237,7 @@ class SimulatedCluster:
     def _ended(
         self, machine: Machine, process: SimulatedProcess, serving: asyncio.Task[None]
     ) -> None:
-        """A broker gave up by itself: it is started again where nobody was there to join."""
+        """Handle a broker's own exit: restart it if it found no cluster to join."""
         error = serving.exception()
         if error is None:
             return

@@ -1,4 +1,4 @@
-"""A callback that is to run in the simulation, now or at a moment of its virtual time."""
+"""A callback scheduled in the simulation, now or at a moment of its virtual time."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class Handle:
-    """A callback that is to run; what ``call_soon`` and ``call_at`` return."""
+    """A scheduled callback, as ``call_soon`` and ``call_at`` return it."""
 
     __slots__ = ("_when", "args", "callback", "context", "process")
 

@@ -6,12 +6,12 @@ Rules:
   ready is a deadlock, reported as one.
 - Every callback carries the process that scheduled it (by context). After that process was killed
   the callback does nothing: that is how a killed process vanishes between two instructions. While
-  the process is paused its callbacks gather, and run when it goes on.
+  the process is paused its callbacks gather, and run when it continues.
 - There is no executor and no socket: ``run_in_executor`` runs inline, connections come from the
   simulated network.
 
-Simulated seeds are run by the ten thousand, so the kernel is small: a heap of tuples and one list,
-no selector, handles without a loop of their own.
+Simulated seeds are run by the ten thousand, so the kernel is small. It has a heap of tuples and one
+list, no selector, and handles without their own loop.
 """
 
 from __future__ import annotations
@@ -34,14 +34,16 @@ if TYPE_CHECKING:
 
 
 class SimulationError(Exception):
-    """The simulation itself cannot go on: deadlock, or an error that nobody handled."""
+    """The simulation cannot continue, because of a deadlock or an unhandled error."""
 
 
 # The stubs type the loop's methods with TypeVarTuples and its own handles; here the arguments only
 # pass through.
 # mypy: disable-error-code=override
 class SimulatedLoop(base_events.BaseEventLoop):
-    """See the module. ``network`` is set by the simulation that owns the loop.
+    """An asyncio event loop under virtual time.
+
+    ``network`` is set by the simulation that owns the loop.
 
     Attributes:
         now_s: Virtual seconds since the simulation began.
@@ -138,7 +140,7 @@ class SimulatedLoop(base_events.BaseEventLoop):
         future = self.create_future()
         try:
             future.set_result(func(*args))
-        except Exception as exc:  # noqa: BLE001 - handed to whoever awaits
+        except Exception as exc:  # noqa: BLE001 - handed to the awaiting task
             future.set_exception(exc)
         return future
 
@@ -166,8 +168,8 @@ class SimulatedLoop(base_events.BaseEventLoop):
     def _run_once(self) -> None:
         """Run until the loop is stopped, and not one turn only: a call for each would be dear.
 
-        A turn moves the clock to the next timers where nothing is ready, and runs all that is
-        ready by then; what becomes ready meanwhile belongs to the next.
+        If no callback is ready, a turn advances the clock to the next timers. It runs all ready
+        callbacks. Callbacks that become ready meanwhile run in the next turn.
         """
         ready, timers, pop_timer, next_ready = (
             self._ready, self._timers, heapq.heappop, self._ready.popleft
@@ -214,7 +216,7 @@ class SimulatedLoop(base_events.BaseEventLoop):
         """There are none: nothing comes from outside."""
 
     def _write_to_self(self) -> None:
-        """Nobody sleeps, so nobody needs waking."""
+        """Do nothing: this loop never sleeps, so it needs no wake-up."""
 
 
 def _make_task(loop: Any, coroutine: Any, **options: Any) -> asyncio.Task[Any]:

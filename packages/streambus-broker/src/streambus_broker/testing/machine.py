@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.doors import Doors
+from streambus_broker.testing.bucket import SimulatedBucket
 from streambus_storage.testing import SimulatedClock, SimulatedFileSystem, SimulatedScheduler
 
 if TYPE_CHECKING:
@@ -19,20 +20,31 @@ SYNC_S_MIN = 0.000_1
 
 
 class Machine:
-    """See the module.
+    """The simulated machine of one broker, with its disk.
 
     Args:
         simulation: The world.
         node_id: The node id of its broker.
+        bucket: The store for all backups, regardless of their URL; None creates one.
+        subnet: The first three numbers of its address.
 
     Attributes:
-        disk: What the broker has on disk; another object after each death. Its
-            ``capacity_bytes`` and ``fail`` make trouble.
+        bucket: As given.
+        disk: The broker's disk; a new object after each kill. Its ``capacity_bytes`` and ``fail``
+            make trouble.
         process: The broker's process, alive or not.
         broker: The broker, from the moment that it serves until its process ends.
     """
 
-    def __init__(self, simulation: Simulation, node_id: int) -> None:
+    def __init__(
+        self,
+        simulation: Simulation,
+        node_id: int,
+        bucket: SimulatedBucket | None = None,
+        subnet: str = "10.0.0",
+    ) -> None:
+        self._subnet = subnet
+        self.bucket = bucket or SimulatedBucket(simulation.random)
         self.simulation = simulation
         self.node_id = node_id
         self.disk = SimulatedFileSystem()
@@ -42,7 +54,7 @@ class Machine:
     @property
     def name(self) -> str:
         """Its address in the simulated network."""
-        return f"10.0.0.{self.node_id}"
+        return f"{self._subnet}.{self.node_id}"
 
     @property
     def alive(self) -> bool:
@@ -59,7 +71,7 @@ class Machine:
         """The outside world of the broker's next process.
 
         Args:
-            random: Its dice.
+            random: The source of randomness.
             sync_s_max: How long the disk takes to sync, at most.
             clock_rate: How fast its steady clock runs, 1 for as time does.
         """
@@ -80,14 +92,15 @@ class Machine:
             self.disk,
             scheduler,
             steady_s=lambda: loop.time() * clock_rate,
+            object_store=lambda _: self.bucket,
         )
 
     def kill(self, *, power_loss: bool = False, mode: str = "random") -> None:
         """End the broker between two instructions.
 
         Args:
-            power_loss: The machine goes, too; what the disk had not synced may be lost.
-            mode: What a loss of power does to that: see ``SimulatedFileSystem.power_cut``.
+            power_loss: Also cut the machine's power; unsynced data may be lost.
+            mode: How a power cut treats unsynced data: see ``SimulatedFileSystem.power_cut``.
         """
         self.process.kill(power_loss=power_loss)
         self.broker = None

@@ -7,9 +7,9 @@ Rules:
 - A connection may stall, break behind any byte, or fall silent for good without telling either end.
 - A blocked direction (a partition) holds bytes back, as retransmission does; after it heals they
   arrive. ``cut`` resets connections at once.
-- A killed process's connections are reset; after a power loss the peer hears nothing until it
-  writes to the host again while that is back, or gives up by itself. A paused process's host goes
-  on taking bytes and connections for it.
+- A killed process's connections are reset. After a power loss the peer hears nothing until it
+  writes to the host after its restart, or times out. A paused process's host continues taking bytes
+  and connections for it.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from streambus_broker.testing.world import Simulation
 
 _HIGH_WATER_BYTES = 64 * 1024
-_KERNEL_BYTES = 128 * 1024  # what the two operating systems hold before a writer notices
+_KERNEL_BYTES = 128 * 1024  # bytes that both kernels buffer before a writer notices
 _CONNECT_TRIES_S = (1.0, 2.0, 4.0, 13.0)  # as TCP tries a SYN again
 _EPHEMERAL_PORT = 40_000
 
@@ -46,8 +46,7 @@ class Faults:
         reset_probability: How often a write breaks its connection; a part of it may still arrive.
         stall_probability: How often a write, and all behind it, arrives late.
         stall_s_max: How late, at most.
-        silence_probability: How often a write is the first of which nothing arrives any more, on a
-            connection that neither end is told is dead.
+        silence_probability: The probability that a connection dies silently at a write.
     """
 
     latency_min_s: float = 0.000_05
@@ -60,7 +59,7 @@ class Faults:
 
 
 class SimulatedServer:
-    """What ``create_server`` returns; enough of ``asyncio.Server`` for a caller."""
+    """The result of ``create_server``; enough of ``asyncio.Server`` for a caller."""
 
     def __init__(
         self, network: SimulatedNetwork, factory: Callable[[], Any], address: tuple[str, int]
@@ -90,7 +89,7 @@ class SimulatedServer:
 
 
 class _Socket:
-    """What code may ask of a transport's or a server's socket: its addresses; options are taken."""
+    """The socket of a transport or server: it reports addresses and accepts options."""
 
     family = socket.AF_INET
 
@@ -122,7 +121,7 @@ class SimulatedTransport(asyncio.Transport):
         self.protocol: Any = None
         self.lost = False
         self.silent = False
-        self.held: list[bytes | None] = []  # what arrived while the way was blocked
+        self.held: list[bytes | None] = []  # data that arrived while the route was blocked
         self._label = f"{remote[0]}:{remote[1]} -> {local[0]}:{local[1]}"
         self._network = network
         self._context = contextvars.copy_context()
@@ -228,7 +227,7 @@ class SimulatedTransport(asyncio.Transport):
         return True
 
     def fail(self, error: Exception | None) -> None:
-        """Break the connection: at once on this side; on the other after what is on its way."""
+        """Break the connection: at once on this side; on the other after the data in flight."""
         if self.lost:
             return
         self._closing = True
@@ -240,7 +239,7 @@ class SimulatedTransport(asyncio.Transport):
             network.at(at_s, peer.tell, peer._lose, ConnectionResetError("reset by peer"))
 
     def tell(self, call: Callable[..., object], *args: Any) -> None:
-        """Do something in the process of this end: now, when it goes on, or never."""
+        """Run a callback in this end's process: now, when it resumes, or never."""
         process = self.process
         if process is None or process.runs:
             self._context.run(call, *args)
@@ -353,7 +352,7 @@ class SimulatedTransport(asyncio.Transport):
 
 
 class SimulatedNetwork:
-    """Hosts, listeners, connections and what stands between them.
+    """Hosts, listeners, connections and the faults between them.
 
     Attributes:
         trouble_probability: How often something happens to a write.
@@ -390,7 +389,7 @@ class SimulatedNetwork:
         self.trouble_probability = sum(self._troubles.values())
 
     def draw_trouble(self) -> str:
-        """What happens to a write to which something happens."""
+        """Draw the kind of fault for a faulty write."""
         return self.random.choices(list(self._troubles), list(self._troubles.values()))[0]
 
     def latency_s(self) -> float:
@@ -398,7 +397,7 @@ class SimulatedNetwork:
         return self._latency_min_s + self._latency_range_s * self.random.random()
 
     def slowness_s(self, transport: SimulatedTransport) -> float:
-        """What a way takes longer at the moment."""
+        """The current extra delay of a route."""
         return self.slowed.get((transport.local[0], transport.remote[0]), 0.0)
 
     def at(self, when_s: float, call: Callable[..., object], *args: Any) -> None:
@@ -423,7 +422,7 @@ class SimulatedNetwork:
         self.simulation.trace("slow", source, target, seconds)
 
     def heal(self) -> None:
-        """Remove every block and slowness; what was held back arrives now."""
+        """Remove every block and slowness; held-back data arrives now."""
         self.slowed.clear()
         self.no_route.clear()
         self.blocked = dict.fromkeys(self.blocked, 1)
@@ -463,11 +462,11 @@ class SimulatedNetwork:
             self._down.pop(host, None)
 
     def is_up(self, host: str) -> bool:
-        """Tell whether a host answers at all."""
+        """Report whether a host answers at all."""
         return host not in self._down
 
     def is_blocked(self, source: str, target: str) -> bool:
-        """Tell whether nothing passes from one host to the other."""
+        """Report whether nothing passes from one host to the other."""
         return (source, target) in self.blocked
 
     def hold(self, transport: SimulatedTransport, piece: bytes | None) -> None:

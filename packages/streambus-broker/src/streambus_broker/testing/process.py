@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import contextvars
+import logging
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -28,9 +30,9 @@ class SimulatedProcess:
         host: Its address in the simulated network; several processes may share one.
         alive: False from the kill on; a process never comes back, start another one.
         runs: Whether it is given the processor: it lives and is not paused.
-        clock_skew_ms: What its wall clock is ahead of the simulation's.
-        thread_s: Draws how long what a thread has done takes to reach the event loop: what happens
-            on the loop in that time comes after it, and before the loop hears of it.
+        clock_skew_ms: How far its wall clock is ahead of the simulation's.
+        thread_s: Draws the delay before a thread's result reaches the event loop. The loop runs on
+            meanwhile, unaware that the work is done.
     """
 
     def __init__(self, simulation: Simulation, name: str, host: str) -> None:
@@ -40,7 +42,7 @@ class SimulatedProcess:
         self.runs = True
         self.clock_skew_ms = 0
         self.thread_s: Callable[[], float] | None = None
-        self.heard_s = 0.0  # when the loop heard, or will hear, of a thread's last deed
+        self.heard_s = 0.0  # when a thread's latest result reaches the loop
         self._simulation = simulation
         self._tasks: list[asyncio.Task[Any]] = []
         self._look_at = _TASKS_MIN
@@ -57,20 +59,20 @@ class SimulatedProcess:
         return self._simulation.loop.create_task(main(*args), name=self.name, context=context)
 
     def adopt(self, task: asyncio.Task[Any]) -> None:
-        """Remember a task that was made in this process; those that ended are dropped in time."""
+        """Track a task created in this process; finished tasks are dropped eventually."""
         self._tasks.append(task)
         if len(self._tasks) > self._look_at:
             self._tasks = [each for each in self._tasks if not each.done()]
             self._look_at = max(_TASKS_MIN, 2 * len(self._tasks))
 
     def pause(self) -> None:
-        """Stop it where it is, as SIGSTOP does: its host goes on taking what arrives for it."""
+        """Pause the process, as SIGSTOP does; its host still accepts data for it."""
         if self.runs:
             self.runs = False
             self._simulation.trace("pause", self.name)
 
     def resume(self) -> None:
-        """Let it go on, as SIGCONT does; all its timers that are due fire at once."""
+        """Let it continue, as SIGCONT does; all its timers that are due fire at once."""
         if self.alive and not self.runs:
             self.runs = True
             self._simulation.trace("resume", self.name)
@@ -78,7 +80,7 @@ class SimulatedProcess:
             self._simulation.loop.run_again(missed)
 
     def missed(self, handle: Handle) -> None:
-        """Keep what is due while the process is paused; what a dead one had to do is dropped."""
+        """Keep a callback that is due while the process is paused; drop it if it is dead."""
         if self.alive:
             self._missed.append(handle)
 
@@ -102,18 +104,24 @@ class SimulatedProcess:
 
 
 def _bury(process: SimulatedProcess, tasks: list[asyncio.Task[Any]]) -> None:
-    """Close the coroutines of a dead process; whatever their clean-up does reaches nobody."""
+    """Close the coroutines of a dead process; their clean-up has no outside effect."""
     current_process.set(
         process
-    )  # what the clean-up schedules is the dead process's, and is dropped
+    )  # callbacks of the clean-up belong to the dead process, and are dropped
     for task in tasks:
         task._log_destroy_pending = False  # type: ignore[attr-defined]  # it did not forget them
-        coroutine: Any = task.get_coro()
+        unwind(task)
+
+
+def unwind(task: asyncio.Task[Any]) -> None:
+    """Close a task's coroutine. Its clean-up may await, raise and log: all of that is dropped."""
+    coroutine: Any = task.get_coro()
+    disabled = logging.root.manager.disable
+    logging.disable()
+    try:
         for _ in range(_CLOSE_TRIES_MAX):
-            try:
+            with contextlib.suppress(BaseException):
                 coroutine.close()
-            except RuntimeError:  # it awaits during clean-up: again, until it gives up
-                continue
-            except BaseException:  # noqa: BLE001, S110 - a dead process complains to nobody
-                pass
-            break
+                return
+    finally:
+        logging.disable(disabled)

@@ -10,13 +10,12 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 import anyio.to_thread
 import msgpack
-import sniffio
 import xxhash
 from anyio._backends import _asyncio as anyio_on_asyncio
 
 from streambus_broker.testing.loop import SimulatedLoop, SimulationError
 from streambus_broker.testing.network import Faults, SimulatedNetwork
-from streambus_broker.testing.process import SimulatedProcess
+from streambus_broker.testing.process import SimulatedProcess, unwind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
@@ -54,7 +53,7 @@ class Simulation:
         network: The simulated network.
         keep_trace: Whether the trace is kept as text.
         lines: That text.
-        counts: What happened how often, by kind of fault.
+        counts: The number of faults of each kind.
     """
 
     def __init__(
@@ -69,7 +68,7 @@ class Simulation:
         self.counts: Counter[str] = Counter()
         self._events: list[tuple[Any, ...]] = []
         self.errors: list[dict[str, Any]] = []
-        self.buried: dict[asyncio.Task[Any], None] = {}  # of killed processes: they never end
+        self.buried: dict[asyncio.Task[Any], None] = {}  # killed processes' tasks, which never end
         self.keep_trace = keep_trace
         self._digest = xxhash.xxh3_64()
         self.loop.set_exception_handler(lambda _, context: self._failed(context))
@@ -124,7 +123,7 @@ class Simulation:
 
         Raises:
             SimulationError: Deadlock, or an error that nobody handled.
-            AssertionError: One that nobody handled: a promise is broken.
+            AssertionError: An assertion failed, and nothing handled it: a guarantee is broken.
             TimeoutError: The time limit.
         """
 
@@ -134,16 +133,19 @@ class Simulation:
                 return await main()
 
         asyncio.set_event_loop(self.loop)
-        sniffio.thread_local.name = "asyncio"  # or it is found out anew for every await of anyio
         try:
             with _inline_threads():
-                result = self.loop.run_until_complete(limited())
+                try:
+                    result = self.loop.run_until_complete(limited())
+                except BaseException:
+                    with contextlib.suppress(Exception):  # the first error is the one to be seen
+                        self._end_tasks()
+                    raise
                 self._end_tasks()
         except asyncio.CancelledError:
             if not self.errors:
                 raise
         finally:
-            sniffio.thread_local.name = None
             asyncio.set_event_loop(None)
             self.loop.close()
             self._forget_buried()
@@ -176,10 +178,12 @@ class Simulation:
         # Generators that are still open were left behind by killed processes: nobody closes them.
 
     def _forget_buried(self) -> None:
-        """Let go of tasks that never end: what anyio keeps for each of them refers to it.
+        """Release tasks that never end; anyio's state for each task keeps it alive.
 
-        So neither is ever freed, nor the whole world behind them.
+        So neither is ever freed, nor the whole world behind them. They are unwound here: the
+        collector would do it at any time, on the event loop of another world.
         """
-        for task in self.buried:
+        for task in {*self.buried, *asyncio.all_tasks(self.loop)}:
             anyio_on_asyncio._task_states.pop(task, None)
+            unwind(task)
         self.buried.clear()

@@ -14,8 +14,12 @@ from streambus_client._admin_operations import (
     list_topics,
     topic_offsets,
 )
+from streambus_client._aio._backup_admin import AsyncBackupAdmin
+from streambus_client._aio._link_admin import AsyncLinkAdmin
+from streambus_client._aio._schema_admin import AsyncSchemaAdmin
 from streambus_client._aio._transaction_admin import AsyncTransactionAdmin
 from streambus_client._aio._user_admin import AsyncUserAdmin
+from streambus_client._arguments import flag_of
 from streambus_client._cluster_operations import (
     alter_member,
     describe_cluster,
@@ -63,24 +67,26 @@ if TYPE_CHECKING:
     )
 
 
-class AsyncAdmin(AsyncUserAdmin, AsyncTransactionAdmin):
-    """Creates, lists, describes, alters and deletes topics, and looks at the cluster.
+class AsyncAdmin(
+    AsyncUserAdmin, AsyncTransactionAdmin, AsyncSchemaAdmin, AsyncBackupAdmin, AsyncLinkAdmin
+):
+    """Creates, lists, describes, alters and deletes topics, and inspects the cluster.
 
     For the tasks of one event loop. Use it in an ``async with`` block, or ``await close()`` it.
 
-    Every call is tried again, at whichever broker is in charge, until ``request_timeout_ms`` is
-    over; then it raises what stood in the way last. A call that was cut off may have taken effect.
+    Every call is retried, at whichever broker is in charge, until ``request_timeout_ms`` is over;
+    then it raises the last error. A call that was interrupted may have taken effect.
 
     Args:
-        brokers: ``"host:port,host:port"``, or a sequence of such strings; any of the cluster.
-        request_timeout_ms: for one call, retries included.
-        connect_timeout_ms: for one connection.
+        brokers: bootstrap servers: ``"host:port,host:port"``, or a sequence of such strings.
+        request_timeout_ms: the time limit for one call, retries included.
+        connect_timeout_ms: the time limit for opening one connection.
         retry_backoff_ms: the first pause between attempts; it doubles.
-        retry_backoff_ms_max: the longest.
+        retry_backoff_ms_max: the longest pause between attempts.
         client_id: how the brokers' logs name this client.
-        random: the dice of jitter; give a seeded one to repeat a run.
-        security: for an encrypted cluster, such as ``Security.from_profile()``; None speaks without
-            TLS.
+        random: the source of randomness for jitter; give a seeded one to repeat a run.
+        security: for an encrypted cluster, such as ``Security.from_profile()``; None connects
+            without TLS.
 
     Raises:
         InvalidArgumentError: a value cannot be used. Nothing is connected before the first call.
@@ -106,7 +112,6 @@ class AsyncAdmin(AsyncUserAdmin, AsyncTransactionAdmin):
                 request_timeout_ms=request_timeout_ms,
                 retry_backoff_ms=retry_backoff_ms,
                 retry_backoff_ms_max=retry_backoff_ms_max,
-                metadata_age_ms_max=300_000,
                 random=random,
                 security=security,
             )
@@ -129,14 +134,14 @@ class AsyncAdmin(AsyncUserAdmin, AsyncTransactionAdmin):
             partitions: 1 or more; -1 is the cluster's default.
             replication_factor: 1 to the number of brokers; -1 is the cluster's default.
             config: settings, such as ``{"retention_ms": 3_600_000}``; see the broker's README.
-            if_not_exists: leave a topic of this name as it is, whatever it is like.
-            validate_only: only say, by an error or none, whether it could be created.
+            if_not_exists: if the topic exists, leave it unchanged and raise no error.
+            validate_only: only check the request: raise the same errors, but create nothing.
 
         Returns:
             Whether it was created; False only with ``if_not_exists``.
 
         Raises:
-            TopicExistsError: there is one of this name.
+            TopicExistsError: a topic of this name exists.
             InvalidTopicError: name, partitions or replication factor are not acceptable.
             InvalidSettingError: a setting is unknown or out of range.
             BrokerUnreachableError: no broker answered in time.
@@ -186,7 +191,7 @@ class AsyncAdmin(AsyncUserAdmin, AsyncTransactionAdmin):
             partitions: how many it shall have, never fewer than now; None keeps them. Keyed
                 records written from then on may go to other partitions than before.
             config: settings to change; None as a value goes back to the default.
-            validate_only: only say, by an error or none, whether it could be done.
+            validate_only: only check the request: raise the same errors, but change nothing.
 
         Raises:
             TopicNotFoundError: there is no such topic.
@@ -210,7 +215,7 @@ class AsyncAdmin(AsyncUserAdmin, AsyncTransactionAdmin):
 
         Args:
             name: an existing topic.
-            validate_only: only say, by an error or none, whether it could be deleted.
+            validate_only: only check the request: raise the same errors, but delete nothing.
 
         Raises:
             TopicNotFoundError: there is no such topic.
@@ -236,7 +241,7 @@ class AsyncAdmin(AsyncUserAdmin, AsyncTransactionAdmin):
         return await self._run(cluster_info(self._session, self._deadline()))
 
     async def health(self) -> list[BrokerHealth]:
-        """Ask every broker how it is; one that does not answer is reported as not live.
+        """Ask every broker for its health; a silent broker is reported as not live.
 
         Raises:
             BrokerUnreachableError: no broker answered in time.
@@ -255,11 +260,12 @@ class AsyncAdmin(AsyncUserAdmin, AsyncTransactionAdmin):
         """Change one member of the cluster.
 
         Args:
-            node_id: which.
-            action: ``promote`` (to voter of the metadata group, once it has caught up),
-                ``demote``, ``remove`` (it holds nothing any more), ``transfer`` (make it the
-                controller),
-                ``maintenance_on`` (leadership and new replicas stay away), ``maintenance_off``.
+            node_id: the broker to change.
+            action: ``promote`` makes it a voter of the metadata quorum, once it has caught up;
+                ``demote`` undoes that. ``remove`` removes a broker without replicas. ``transfer``
+                makes it the controller. ``maintenance_on`` keeps leadership and new replicas away,
+                until ``maintenance_off``. ``restart`` restarts its process cleanly, with the
+                installed release.
 
         Raises:
             BrokerError: it cannot be done; the error says why.
@@ -271,22 +277,22 @@ class AsyncAdmin(AsyncUserAdmin, AsyncTransactionAdmin):
         """Move partitions to other brokers in the background, all or none.
 
         Args:
-            moves: for each partition the node ids of its replicas, the preferred leader first;
-                None cancels what is under way.
+            moves: for each partition the node ids of its replicas, the preferred leader first; None
+                cancels a reassignment in progress.
 
         Raises:
-            TopicNotFoundError, PartitionNotFoundError: as they say.
-            BrokerError: a broker is unknown, or nothing is under way that could be cancelled.
+            TopicNotFoundError, PartitionNotFoundError: the topic or the partition does not exist.
+            BrokerError: a broker is unknown, or nothing is in progress that could be cancelled.
             BrokerUnreachableError: no broker answered in time.
         """
         await self._run(reassign(self._session, moves, self._deadline()))
 
     async def set_replication_factor(self, topic: str, factor: int) -> None:
-        """Give every partition of a topic so many replicas; the cluster chooses where.
+        """Set the number of replicas of a topic's partitions; the cluster places them.
 
         Raises:
             TopicNotFoundError: there is no such topic.
-            BrokerError: there are not so many brokers.
+            BrokerError: there are not enough brokers.
             BrokerUnreachableError: no broker answered in time.
         """
         await self._run(set_replication_factor(self._session, topic, factor, self._deadline()))
@@ -297,12 +303,12 @@ class AsyncAdmin(AsyncUserAdmin, AsyncTransactionAdmin):
         """Give partitions back to their preferred leaders, where those are in sync.
 
         Args:
-            partitions: which; None for all.
+            partitions: the partitions to elect leaders for; None for all.
             unclean: for partitions without a leader, take any replica that is alive, although it
-                was not in sync. Acknowledged records may be lost; the warnings say of which.
+                was not in sync. Acknowledged records may be lost; the warnings name the partitions.
 
         Raises:
-            TopicNotFoundError, PartitionNotFoundError: as they say.
+            TopicNotFoundError, PartitionNotFoundError: the topic or the partition does not exist.
             BrokerUnreachableError: no broker answered in time.
         """
         return await self._run(elect_leaders(self._session, partitions, unclean, self._deadline()))
@@ -310,10 +316,11 @@ class AsyncAdmin(AsyncUserAdmin, AsyncTransactionAdmin):
     async def copy_progress(
         self, partitions: Iterable[TopicPartition] | None = None
     ) -> CopyProgress:
-        """Tell how far copies of replicas are, in bytes, with rate and time left.
+        """Report the progress of replica copies, in bytes, with rate and time left.
 
         Args:
-            partitions: which; None for all that have a replica that is not in sync.
+            partitions: the partitions to report on; None for all that have a replica that is not in
+                sync.
 
         Raises:
             BrokerUnreachableError: no broker answered in time.
@@ -326,7 +333,7 @@ class AsyncAdmin(AsyncUserAdmin, AsyncTransactionAdmin):
         """Spread replicas and preferred leaders evenly over the brokers, by the fewest moves.
 
         Args:
-            dry_run: only tell what would be moved.
+            dry_run: only report the planned moves.
             leaders_only: move no replica.
 
         Raises:
@@ -337,27 +344,27 @@ class AsyncAdmin(AsyncUserAdmin, AsyncTransactionAdmin):
     async def replace_broker(
         self, old_id: int, new_id: int, *, dry_run: bool = False
     ) -> tuple[ReplicaMove, ...]:
-        """Have a broker take everything over from another, which is removed at the end.
+        """Move all duties of one broker to another, then remove the old broker.
 
-        The cluster goes on with it by itself; ``copy_progress`` and ``describe_cluster`` tell how
-        far it is.
+        The cluster continues by itself; ``copy_progress`` and ``describe_cluster`` show the
+        progress.
 
         Args:
             old_id: the broker that goes, alive or dead.
-            new_id: the one that takes its replicas, its leaderships and its vote.
-            dry_run: only tell what would be moved.
+            new_id: the broker that takes its replicas, its leaderships and its vote.
+            dry_run: only report the planned moves.
 
         Raises:
             BrokerError: it cannot be done; the error says why.
             BrokerUnreachableError: no broker answered in time.
         """
-        action = "plan" if dry_run else "begin"
+        action = "plan" if flag_of("dry_run", dry_run) else "begin"
         return await self._run(
             replace_broker(self._session, action, old_id, new_id, self._deadline())
         )
 
     async def cancel_replacement(self, old_id: int) -> tuple[ReplicaMove, ...]:
-        """Call a replacement off: what is not finished goes back, and gives its space back.
+        """Cancel a replacement: unfinished moves are undone, and their space is freed.
 
         Raises:
             BrokerError: the broker is not being replaced.
@@ -370,11 +377,12 @@ class AsyncAdmin(AsyncUserAdmin, AsyncTransactionAdmin):
     async def alter_cluster(
         self, settings: Mapping[str, object | None] | None = None
     ) -> tuple[ClusterSetting, ...]:
-        """Set settings that hold for the whole cluster from now on; give all of them.
+        """Change cluster-wide settings; return all of them.
 
         Args:
-            settings: ``default_replication_factor``, ``default_partitions`` or
-                ``replication_throttle_bytes_per_s``; None as a value leaves it to the brokers.
+            settings: ``default_replication_factor``, ``default_partitions``,
+                ``replication_throttle_bytes_per_s`` or ``finalize_upgrade_after_ms``; None as a
+                value leaves it to the brokers. ``level`` can only be raised, and never taken back.
 
         Raises:
             InvalidSettingError: a setting is unknown or out of range.
@@ -385,16 +393,16 @@ class AsyncAdmin(AsyncUserAdmin, AsyncTransactionAdmin):
     async def compare_replicas(
         self, partition: TopicPartition, replicas: Sequence[int]
     ) -> tuple[int, tuple[ReplicaDifference, ...]]:
-        """Compare what replicas of a partition hold and know to be committed, byte by byte.
+        """Compare the committed records of a partition's replicas, byte by byte.
 
         Reads all of it from the brokers' disks, in small pieces.
 
         Args:
-            partition: which.
+            partition: the partition to compare.
             replicas: the brokers whose replicas to compare.
 
         Returns:
-            How many bytes of each were compared, and what was found.
+            How many bytes of each were compared, and the differences.
         """
         return await self._run(
             compare_replicas(self._session, partition, replicas, self._deadline())
@@ -428,11 +436,11 @@ class AsyncAdmin(AsyncUserAdmin, AsyncTransactionAdmin):
         *,
         validate_only: bool = False,
     ) -> None:
-        """Have a group without members go on at other offsets, all of them or none.
+        """Set the offsets of a group without members, all of them or none.
 
         Args:
-            name: of the group; one that does not exist will begin there.
-            offsets: for each partition the next one to be read; None forgets where it was.
+            name: the group's name; a group that does not exist yet will start at these offsets.
+            offsets: for each partition, the next offset to read; None deletes its offset.
             validate_only: only say whether it could be done.
 
         Raises:

@@ -1,4 +1,4 @@
-"""The tasks behind ``submit``: one for each leader that has batches, and one that looks around.
+"""The tasks behind ``submit``: one for each leader that has batches, and one for upkeep.
 
 The same loops as in the blocking shell; all decisions are the sender's (``_sender``).
 """
@@ -35,9 +35,9 @@ class AsyncBackground:
     """The tasks of one producer; they begin with the first submit.
 
     Args:
-        core: the decisions.
+        core: the producer's pure core, which makes all decisions.
         pool: the connections for batches; apart from those for single sends and metadata.
-        tasks: of the client.
+        tasks: the client's tasks.
         carry_out: carries out operations.
     """
 
@@ -51,18 +51,14 @@ class AsyncBackground:
         self._core = core
         self._pool = pool
         self._carry_out = carry_out
-        self._nodes: set[int] = set()
         self._tasks = tasks
-        self._looking = False
         self.work = Signal()
         self.room = Signal()
         self.done = Signal()
 
     def rouse(self) -> None:
-        """Have what is due sent: start the tasks, if they do not run yet, or wake them."""
-        if not self._looking:
-            self._looking = True
-            self._tasks.start(self._repeat, self._look_around)
+        """Start the tasks, or wake them, so that due batches are sent."""
+        self._tasks.keep(self._look_around, self._repeat, self._look_around)
         self.work.notify()
 
     async def _repeat(self, step: Callable[..., Awaitable[None]], *arguments: object) -> None:
@@ -76,8 +72,11 @@ class AsyncBackground:
                     failed = ClientError(f"the producer's background failed: {error!r}")
                     self._finish(self._core.abandon(failed))
                     await anyio.sleep(_AFTER_BUG_S)
-        finally:
+        except Exception:
+            raise  # out of a signal handler: this begins again
+        except BaseException:
             self._tell_losses()
+            raise
 
     def _tell_losses(self) -> None:
         """The tasks end: with the client, or because its event loop does."""
@@ -91,15 +90,14 @@ class AsyncBackground:
             self._core.accumulator.drain()  # told once
 
     async def _look_around(self) -> None:
-        """Expire what is overdue, find leaders, and see that each leader has its task."""
+        """Expire overdue batches, find leaders, and start a task for each leader."""
         sender = self._core.sender
         now = self._core.session.clock()
         callbacks = sender.expire(now)
         topics = sender.topics_without_leader(now)
         needs_sequencer = sender.needs_sequencer(now)
-        for node in sender.nodes_due(now) - self._nodes:
-            self._nodes.add(node)
-            self._tasks.start(self._repeat, self._serve, node)
+        for node in sender.nodes_due(now):
+            self._tasks.keep(node, self._repeat, self._serve, node)
         if callbacks:
             self._finish(callbacks)
         if needs_sequencer:
@@ -113,7 +111,7 @@ class AsyncBackground:
         session, sender = self._core.session, self._core.sender
         callbacks: Callbacks = []
         try:
-            operation = self._core.new_sequencer(sender.look_around_until(session.clock()))
+            operation = self._core.new_sequencer(*sender.time_to_look(session.clock()))
             sender.sequencer = await self._carry_out(operation)
         except ClientError as error:
             callbacks = sender.sequencer_failed(error, session.clock())
@@ -122,10 +120,9 @@ class AsyncBackground:
 
     async def _find_leaders(self, topics: list[str]) -> None:
         session, sender = self._core.session, self._core.sender
-        until = sender.look_around_until(session.clock())
         failure: ClientError | None = None
         try:
-            await self._carry_out(refresh(session, topics, until))
+            await self._carry_out(refresh(session, topics, *sender.time_to_look(session.clock())))
         except ClientError as error:
             failure = error
         callbacks = sender.leaders_asked(topics, failure, session.clock())
@@ -165,7 +162,7 @@ class AsyncBackground:
         self._finish(callbacks)
 
     def _encode(self, call: ProduceCall) -> bool:
-        """Encode what is not yet; batches that cannot be end here. Whether anything is left."""
+        """Encode the call's batches, failing unencodable ones; return whether any is left."""
         for batch in list(call.batches):
             try:
                 encode_pending(batch, self._core.options.codec)
@@ -194,7 +191,7 @@ class AsyncBackground:
         return gives_up
 
     def _finish(self, callbacks: Callbacks) -> None:
-        """Tell everybody who waits, then call back."""
+        """Wake all waiters, then run the callbacks."""
         self.room.notify()
         self.done.notify()
         call_back(callbacks)

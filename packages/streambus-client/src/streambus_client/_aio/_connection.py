@@ -1,8 +1,8 @@
 """One connection to one broker, with a task that reads it.
 
 Rules:
-    1. Answers are read by the connection's own task, so a caller that is cancelled while it waits
-       does no harm; one that is cancelled while it writes closes the connection.
+    1. The connection's own task reads the answers, so cancelling a waiting caller does no harm.
+       Cancelling a caller during its write closes the connection.
     2. Requests may overlap; each waits for its own answer.
     3. Only what anyio's TCP streams offer is used, so that a simulated loop can carry it.
 """
@@ -19,12 +19,13 @@ from anyio.abc import SocketAttribute
 
 from streambus_client._connection import (
     CLOSED_AT_ONCE,
+    LOGIN_S,
     TLS_CLOSED_AT_ONCE,
     Answer,
     ConnectionCore,
 )
 from streambus_client._operations import OVERDUE_S, Looks
-from streambus_client._sockets import NO_TLS, prepare
+from streambus_client._sockets import NO_TLS, prepare, refusal_in
 from streambus_client._sockets import reason_of as reason_of_socket
 from streambus_client.errors import (
     ClientError,
@@ -63,7 +64,7 @@ class Reply:
         return self.answer is not None or self.error is not None
 
     def end(self, answer: Answer | None, error: ClientError | None) -> None:
-        """End it, once; tells who waits."""
+        """End the connection, once, and fail the waiting calls."""
         self.answer, self.error = answer, error
         if self._event is not None:
             self._event.set()
@@ -90,8 +91,8 @@ class AsyncConnection:
     """A connection, after ``open``.
 
     Args:
-        address: of the broker.
-        session: of the client.
+        address: the broker's address.
+        session: the client's session.
     """
 
     def __init__(self, address: Address, session: Session) -> None:
@@ -112,11 +113,11 @@ class AsyncConnection:
             ConnectionLostError: it could not be opened, or not in time.
             ProtocolViolationError: the other side is no broker.
         """
-        reason = "connecting took too long"
+        reason, refused = "connecting took too long", ""
         endpoint: Any = None
         endpoints = self._session.endpoints
         try:
-            with anyio.fail_after(timeout_s):
+            with anyio.fail_after(timeout_s) as limit:
                 endpoint = await self._connect(anyio.current_time() + timeout_s)
                 assert self._stream is not None
                 raw = self._stream.extra(SocketAttribute.raw_socket, None)  # noqa: S610 - not Django's
@@ -126,6 +127,7 @@ class AsyncConnection:
                 while self.core.broker is None:
                     self.core.receive(await self._stream.receive(RECEIVE_BYTES))
                 if self._session.options.login is not None:
+                    limit.deadline = max(limit.deadline, anyio.current_time() + LOGIN_S)
                     await self._log_in(self._session.options.login, self._ask_first)
                 endpoints.answered(endpoint)
                 return
@@ -133,14 +135,15 @@ class AsyncConnection:
             pass
         except _LOST as error:
             closed = CLOSED_AT_ONCE if self._session.options.tls is None else TLS_CLOSED_AT_ONCE
-            reason = reason_of(error) if endpoint is None else closed
+            refused = refusal_in(error)
+            reason = refused or (reason_of(error) if endpoint is None else closed)
         except BaseException:
             await self.close("opening was interrupted")
             raise
         if endpoint is not None:
             endpoints.silent(endpoint)
         await self.close(reason)
-        raise ConnectionLostError(self.name, reason)
+        raise ConnectionLostError(self.name, reason, is_refused=bool(refused))
 
     async def _log_in(
         self, login: Security, ask: Callable[[tuple[Any, ...]], Awaitable[Answer]]
@@ -205,8 +208,8 @@ class AsyncConnection:
             try:
                 with anyio.fail_after(share_s):
                     self._stream = await anyio.connect_tcp(endpoint[0], endpoint[1])
-                    if self._session.options.tls is not None:
-                        self._stream = await _encrypt(self._stream, self._session.options.tls, host)
+                    if (tls := self._session.options.tls) is not None:
+                        self._stream = await _encrypt(self._stream, tls.context(), host)
             except (OSError, TimeoutError):
                 self._session.endpoints.silent(endpoint)
                 if left == 1:
@@ -257,8 +260,8 @@ class AsyncConnection:
     ) -> Any:
         """Send a request and wait for its answer; None without ``answered``.
 
-        Called now and then while the answer is overdue, which it is after ``overdue_s``,
-        ``gives_up`` says whether it is waited for no longer.
+        The answer is overdue after ``overdue_s``. From then on, ``gives_up`` is called
+        periodically, and True ends the wait.
 
         Raises:
             ConnectionLostError: before or while waiting.
@@ -293,7 +296,7 @@ class AsyncConnection:
             waits.over(what)
 
     async def close(self, reason: str) -> None:
-        """Close it, any number of times; who waits for an answer gets ``ConnectionLostError``."""
+        """Close the connection (idempotent); waiting callers get ``ConnectionLostError``."""
         self.closed = True
         replies, self._replies = self._replies, {}
         for reply in replies.values():
@@ -308,7 +311,7 @@ class AsyncConnection:
         try:
             while stream is not None and not self.closed:
                 data = await stream.receive(RECEIVE_BYTES)
-                if self._session.circuits:
+                if self._session.circuits.troubled:
                     self._session.circuits.answered(self.address)
                 for answer in self.core.receive(data):
                     reply = self._replies.pop(answer.correlation_id, None)
@@ -331,7 +334,7 @@ def reason_of(error: BaseException) -> str:
     """Why a stream ended, for a message."""
     if isinstance(error, anyio.EndOfStream):
         return "the broker closed it"
-    error = error.__cause__ or error  # anyio says less than what it met
+    error = error.__cause__ or error  # the cause has more detail than anyio's error
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     if isinstance(error, OSError):
@@ -340,7 +343,7 @@ def reason_of(error: BaseException) -> str:
 
 
 async def _encrypt(stream: ByteStream, context: ssl.SSLContext, host: str) -> ByteStream:
-    """Go on with TLS.
+    """Upgrade the connection to TLS.
 
     Raises:
         OSError: The handshake failed.

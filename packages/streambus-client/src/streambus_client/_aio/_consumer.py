@@ -36,53 +36,53 @@ if TYPE_CHECKING:
 class AsyncConsumer(AsyncMemberClient):
     """Reads records from topics. For one task at a time.
 
-    Records of one partition come in the order of their offsets; partitions take turns. While the
-    caller works on what it got, the next request is already under way, up to
-    ``prefetch_bytes_max``. A broker that goes away and comes back costs a pause, no record. A topic
-    that is deleted and made again is read from its first record.
+    Records of one partition come in the order of their offsets; partitions take turns. The consumer
+    prefetches up to ``prefetch_bytes_max`` while the caller processes records. A broker that goes
+    away and comes back costs a pause, no record. A topic that is deleted and re-created is read
+    from its first record.
 
-    With ``group`` the partitions are shared among all consumers that name it, and what is done is
-    committed: who takes a partition over goes on there. A record is done when the program asks for
-    the next one; after an exception it comes again.
+    With ``group`` the partitions are shared among all consumers that name it. The offsets of done
+    records are committed, and a partition's next owner continues there. A record is done when the
+    program asks for the next one; if an exception closes the consumer first, it is delivered again.
 
     Use it in an ``async with`` block, or ``await close()`` at the end, in whatever task.
 
     Args:
-        brokers: ``"host:port,host:port"``, or a sequence of such strings; any of the cluster.
+        brokers: bootstrap servers: ``"host:port,host:port"``, or a sequence of such strings.
         topics: a name or several, to read whole; None, to ``subscribe`` or ``assign`` later. In a
             group also patterns, in which ``*`` stands for any characters.
         group: share the partitions with the other members of this group.
-        member_name: a fixed name, which one living member may have: when it comes back within 10
-            seconds, it has its partitions again, and nobody else's move.
-        commit: "done" has a record done when the next one is asked for; "manual" when ``done`` or
-            ``commit`` says so. What is done is stored each second, and at the end.
-        handler_timeout_ms: a program that is at one record for longer loses its partitions; it
-            gets others when it asks again.
+        member_name: a static name, unique among live members. A member that restarts within 10
+            seconds gets its partitions back, and no other partition moves.
+        commit: with "done", a record is done when the program asks for the next one; with "manual",
+            when it calls ``done`` or ``commit``. Offsets are committed each second, and on closing.
+        handler_timeout_ms: a program that spends longer on one record loses its partitions; it gets
+            partitions again when it next asks for records.
         on_assigned: called with a list of partitions before their first record comes.
         on_revoked: called with a list of partitions before they go to another member, or as soon
             as their loss is known. Both may be async, and run within calls of this consumer.
         start: where to begin: "earliest", "latest", an offset, a ``Timestamp`` or an aware
             ``datetime`` (the first record at or after it). In a group: where it has no offset yet.
         out_of_range: at an offset that the log does not have: "error" raises
-            ``OffsetOutOfRangeError``; "earliest" and "latest" go on there.
+            ``OffsetOutOfRangeError``; "earliest" and "latest" continue there.
         fetch_wait_ms: how long a broker waits for ``fetch_bytes_min`` before it answers.
-        fetch_bytes_min: fewer bytes than this are worth waiting for more.
-        fetch_bytes_max: of one answer; one batch always fits.
-        partition_bytes_max: of one partition in it.
-        prefetch_bytes_max: fetched ahead of the caller; 0 asks only within the caller's calls.
-        request_timeout_ms: for one request, beyond ``fetch_wait_ms``.
-        connect_timeout_ms: for one connection.
+        fetch_bytes_min: the broker holds a fetch until it has this many bytes.
+        fetch_bytes_max: the size limit of one fetch response; one batch always fits.
+        partition_bytes_max: the size limit for one partition in a fetch response.
+        prefetch_bytes_max: how many bytes to fetch ahead; 0 fetches only within the caller's calls.
+        request_timeout_ms: the time limit for one request, in addition to ``fetch_wait_ms``.
+        connect_timeout_ms: the time limit for opening one connection.
         retry_backoff_ms: the first pause after a failure; it doubles.
-        retry_backoff_ms_max: the longest.
+        retry_backoff_ms_max: the longest pause between attempts.
         metadata_age_ms_max: new partitions are noticed after this, at the latest.
-        client_rack: where this program stands, as the brokers' ``rack`` says where they do: records
-            are then read from an in-sync replica there, if there is one; empty reads from leaders.
+        client_rack: this program's rack, matched against the brokers' ``rack``. Records are read
+            from an in-sync replica in that rack, if there is one. Empty reads from leaders.
         isolation: "committed" leaves out records of transactions that are open or were aborted;
             "uncommitted" reads them all, as soon as they are there.
         client_id: how the brokers' logs name this client.
-        random: the dice of jitter; give a seeded one to repeat a run.
-        security: for an encrypted cluster, such as ``Security.from_profile()``; None speaks without
-            TLS.
+        random: the source of randomness for jitter; give a seeded one to repeat a run.
+        security: for an encrypted cluster, such as ``Security.from_profile()``; None connects
+            without TLS.
 
     Raises:
         InvalidArgumentError: a value cannot be used. Nothing is connected before the first call.
@@ -164,7 +164,7 @@ class AsyncConsumer(AsyncMemberClient):
     def assign(self, partitions: Iterable[TopicPartition | tuple[str, int]]) -> None:
         """Read exactly these partitions; replaces a subscription.
 
-        Partitions that were read before go on where they were.
+        Partitions that were read before continue where they were.
 
         Raises:
             InvalidArgumentError: this consumer is in a group, which decides that.
@@ -176,15 +176,15 @@ class AsyncConsumer(AsyncMemberClient):
         return list(self._core.fetcher.readers)
 
     async def seek(self, topic: str, partition: int, to: Start) -> None:
-        """Go on reading a partition elsewhere; what was fetched of it is dropped.
+        """Move a partition's position; its prefetched records are dropped.
 
         Args:
-            topic: of the partition.
-            partition: an assigned one.
-            to: as ``start`` of the constructor.
+            topic: the partition's topic.
+            partition: the number of an assigned partition.
+            to: the new position, in any form that the constructor's ``start`` takes.
 
         Raises:
-            InvalidArgumentError: no place to start, or a partition that is not assigned.
+            InvalidArgumentError: ``to`` is not a valid position, or the partition is not assigned.
         """
         await self._seek(topic, partition_of(partition), to)
 
@@ -197,18 +197,18 @@ class AsyncConsumer(AsyncMemberClient):
         return await self._positions()
 
     async def pause(self, *partitions: TopicPartition | tuple[str, int]) -> None:
-        """Stop reading these partitions, or all; what was fetched of them is kept.
+        """Stop reading these partitions, or all; their prefetched records are kept.
 
         Raises:
-            InvalidArgumentError: one is not assigned.
+            InvalidArgumentError: one of the partitions is not assigned.
         """
         await self._set_paused(partitions, paused=True)
 
     async def resume(self, *partitions: TopicPartition | tuple[str, int]) -> None:
-        """Go on reading these partitions, or all.
+        """Resume reading these partitions, or all.
 
         Raises:
-            InvalidArgumentError: one is not assigned.
+            InvalidArgumentError: one of the partitions is not assigned.
         """
         await self._set_paused(partitions, paused=False)
 
@@ -240,19 +240,22 @@ class AsyncConsumer(AsyncMemberClient):
     # --- Records ----------------------------------------------------------------------------------
 
     async def poll(self, max_records: int = 500, timeout: float = 1.0) -> list[Record]:
-        """Get records: those that are there, or the first that come.
+        """Return the records that are available, or wait for the first to arrive.
 
         Args:
-            max_records: at most so many, 1 or more.
-            timeout: seconds to wait if there is none; 0 only looks.
+            max_records: the most records to return, 1 or more.
+            timeout: seconds to wait if there is none; 0 only looks. A request for metadata that is
+                in flight may take some seconds beyond that.
 
         Returns:
             Records of one or several partitions; an empty list when the time is over.
 
         Raises:
             OffsetOutOfRangeError: see ``out_of_range``.
-            TopicNotFoundError, PartitionNotFoundError: what is read does not exist.
+            TopicNotFoundError, PartitionNotFoundError: a topic or a partition to read does not
+                exist.
             BrokerUnreachableError: no broker has ever been reached. Later losses only cost time.
+                A member of a group waits instead, and says so in the log and in ``health``.
             ProtocolViolationError: a batch is damaged. The position stays before it.
         """
         records_max = whole_number(
@@ -264,7 +267,7 @@ class AsyncConsumer(AsyncMemberClient):
         """Go through the records a batch at a time, as columns: the fast way.
 
         Args:
-            timeout: end when nothing came for so many seconds; None goes on for ever.
+            timeout: end after this many seconds without a record; None never ends.
 
         Raises:
             ClientError: as for ``poll``, while iterating.
@@ -282,10 +285,11 @@ class AsyncConsumer(AsyncMemberClient):
         retry: Retry | None = None,
         dead_letters: str | None = None,
     ) -> None:
-        """Have worker tasks handle the records, until ``stop`` or a failure.
+        """Handle the records in worker tasks, until ``stop`` or a failure.
 
-        A record is done when its handler has returned. Others go on meanwhile, and what is done
-        beyond a slow record does not come again.
+        A record is done when its handler has returned. Other records are handled meanwhile. Records
+        that are done beyond a slow one are not delivered again. A topic that is deleted meanwhile
+        is a warning in the log, and is read again when it is re-created.
 
         Args:
             handler: called with each record, in several tasks; may be async.
@@ -294,10 +298,11 @@ class AsyncConsumer(AsyncMemberClient):
                 those of one "partition", or "none".
             retry: how often a handler that raised is called again; None for never.
             dead_letters: a topic for records whose handler raised each time, with the reason in
-                their headers; None to end with that error instead.
+                their headers; None to end with that error instead. Each is stored and done in one
+                transaction: a worker that is killed leaves it there once, or not at all.
 
         Raises:
-            Exception: what the handler raised the last time. Its record is not done.
+            Exception: the handler's error from its last attempt. Its record is not done.
             InvalidArgumentError: a value cannot be used, or this consumer is in no group.
             ClientError: as for ``poll``.
         """
@@ -306,11 +311,16 @@ class AsyncConsumer(AsyncMemberClient):
         await self._work(handler, count, order, retry, dead_letters)
 
     def stop(self) -> None:
-        """Have ``run`` return once the records in hand are finished; from any thread or signal."""
+        """Make ``run`` return once the records in hand are finished; from any thread or signal.
+
+        If no ``run`` is under way, the next one returns at once.
+        """
         self._stop()
 
     async def commit(self, timeout: float | None = None) -> None:
-        """Have all records done that this consumer has handed out; return once that is stored.
+        """Mark all records handed out so far as done, and wait until that is committed.
+
+        During ``run`` it commits only the records whose handlers have returned.
 
         Args:
             timeout: seconds; the request timeout by default.
@@ -318,12 +328,12 @@ class AsyncConsumer(AsyncMemberClient):
         Raises:
             PartitionLostError: some of them belong to other members by now; the rest is stored.
             InvalidArgumentError: this consumer is in no group.
-            ClientError: it could not be stored in time; the next commit says it again.
+            ClientError: the commit was not stored in time; the next commit includes these offsets.
         """
         await self._commit(timeout_of(timeout))
 
     def done(self, record: Record) -> None:
-        """Have one record done, whatever becomes of those before it; stored within a second.
+        """Mark one record as done, regardless of earlier ones; committed within a second.
 
         Raises:
             PartitionLostError: another member reads its partition by now, and will get it again.
@@ -332,7 +342,7 @@ class AsyncConsumer(AsyncMemberClient):
         self._done(record)
 
     async def committed(self) -> dict[TopicPartition, int]:
-        """For each partition the offset where the group would go on, as it is stored.
+        """The group's committed offset for each partition.
 
         Raises:
             InvalidArgumentError: this consumer is in no group.
@@ -341,6 +351,6 @@ class AsyncConsumer(AsyncMemberClient):
         return await self._committed()
 
     def health(self) -> ConsumerHealth:
-        """Say whether this consumer reads, and why not. Asks nobody."""
+        """Report whether this consumer is reading, and if not, why. Sends no request."""
         known = self._session.health()
         return replace(self._health(), brokers=known.brokers, waiting=known.waiting)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import warnings
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
@@ -11,9 +12,9 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
 import anyio
 
 from streambus_client._aio._pool import AsyncConnectionPool
-from streambus_client._aio._tasks import Tasks, current_loop
+from streambus_client._aio._tasks import Tasks, current_loop, start_in
 from streambus_client._operations import Call, Look, Operation, Session
-from streambus_client.errors import ClientClosedError, ClientError, unpicklable
+from streambus_client.errors import ClientClosedError, ClientError, OtherProcessError, unpicklable
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable
@@ -25,22 +26,101 @@ T = TypeVar("T")
 _log = logging.getLogger("streambus_client")
 
 
+class AsyncRunner:
+    """Carries out the operations of one client.
+
+    Background tasks hold the runner, never the client. So a client that is dropped is collected.
+
+    Args:
+        name: the client's class name, for messages.
+        session: the client's session.
+        pool: the connections that operations use by default.
+
+    Attributes:
+        closed: whether the client is closed.
+        home: the event loop of the first call; None before it.
+        process: the process id of the first call; None before it.
+    """
+
+    def __init__(self, name: str, session: Session, pool: AsyncConnectionPool) -> None:
+        self.closed = False
+        self.home: object = None
+        self.process: int | None = None
+        self._name = name
+        self._session = session
+        self._pool = pool
+
+    def check_open(self) -> None:
+        """Begin with the first call; refuse those after the end, or from elsewhere."""
+        if self.closed:
+            raise ClientClosedError(f"this {self._name} is closed")
+        loop = current_loop()
+        if self.home is None:
+            self.home, self.process = loop, os.getpid()
+            if isinstance(loop, asyncio.AbstractEventLoop):  # asked twice for each record
+                self._session.clock = loop.time
+        elif self.process != os.getpid():
+            raise OtherProcessError(
+                f"this {self._name} was opened before the fork: open one in each process"
+            )
+        elif self.home is not loop:
+            raise ClientClosedError(
+                f"this {self._name} was opened in another event loop: open one in each"
+            )
+
+    async def run(self, operation: Operation[T], pool: AsyncConnectionPool | None = None) -> T:
+        """Carry out an operation in the caller's task: perform what it yields until it returns."""
+        self.check_open()
+        pool = pool or self._pool
+        reply: Any = None
+        failure: ClientError | None = None
+        while True:
+            try:
+                effect = operation.throw(failure) if failure else operation.send(reply)
+            except StopIteration as stop:
+                result: T = stop.value
+                return result
+            if self.closed:
+                raise ClientClosedError("the client was closed while this call waited")
+            reply, failure = None, None
+            if isinstance(effect, Call):
+                look = effect.look
+                try:
+                    reply = await pool.call(
+                        effect, None if look is None else partial(self._carry_out, look, pool)
+                    )
+                except ClientError as error:
+                    failure = error
+            else:
+                await anyio.sleep(effect.seconds)
+
+    async def _carry_out(self, look: Look, pool: AsyncConnectionPool) -> bool:
+        return await self.run(look(), pool)
+
+
 class AsyncClient:
     """A session, its connections, and its tasks: from ``start``, or the first call, to ``close``.
 
     Args:
-        options: of the client.
+        options: the client's options.
     """
 
     def __init__(self, options: ClientOptions) -> None:
         self._session = Session(options, anyio.current_time, _log.warning)
         self._tasks = Tasks()
         self._pool = AsyncConnectionPool(self._session, self._tasks)
-        self._home: object = None
-        self._closed = False
+        self._runner = AsyncRunner(type(self).__name__, self._session, self._pool)
+        self._check_open, self._run = self._runner.check_open, self._runner.run
+
+    @property
+    def _closed(self) -> bool:
+        return self._runner.closed
 
     def __del__(self) -> None:
-        if getattr(self, "_home", None) is not None and not self._closed:
+        """Close a client that was dropped, if its event loop still runs."""
+        runner: AsyncRunner | None = getattr(self, "_runner", None)
+        if runner is not None and not runner.closed and runner.process == os.getpid():
+            start_in(runner.home, self.close)
             warnings.warn(
                 f"an {type(self).__name__} was dropped and not closed: use it in an `async with` "
                 "block, or await close()",
@@ -55,7 +135,7 @@ class AsyncClient:
     async def start(self) -> Self:
         """Open the client in this event loop, where ``async with`` is not at hand.
 
-        The first call does it, too. ``close`` is the other end, in whatever task.
+        The first call does it, too. ``close`` may be called from another task.
 
         Raises:
             ClientClosedError: it was closed before, or belongs to another event loop.
@@ -82,10 +162,10 @@ class AsyncClient:
         await self._end()
 
     async def _leave(self, exc_type: type[BaseException] | None) -> None:
-        """What leaving the block does before everything is shut."""
+        """The work on leaving the block, before the client shuts down."""
 
     async def _end(self) -> None:
-        self._closed = True
+        self._runner.closed = True
         with anyio.CancelScope(shield=True):
             await self._shut()
             await self._tasks.end()
@@ -93,51 +173,8 @@ class AsyncClient:
     async def _shut(self) -> None:
         await self._pool.close()
 
-    def _check_open(self) -> None:
-        """Begin with the first call; refuse those after the end, or from elsewhere."""
-        if self._closed:
-            raise ClientClosedError(f"this {type(self).__name__} is closed")
-        loop = current_loop()
-        if self._home is None:
-            self._home = loop
-            if isinstance(loop, asyncio.AbstractEventLoop):  # asked twice for each record
-                self._session.clock = loop.time
-        elif self._home is not loop:
-            raise ClientClosedError(
-                f"this {type(self).__name__} was opened in another event loop: open one in each"
-            )
-
-    async def _run(self, operation: Operation[T], pool: AsyncConnectionPool | None = None) -> T:
-        """Carry out an operation in the caller's task: perform what it yields until it returns."""
-        self._check_open()
-        pool = pool or self._pool
-        reply: Any = None
-        failure: ClientError | None = None
-        while True:
-            try:
-                effect = operation.throw(failure) if failure else operation.send(reply)
-            except StopIteration as stop:
-                result: T = stop.value
-                return result
-            if self._closed:
-                raise ClientClosedError("the client was closed while this call waited")
-            reply, failure = None, None
-            if isinstance(effect, Call):
-                look = effect.look
-                try:
-                    reply = await pool.call(
-                        effect, None if look is None else partial(self._carry_out, look, pool)
-                    )
-                except ClientError as error:
-                    failure = error
-            else:
-                await anyio.sleep(effect.seconds)
-
-    async def _carry_out(self, look: Look, pool: AsyncConnectionPool) -> bool:
-        return await self._run(look(), pool)
-
     async def _share(self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
-        """Do something in a task of the client, once for all who ask: see ``Tasks.share``."""
+        """Run a job in a client task, once for all callers: see ``Tasks.share``."""
         self._check_open()
         return await self._tasks.share(key, function)
 

@@ -1,4 +1,4 @@
-"""What the async consumer does behind its public methods (``_consumer``)."""
+"""The implementation of the async consumer's public methods (``_consumer``)."""
 
 from __future__ import annotations
 
@@ -26,13 +26,15 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Sequence
 
     from streambus_client._aio._connection import AsyncConnection, Reply
+    from streambus_client._aio._tasks import Work
     from streambus_client._fetcher import FetchCall
     from streambus_client._options import ClientOptions, ConsumerOptions, Start
     from streambus_client._types import Record, RecordColumns
+    from streambus_protocol import FetchResponse
 
 
 class Flight:
-    """A fetch under way, as in the blocking shell."""
+    """A fetch in flight, as in the blocking shell."""
 
     __slots__ = ("arrival", "call", "connection", "looks", "reply")
 
@@ -55,9 +57,9 @@ class AsyncFetchingClient(AsyncClient):
     """Sends fetches within the caller's calls; answers come in beside them.
 
     Args:
-        client_options: of the client.
-        options: of the consumer.
-        topics: to subscribe to, if there are any yet.
+        client_options: the options that all clients have.
+        options: the consumer's options.
+        topics: the initial subscription, if any.
     """
 
     def __init__(
@@ -72,6 +74,7 @@ class AsyncFetchingClient(AsyncClient):
         self._core = ConsumerCore(self._session, options)
         self._fetch_pool = AsyncConnectionPool(self._session, self._tasks)
         self._flights: dict[int, Flight] = {}
+        self._connecting: dict[int, Work] = {}  # for a first request, by broker
         self._arrived = Signal()
         if topics is not None:
             self._core.subscribe(topics)
@@ -114,8 +117,28 @@ class AsyncFetchingClient(AsyncClient):
         fetcher = self._core.fetcher
         if fetcher.has_records() or await self._wait(timeout):
             await self._ask_ahead()
-            return fetcher.take_records(records_max)  # no await behind it: it could be cancelled
+            fetcher.undo.clear()
+            try:
+                return fetcher.take_records(records_max)  # no await behind it: it may be cancelled
+            except BaseException as error:
+                self._taking_failed(error)
+                raise
         return []
+
+    def _take_in(self, call: FetchCall, answer: FetchResponse, now: float) -> None:
+        fetcher = self._core.fetcher
+        try:
+            fetcher.answered(call, answer, now)
+        except BaseException as error:
+            fetcher.undo.clear()  # records handed out earlier have reached the caller
+            self._taking_failed(error)
+            raise
+
+    def _taking_failed(self, error: BaseException) -> None:
+        """Begin again where the caller is, if a signal handler's exception came amid taking."""
+        if not isinstance(error, ClientError):
+            self._flights.clear()
+            self._core.fetcher.recover()
 
     def _batches(self, timeout: float | None) -> AsyncIterator[RecordColumns]:
         return _Batches(self, timeout)
@@ -128,7 +151,11 @@ class AsyncFetchingClient(AsyncClient):
         fetcher = self._core.fetcher
         while True:
             self._check_open()
-            record = fetcher.take_one()
+            try:
+                record = fetcher.take_one()
+            except BaseException as error:
+                self._taking_failed(error)
+                raise
             if record is not None:
                 return record
             await self._wait(self._session.options.request_timeout_s)
@@ -145,14 +172,19 @@ class AsyncFetchingClient(AsyncClient):
                     continue
                 return None
             await self._ask_ahead()
-            columns = fetcher.take_columns()
+            fetcher.undo.clear()
+            try:
+                columns = fetcher.take_columns()
+            except BaseException as error:
+                self._taking_failed(error)
+                raise
             if columns is not None:
                 return columns
 
     # --- Waiting ----------------------------------------------------------------------------------
 
     async def _ask_ahead(self) -> None:
-        """Have the next records come while the caller works on these."""
+        """Prefetch the next records while the caller processes these."""
         if self._options.prefetch_bytes_max:
             await self._send_due()
 
@@ -165,7 +197,7 @@ class AsyncFetchingClient(AsyncClient):
             fetcher.raise_failure()
             await self._settle(deadline)
             fetcher.raise_failure()
-            # What has come already, or is given up, leaves its broker free to be asked.
+            # A fetch that is answered or abandoned frees its broker for the next one.
             await self._look_after_overdue()
             self._collect()
             await self._send_due()
@@ -220,14 +252,20 @@ class AsyncFetchingClient(AsyncClient):
             await self._settle(self._deadline())
 
     async def _send_due(self) -> None:
-        """Send every request that should be under way."""
-        calls = self._core.fetcher.plan(self._session.clock())
+        """Send every request that should be in flight."""
+        known = self._flights.keys() | {
+            node for node, work in self._connecting.items() if self._tasks.runs(work)
+        }
+        self._interrupted(self._core.fetcher.lost(known))
+        calls: list[FetchCall] = []
         try:
+            self._core.fetcher.plan(self._session.clock(), calls)
             while calls:
                 address = self._session.cluster.brokers.get(calls[-1].node_id)
                 connection = None if address is None else self._fetch_pool.ready(address)
                 if connection is None:
-                    self._tasks.start(self._connect_and_send, calls[-1])
+                    work = self._tasks.start(self._connect_and_send, calls[-1])
+                    self._connecting[calls[-1].node_id] = work
                 else:
                     await self._fetch(calls[-1], connection)
                 calls.pop()
@@ -236,7 +274,7 @@ class AsyncFetchingClient(AsyncClient):
             raise
 
     def _interrupted(self, calls: Iterable[FetchCall]) -> None:
-        """These are not under way, though they were planned: they are asked again."""
+        """Reschedule fetches that were planned but never sent."""
         for call in calls:
             error = ConnectionLostError(f"broker {call.node_id}", "interrupted")
             self._core.fetcher.failed(call, error, self._session.clock())
@@ -271,11 +309,11 @@ class AsyncFetchingClient(AsyncClient):
         now = session.clock()
         arrival = Arrival(connection.core, now, fetcher.patience_s(call.node_id))
         self._flights[call.node_id] = Flight(
-            call, connection, reply, now + fetcher.overdue_s(), arrival
+            call, connection, reply, now + fetcher.overdue_s, arrival
         )
 
     async def _look_after_overdue(self) -> None:
-        """Give up what is overdue where another broker is to be asked by now."""
+        """Abandon overdue fetches whose partitions have moved to another broker."""
         now, fetcher = self._session.clock(), self._core.fetcher
         overdue = [
             each for each in self._flights.values()
@@ -306,8 +344,11 @@ class AsyncFetchingClient(AsyncClient):
                 answer = flight.reply.message()
             except ClientError as error:
                 self._core.fetcher.failed(flight.call, error, now)
+            except BaseException:  # out of a signal handler
+                self._interrupted((flight.call,))
+                raise
             else:
-                self._core.fetcher.answered(flight.call, answer, now)
+                self._take_in(flight.call, answer, now)
 
 
 class _Batches:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from streambus_client._arguments import timeout_of
+from streambus_client._arguments import check_function, timeout_of
 from streambus_client._outcome import Submitted, ranges_of
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class AsyncSendFuture(Submitted):
-    """What will become of one submitted record. Made by ``AsyncProducer.submit``; awaitable.
+    """The outcome of one submitted record. Made by ``AsyncProducer.submit``; awaitable.
 
     Every future ends: with the record's place, or with the error that kept it from being written.
     """
@@ -35,7 +35,7 @@ class AsyncSendFuture(Submitted):
             timeout: seconds; None waits until it ends, which the delivery deadline bounds.
 
         Raises:
-            TimeoutError: it has not ended in time; it goes on.
+            TimeoutError: it has not ended in time; its delivery continues.
             ClientError: why the record was not acknowledged.
         """
         error = await self.exception(timeout)
@@ -60,7 +60,11 @@ class AsyncSendFuture(Submitted):
         """Call ``callback`` with this future when it ends; at once if it has ended.
 
         A callback must neither block nor raise.
+
+        Raises:
+            InvalidArgumentError: the callback is not a plain function.
         """
+        check_function("callback", callback)
 
         def call() -> None:
             callback(self)
@@ -70,7 +74,7 @@ class AsyncSendFuture(Submitted):
 
 
 class AsyncSendManyFuture:
-    """What will become of columns that were submitted together; awaitable."""
+    """The outcome of columns that were submitted together; awaitable."""
 
     __slots__ = ("_done", "_parts")
 
@@ -92,7 +96,7 @@ class AsyncSendManyFuture:
             timeout: seconds, for all together; None waits until they end.
 
         Raises:
-            TimeoutError: not all have ended in time; they go on.
+            TimeoutError: not all have ended in time; their delivery continues.
             ClientError: why the first failed batch was not acknowledged; others may have been.
         """
         error = await self.exception(timeout)

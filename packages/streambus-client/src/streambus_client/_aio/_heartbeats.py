@@ -1,16 +1,18 @@
 """The async consumer as a member of a group: two tasks beside the program's own.
 
-One sends heartbeats, so that a slow program is not taken for a dead one; the other commits each
-second what is done. All decisions are those of the blocking shell (``_grouping``). Callbacks run in
-the program's task, within its calls.
+One sends heartbeats, so that a slow program is not taken for a dead one. The other commits the
+finished records each second. All decisions are those of the blocking shell (``_grouping``).
+Callbacks run in the program's task, within its calls.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import inspect
 import logging
 import math
+import weakref
 from collections import deque
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -18,13 +20,13 @@ import anyio
 
 from streambus_client._aio._signal import Signal
 from streambus_client._grouping import GroupCore
-from streambus_client._workers import Workers, dead_letter_headers
+from streambus_client._workers import Workers, busy_running, check_start
 from streambus_client.errors import ClientClosedError, ClientError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from streambus_client._aio._fetching import AsyncFetchingClient
+    from streambus_client._aio._member import AsyncMemberClient
     from streambus_client._group_options import GroupOptions, OnPartitions, Order, Retry
     from streambus_client._types import Record, TopicPartition
     from streambus_client._workers import Task
@@ -32,29 +34,34 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 COMMIT_S = 1.0
+_ALONE_S_MAX, _TURN_S = 0.1, 0.001
+"""A program that awaits nothing else sleeps this often, and this long: heartbeats need the loop."""
 _AFTER_BUG_S = 0.5
 _log = logging.getLogger("streambus_client")
 LOOK_S = 0.1
 """How often a program that waits for records looks whether its partitions are still the same."""
 WORK_LOOK_S = 0.02
-"""The same where workers wait for what is to be tried again."""
+"""The check interval while workers wait for a retry."""
 
 
 class AsyncHeartbeats:
-    """See the module.
+    """Sends a member's heartbeats and periodic commits.
 
     Args:
         client: the consumer.
-        options: of the member.
+        options: the member's options.
 
     Attributes:
-        group: what the tasks share with the program.
+        group: the state that the tasks share with the program.
     """
 
-    def __init__(self, client: AsyncFetchingClient, options: GroupOptions) -> None:
+    def __init__(self, client: AsyncMemberClient, options: GroupOptions) -> None:
         random = client._session.options.random
         self.group = GroupCore(client._core, options, lambda: f"{random.getrandbits(64):016x}")
-        self._client = client
+        self._client: AsyncMemberClient = weakref.proxy(client)  # the tasks must not keep it alive
+        self._run, self._session = client._run, client._session
+        self._running: set[int] = set()  # the ids of the tasks of `work`
+        self._turn_at = 0.0
         self._changed = Signal()
         self._started = self._ending = self._stopped = False
 
@@ -62,16 +69,21 @@ class AsyncHeartbeats:
 
     def start(self) -> None:
         """Join the group, if that has not begun."""
-        if not self._started and self.group.membership.topics:
+        if self.group.membership.topics and not self._ending:
             self._started = True
-            self._client._tasks.start(self._repeat, self._beat)
-            self._client._tasks.start(self._repeat, self._commit)
+            for step in (self._beat, self._commit):
+                self._client._tasks.keep(step, self._repeat, step)
 
     async def part(self) -> None:
-        """Commit what is done, and leave the group."""
+        """Commit the finished records, and leave the group."""
+        if self._running:
+            self.stop()
+            with anyio.move_on_after(self._session.options.request_timeout_s):
+                while self._running:
+                    await self._changed.wait()
         if self._started and not self._ending:
             self._ending = True
-            await self._client._run(self.group.part())
+            await self._run(self.group.part())
 
     async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
         while not self._ending:
@@ -84,19 +96,19 @@ class AsyncHeartbeats:
                 await anyio.sleep(_AFTER_BUG_S)
 
     async def _beat(self) -> None:
-        pause_s = await self._client._run(self.group.beat())
+        pause_s = await self._run(self.group.beat())
         self._changed.notify()
         if pause_s:
             await anyio.sleep(pause_s)
 
     async def _commit(self) -> None:
         await anyio.sleep(COMMIT_S)
-        await self._client._run(self.group.commit_done())
+        await self._run(self.group.commit_done())
 
     # --- Records ----------------------------------------------------------------------------------
 
     async def next(self, take: Callable[[float], T | None], timeout: float | None) -> T | None:
-        """Have what was in hand done, and wait for more; None when the time is over.
+        """Finish the records in hand, and wait for more; None on timeout.
 
         Nothing is awaited after something was taken: a cancelled call loses no record.
         """
@@ -105,20 +117,25 @@ class AsyncHeartbeats:
         deadline = math.inf if timeout is None else clock() + timeout
         group.asks(clock())
         self.start()
+        await self._give_turn()
+        looked = False  # even without time, requests leave and answers are taken in
         while True:
+            client._check_open()
             await self._follow()
             group.begin_known()
             if client._options.prefetch_bytes_max and client._core.fetcher.readers:
                 await client._send_due()
+            client._core.fetcher.undo.clear()
             taken = take(clock())
             if taken:
                 group.delivers = False
                 return taken
-            left_s = min(deadline - clock(), LOOK_S)
-            if left_s <= 0:
+            left_s = min(max(deadline - clock(), 0.0), LOOK_S)
+            if looked and not left_s:
                 client._core.fetcher.raise_failure()
                 await anyio.lowlevel.checkpoint()
                 return None
+            looked = True
             if client._core.fetcher.readers and group.membership.may_read(clock()):
                 await client._wait(left_s)
             elif not group.has_news():
@@ -126,9 +143,8 @@ class AsyncHeartbeats:
 
     async def each(self) -> Record:
         """The next record."""
-        group = self.group
-        if not group.has_news():  # the usual case: no wait, no lock, no other task
-            now = self._client._session.clock()
+        group, now = self.group, self._session.clock()
+        if now < self._turn_at and not group.has_news():  # the usual case: nothing is awaited
             group.asks(now)
             record = group.take_one(now)
             group.delivers = False
@@ -139,6 +155,13 @@ class AsyncHeartbeats:
             if record is not None:
                 return record
 
+    async def _give_turn(self) -> None:
+        """Let the event loop run, now and then."""
+        now = self._session.clock()
+        if now >= self._turn_at:
+            self._turn_at = now + _ALONE_S_MAX
+            await anyio.sleep(_TURN_S)
+
     async def _follow(self) -> None:
         """Take up and give back partitions, and tell the program."""
         group = self.group
@@ -146,15 +169,24 @@ class AsyncHeartbeats:
             group.raise_failure()
             group.follow()
             await _tell(group.options.on_revoked, group.revoked)
-            await self._client._run(group.give_back())
-            await self._client._run(group.check_begun())
+            await self._run(group.give_back())
+            await self._run(group.check_begun())
             await _tell(group.options.on_assigned, group.assigned)
 
     # --- Workers ----------------------------------------------------------------------------------
 
     def stop(self) -> None:
-        """Have ``work`` return once the records in hand are finished."""
+        """Make ``work`` return once the records in hand are finished."""
         self._stopped = True
+
+    def check_not_running(self) -> None:
+        """Refuse to hand out records beside ``work``."""
+        if self._running:
+            raise busy_running()
+
+    def runs_here(self) -> bool:
+        """Whether the calling task is a worker, or the task that called ``work``."""
+        return bool(self._running) and anyio.get_current_task().id in self._running
 
     async def work(
         self,
@@ -164,50 +196,54 @@ class AsyncHeartbeats:
         retry: Retry | None,
         dead_letters: str | None,
     ) -> None:
-        """Have tasks handle the records, until ``stop`` or a failure."""
+        """Handle the records in tasks, until ``stop`` or a failure."""
         group, workers = self.group, Workers(count, order, retry)
-        self._stopped = False
+        check_start(group.membership.topics, dead_letters, running=bool(self._running))
         group.work(parallel=True)
         try:
+            self._running.add(anyio.get_current_task().id)
             async with contextlib.AsyncExitStack() as stack:
                 bury = None
                 if dead_letters is not None:
                     bury = await self._undertaker(stack, dead_letters)
-                crew = _Crew(group, workers, handle, bury, self._client._session.clock)
+                crew = _Crew(group, workers, handle, bury, self._session.clock)
                 async with anyio.create_task_group() as tasks:
                     for _ in range(count):
-                        tasks.start_soon(crew.work)
+                        tasks.start_soon(self._worker, crew)
                     try:
                         while crew.failure is None and not self._stopped:
                             taken = await self.next(
                                 lambda now: group.take_for_workers(workers.room, now), WORK_LOOK_S
                             )
                             crew.put([*workers.add(taken or ()), *workers.due(crew.clock())])
+                    except Exception as error:  # noqa: BLE001 - raised below, not in an exception group
+                        crew.failure = crew.failure or error
                     finally:
                         crew.end()
         finally:
+            self._stopped = False
+            self._running.clear()
+            self._changed.notify()
             group.work(parallel=False)
         if crew.failure is not None:
             raise crew.failure
+
+    async def _worker(self, crew: _Crew) -> None:
+        self._running.add(anyio.get_current_task().id)
+        await crew.work(self._give_turn)
 
     async def _undertaker(
         self, stack: contextlib.AsyncExitStack, topic: str
     ) -> Callable[[Task, BaseException], Awaitable[Any]]:
         """Make the function that stores records that were given up."""
-        from streambus_client._aio._producer import AsyncProducer
+        from streambus_client._aio._transactions import AsyncDeadLetters
 
-        addresses = [str(address) for address in self._client._session.options.addresses]
-        producer = await stack.enter_async_context(AsyncProducer(addresses, acks="all"))
-
-        async def bury(task: Task, error: BaseException) -> None:
-            headers = dead_letter_headers(task, error)
-            await producer.send(topic, task.record.value, key=task.record.key, headers=headers)
-
-        return bury
+        letters = AsyncDeadLetters(self._client, self.group, topic)
+        return (await stack.enter_async_context(letters)).bury
 
 
 class _Crew:
-    """The tasks of one ``run``, and what is ready for them."""
+    """The tasks of one ``run``, and the records that are ready for them."""
 
     def __init__(
         self,
@@ -238,7 +274,7 @@ class _Crew:
         self._ending = True
         self._more.notify()
 
-    async def work(self) -> None:
+    async def work(self, give_turn: Callable[[], Awaitable[None]]) -> None:
         """One worker."""
         membership = self._group.membership
         while not self._ending:
@@ -258,13 +294,14 @@ class _Crew:
             following = self._workers.finished(task)
             if following is not None:
                 self.put([following])
+            await give_turn()
 
     async def _try(self, task: Task) -> bool:
         """Whether a record is done with."""
         try:
             result = self._handle(task.record)
             if inspect.isawaitable(result):
-                await result
+                await _uncancelled(result)
         except Exception as error:  # noqa: BLE001 - raised by `work`, or tried again
             if self._workers.failed(task, self.clock()):
                 return False
@@ -281,6 +318,17 @@ class _Crew:
                 return True
         self.failure = self.failure or error
         return False
+
+
+async def _uncancelled(handling: Awaitable[object]) -> None:
+    """Await a handler. If it awaits a task that was cancelled, that is the handler's failure."""
+    try:
+        await handling
+    except asyncio.CancelledError as error:
+        worker = asyncio.current_task()
+        if worker is None or worker.cancelling():
+            raise
+        raise RuntimeError("the handler awaited something that was cancelled") from error
 
 
 async def _tell(call: OnPartitions | None, untold: list[TopicPartition]) -> None:

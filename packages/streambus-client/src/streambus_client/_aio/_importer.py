@@ -22,17 +22,18 @@ class AsyncImporter(AsyncClient):
 
     For the tasks of one event loop. Use it in an ``async with`` block, or ``await close()`` it.
 
-    A topic that is imported has the setting ``importing``; nobody else can write to it until that
-    is taken back. The log's end is the checkpoint: an importer that was killed asks ``position``,
-    and goes on there. Every call is tried again until ``request_timeout_ms`` is over.
+    A topic that is imported has the setting ``importing``. Producers cannot write to it until that
+    setting is removed. The log's end is the checkpoint: an importer that was killed asks
+    ``position``, and continues there. Every call is tried again until ``request_timeout_ms`` is
+    over.
 
     Args:
         brokers: ``"host:port,host:port"``, or a sequence of such strings; any of the cluster.
-        request_timeout_ms: for one call, retries included.
+        request_timeout_ms: the time limit of one call, retries included.
         client_id: how the brokers' logs name this client.
-        random: the dice of jitter; give a seeded one to repeat a run.
-        security: for an encrypted cluster, such as ``Security.from_profile()``; None speaks without
-            TLS.
+        random: the source of jitter; pass a seeded one to repeat a run.
+        security: for an encrypted cluster, such as ``Security.from_profile()``; None connects
+            without TLS.
 
     Raises:
         InvalidArgumentError: a value cannot be used. Nothing is connected before the first call.
@@ -51,21 +52,17 @@ class AsyncImporter(AsyncClient):
             ClientOptions.make(
                 brokers,
                 client_id=client_id,
-                connect_timeout_ms=10_000,
                 request_timeout_ms=request_timeout_ms,
-                retry_backoff_ms=50,
-                retry_backoff_ms_max=1_000,
-                metadata_age_ms_max=300_000,
                 random=random,
                 security=security,
             )
         )
 
     async def position(self, partition: TopicPartition) -> ImportPosition:
-        """Tell how far the import of a partition is, from its log.
+        """Read the position of a partition's import from its log.
 
         Raises:
-            TopicNotFoundError, PartitionNotFoundError: as they say.
+            TopicNotFoundError, PartitionNotFoundError: the topic or the partition does not exist.
             NotAllowedError: the caller may not operate the cluster.
             BrokerUnreachableError: no broker answered in time.
         """
@@ -81,27 +78,30 @@ class AsyncImporter(AsyncClient):
         log_start: int = -1,
         source_epoch: int = -1,
         topic_id: bytes = b"",
+        verbatim: bool = False,
     ) -> ImportPosition:
         """Append batches that have their offsets; they are committed when this returns.
 
-        A call that was cut off may be repeated as it is: the log knows what it has. Offsets that no
-        batch covers stay without a record.
+        An interrupted call may be repeated unchanged: the log skips batches that it has. Offsets
+        that no batch covers stay without a record.
 
         Args:
-            partition: where; its log must end at ``start``.
+            partition: the target partition; its log must end at ``start``.
             batches: one behind the other, each from ``streambus_protocol.detach_batch``, or for
                 Kafka's from ``streambus_protocol.kafka.detach_record_batch``; 15 MiB at most.
-            start: where the import goes on, as ``position`` or the last call told.
+            start: the position at which to continue, from ``position`` or the last call.
             end: where the log ends afterwards: behind the last batch, or later if the source has no
                 records there.
             log_start: drop records before this offset, as the source has done; -1 drops none.
             source_epoch: leader epoch of the source before ``end``; -1 for none.
-            topic_id: of the topic as the import found it; empty for any of this name.
+            topic_id: the topic's id when the import began; empty accepts any topic of this name.
+            verbatim: the batches come from a backup, and keep their producers, transactions and
+                leader epochs; only in a cluster that is restored.
 
         Raises:
             ImportConflictError: the log ends elsewhere or holds other records, or the topic was
-                created anew. Nothing was appended.
-            TopicNotFoundError, PartitionNotFoundError: as they say.
+                re-created. Nothing was appended.
+            TopicNotFoundError, PartitionNotFoundError: the topic or the partition does not exist.
             NotAllowedError: the caller may not operate the cluster.
             BrokerError: the topic is not importing, or a batch cannot be imported.
             BrokerUnreachableError: no broker answered in time.
@@ -116,6 +116,7 @@ class AsyncImporter(AsyncClient):
                 log_start,
                 source_epoch,
                 topic_id,
+                verbatim,
                 self._deadline(),
             )
         )
@@ -126,13 +127,13 @@ class AsyncImporter(AsyncClient):
         """Read batches as they lie in the log, to compare or to copy them.
 
         Args:
-            partition: of any topic.
+            partition: the partition to read, of any topic.
             offset: where to begin.
             bytes_max: stop before a batch that would exceed it; the first one always comes.
 
         Raises:
             OffsetOutOfRangeError: the log begins behind ``offset``, or ends before it.
-            TopicNotFoundError, PartitionNotFoundError: as they say.
+            TopicNotFoundError, PartitionNotFoundError: the topic or the partition does not exist.
             NotAllowedError: the caller may not read the topic.
             BrokerUnreachableError: no broker answered in time.
         """

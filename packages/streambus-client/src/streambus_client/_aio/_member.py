@@ -1,10 +1,11 @@
-"""What the async consumer does where it is a member of a group.
+"""The async consumer's behaviour as a member of a group.
 
 Without a group everything is the fetching client's, unchanged.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -16,7 +17,7 @@ from streambus_client._consuming import names_of
 from streambus_client._group_admin import committed_offsets
 from streambus_client._grouping import lone_health
 from streambus_client._types import TopicPartition
-from streambus_client.errors import InvalidArgumentError
+from streambus_client.errors import ClientClosedError, InvalidArgumentError, OtherProcessError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -27,13 +28,13 @@ if TYPE_CHECKING:
 
 
 class AsyncMemberClient(AsyncFetchingClient):
-    """See the module.
+    """Adds group membership to the fetching client.
 
     Args:
-        client_options: of the client.
-        options: of the consumer.
-        topics: to read, if that is known yet.
-        group_options: of the member; None for a consumer of its own.
+        client_options: the options that all clients have.
+        options: the consumer's options.
+        topics: the initial subscription, if any.
+        group_options: the member's group options; None for a consumer without a group.
     """
 
     def __init__(
@@ -45,19 +46,28 @@ class AsyncMemberClient(AsyncFetchingClient):
     ) -> None:
         super().__init__(client_options, options, None)
         self._member = None if group_options is None else AsyncHeartbeats(self, group_options)
+        self._closes_after_run = False
         if topics is not None:
             self._subscribe(topics)
 
     async def _leave(self, exc_type: type[BaseException] | None) -> None:  # noqa: ARG002 - either way
-        """Commit what is done, and leave the group; also after an error."""
+        """Commit the done records, and leave the group; also after an error."""
         if self._member is not None and not self._closed:
-            with anyio.CancelScope(shield=True):
+            with anyio.CancelScope(shield=True), suppress(ClientClosedError, OtherProcessError):
                 await self._member.part()
 
     async def close(self) -> None:
-        """Commit what is done, leave the group, and close the connections; any number of times."""
-        await self._leave(None)
-        await super().close()
+        """Commit the done records, leave the group, and close the connections. Idempotent.
+
+        During ``run`` the workers first finish the records in hand; then ``run`` returns. Another
+        task waits for that, for the request timeout at most. A call from a record's handler returns
+        at once, and ``run`` closes the consumer.
+        """
+        if self._member is not None and self._member.runs_here():
+            self._closes_after_run = True
+            self._member.stop()
+        else:
+            await self.__aexit__(None, None, None)
 
     # --- What to read -----------------------------------------------------------------------------
 
@@ -85,6 +95,7 @@ class AsyncMemberClient(AsyncFetchingClient):
         if self._member is None:
             return await super()._poll(records_max, timeout)
         self._check_open()
+        self._member.check_not_running()
         take = partial(self._member.group.take, records_max)
         return await self._member.next(take, timeout) or []
 
@@ -92,12 +103,14 @@ class AsyncMemberClient(AsyncFetchingClient):
         if self._member is None:
             return await super().__anext__()
         self._check_open()
+        self._member.check_not_running()
         return await self._member.each()
 
     async def _next_columns(self, timeout: float | None) -> RecordColumns | None:
         if self._member is None:
             return await super()._next_columns(timeout)
         self._check_open()
+        self._member.check_not_running()
         return await self._member.next(self._member.group.take_columns, timeout)
 
     # --- The group --------------------------------------------------------------------------------
@@ -116,7 +129,11 @@ class AsyncMemberClient(AsyncFetchingClient):
         retry: Retry | None,
         dead_letters: str | None,
     ) -> None:
-        await self._of_group().work(handle, count, order, retry, dead_letters)
+        try:
+            await self._of_group().work(handle, count, order, retry, dead_letters)
+        finally:
+            if self._closes_after_run:
+                await self.close()
 
     def _stop(self) -> None:
         if self._member is not None:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 
 from streambus_client._aio._connection import AsyncConnection
+from streambus_client._connection import LOGIN_S
 from streambus_client._operations import OVERDUE_S
 from streambus_client.errors import ConnectionLostError, RequestTimedOutError
 
@@ -24,8 +25,8 @@ class AsyncConnectionPool:
     """Opens connections when they are first needed, and again when they were lost.
 
     Args:
-        session: of the client.
-        tasks: of the client: they open and read the connections.
+        session: the client's session.
+        tasks: the client's tasks, which open and read the connections.
     """
 
     def __init__(self, session: Session, tasks: Tasks) -> None:
@@ -42,10 +43,10 @@ class AsyncConnectionPool:
     async def connect(self, address: Address, timeout_s: float) -> AsyncConnection:
         """Give the open connection to an address.
 
-        Whoever is cancelled here leaves the opening under way, for the next who wants it.
+        If the caller is cancelled, the connection attempt continues for the next caller.
 
         Args:
-            address: of a broker.
+            address: the broker's address.
             timeout_s: seconds for connecting, at most the client's connect timeout.
 
         Raises:
@@ -55,7 +56,8 @@ class AsyncConnectionPool:
         if connection is not None:
             return connection
         timeout_s = min(timeout_s, self._session.options.connect_timeout_s)
-        with anyio.move_on_after(timeout_s):
+        may_log_in_s = 0.0 if self._session.options.login is None else LOGIN_S
+        with anyio.move_on_after(timeout_s + may_log_in_s):
             return await self._tasks.share((self, address), partial(self._open, address, timeout_s))
         raise ConnectionLostError(str(address), "connecting took too long")
 
@@ -72,10 +74,10 @@ class AsyncConnectionPool:
         except ConnectionLostError as error:
             session.circuits.failed(address, error.reason, session.clock())
             raise
-        self._connections[address] = connection
         self._tasks.start(connection.read)
         if connection.session_s < math.inf:
             self._tasks.start(connection.keep_session)
+        self._connections[address] = connection
         return connection
 
     async def call(self, call: Call, gives_up: Callable[[], Awaitable[bool]] | None = None) -> Any:

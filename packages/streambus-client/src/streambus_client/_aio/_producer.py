@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_client._aio._sending import AsyncSendingClient
-from streambus_client._arguments import headers_of, timeout_of
+from streambus_client._arguments import timeout_of
 from streambus_client._options import (
     Acks,
     ClientOptions,
@@ -35,41 +35,43 @@ class AsyncProducer(AsyncSendingClient):
     if one task makes them.
 
     Use it in an ``async with`` block, or ``await close()`` at the end, in whatever task: both
-    flush. If the block is left by cancellation, Ctrl-C or ``SystemExit``, what is not yet
-    acknowledged is abandoned, and its futures say so.
+    flush. If the block is left by cancellation or Ctrl-C, unacknowledged records are abandoned:
+    their futures fail, and the log counts them. ``sys.exit`` flushes for 10 seconds first.
 
-    With ``acks="all"`` the producer is idempotent: what it sends again after a lost connection or a
-    new leader is written once, in order. Without, a retry may write twice; ``retries_max=0`` rules
-    that out, at the price of failures that the caller has to judge.
+    With ``acks="all"`` the producer is idempotent: a batch that it retries after a lost connection
+    or a new leader is written once, in order. Without, a retry may write twice; ``retries_max=0``
+    rules that out, at the price of failures that the caller has to judge.
 
     Args:
-        brokers: ``"host:port,host:port"``, or a sequence of such strings; any of the cluster.
+        brokers: bootstrap servers: ``"host:port,host:port"``, or a sequence of such strings.
         acks: when a send is answered. 1: written by the leader, not yet synced to disk. "all":
             durable on the in-sync replicas. 0: not answered at all; offsets are -1 and losses go
             unnoticed.
-        compression: of batches: "none", "gzip", "snappy", "lz4" or "zstd".
+        compression: the codec for batches: "none", "gzip", "snappy", "lz4" or "zstd".
         partitioner: "xxhash", "murmur2" (agrees with Java Kafka), "crc32" (agrees with
             librdkafka), "round_robin", "sticky", or a function (topic, key, partition count) to a
             partition.
         linger_ms: how long a submitted record waits for others to fill its batch.
         batch_bytes_max: a batch of submitted records does not grow beyond this.
-        buffer_bytes_max: submitted and not acknowledged; beyond it ``submit`` waits.
-        delivery_timeout_ms: from the call to the failure of a record, retries included.
+        buffer_bytes_max: the limit on submitted, unacknowledged bytes; beyond it ``submit`` waits.
+        delivery_timeout_ms: the time from the call until a record fails, retries included.
         retries_max: attempts after the first; None: until the delivery deadline.
         idempotent: whether batches are numbered, so that a retry neither doubles nor reorders;
             None: with ``acks="all"``, which it needs.
-        request_timeout_ms: for one request; also how long brokers may wait for replicas.
-        connect_timeout_ms: for one connection.
+        request_timeout_ms: the time limit for one request; also how long brokers may wait for
+            replicas.
+        connect_timeout_ms: the time limit for opening one connection.
         retry_backoff_ms: the first pause between attempts; it doubles.
-        retry_backoff_ms_max: the longest.
+        retry_backoff_ms_max: the longest pause between attempts.
         metadata_age_ms_max: leaders are asked for again after this, at the latest.
         client_id: how the brokers' logs name this client.
-        tracing: OpenTelemetry: a span around each ``send``, its context in the frame for the
-            broker and in the header ``traceparent`` for readers; ``submit`` carries the context of
-            the caller's span in the header. Needs ``streambus-client[tracing]``.
-        random: the dice of jitter and of sticky partitions; give a seeded one to repeat a run.
-        security: for an encrypted cluster, such as ``Security.from_profile()``; None speaks without
-            TLS.
+        tracing: enable OpenTelemetry. Each ``send`` gets a span, whose context goes to the broker
+            in the frame and to consumers in the header ``traceparent``. ``submit`` puts the context
+            of the caller's span into that header. Needs ``streambus-client[tracing]``.
+        random: the source of randomness for jitter and sticky partitions; give a seeded one to
+            repeat a run.
+        security: for an encrypted cluster, such as ``Security.from_profile()``; None connects
+            without TLS.
         now_ms: the wall clock of default timestamps, milliseconds since 1970-01-01 UTC.
 
     Raises:
@@ -81,7 +83,7 @@ class AsyncProducer(AsyncSendingClient):
         brokers: str | Sequence[str],
         *,
         acks: Acks = "all",
-        compression: Compression = "none",
+        compression: Compression | None = "none",
         partitioner: PartitionerChoice = "xxhash",
         linger_ms: float = 5,
         batch_bytes_max: int = 512 * 1024,
@@ -122,9 +124,9 @@ class AsyncProducer(AsyncSendingClient):
                 delivery_timeout_ms=delivery_timeout_ms,
                 retries_max=retries_max,
                 idempotent=idempotent,
+                tracing=tracing,
+                now_ms=now_ms,
             ),
-            tracing,
-            now_ms,
         )
 
     # --- One record -------------------------------------------------------------------------------
@@ -142,7 +144,7 @@ class AsyncProducer(AsyncSendingClient):
         """Send one record and wait for its acknowledgement.
 
         Args:
-            topic: must exist.
+            topic: the topic to write to; it must exist.
             value: None is a record without a value, which differs from an empty one.
             key: decides the partition; None leaves it to the partitioner.
             partition: overrules the partitioner.
@@ -150,11 +152,12 @@ class AsyncProducer(AsyncSendingClient):
             timestamp_ms: milliseconds since 1970-01-01 UTC; now by default.
 
         Returns:
-            Where it is. With ``acks=0`` the offset is -1.
+            The record's partition and offset. With ``acks=0`` the offset is -1.
 
         Raises:
             InvalidArgumentError: value, key, headers or timestamp are of a wrong type.
-            TopicNotFoundError, PartitionNotFoundError, RecordTooLargeError: as they say.
+            TopicNotFoundError, PartitionNotFoundError, RecordTooLargeError: the topic or the
+                partition does not exist, or the record exceeds a size limit.
             ClientError: it was not acknowledged before the delivery deadline, or the broker
                 refused it. After ``ConnectionLostError`` and ``RequestTimedOutError`` it may be
                 written nevertheless, but never twice by an idempotent producer.
@@ -190,8 +193,7 @@ class AsyncProducer(AsyncSendingClient):
         if partition is None and timestamp_ms is None and type(topic) is str:
             burst = self._core.bursts.get(topic)
             if burst is not None:
-                flat = headers_of(headers) if headers else None
-                future: AsyncSendFuture | None = burst.add(value, key, flat)
+                future: AsyncSendFuture | None = burst.add(value, key, headers)
                 if future is not None:
                     return future
         return await self._submit(topic, value, key, partition, headers, timestamp_ms)
@@ -208,11 +210,12 @@ class AsyncProducer(AsyncSendingClient):
         """Hand whole columns to the background.
 
         Args:
-            topic: must exist.
+            topic: the topic to write to; it must exist.
             values: one for each record.
-            keys: as many, or None for no keys; then whole batches go to one partition each.
+            keys: one for each value, or None for no keys; then whole batches go to one partition
+                each.
             partition: overrules the partitioner for all of them.
-            timestamp_ms: of all of them; now by default.
+            timestamp_ms: the timestamp of all the records; now by default.
 
         Returns:
             A future of the places of all records.
@@ -230,10 +233,10 @@ class AsyncProducer(AsyncSendingClient):
         records once it is committed; a program that dies leaves none.
 
         Args:
-            consumer: a member of a group. What it hands out within the block is committed together
-                with the records, and comes again if the transaction is aborted. So each record
-                counts once. Failures that reading again can mend are not raised then: the next
-                block gets the same records.
+            consumer: a member of a group. The records that it hands out within the block are
+                committed with the transaction, and delivered again if the transaction is aborted.
+                So each record counts once. Failures that reading again can fix are not raised then:
+                the next block gets the same records.
 
         Raises:
             InvalidArgumentError: the consumer is in no group.
@@ -245,13 +248,13 @@ class AsyncProducer(AsyncSendingClient):
         return self._transaction(consumer)
 
     async def flush(self, timeout: float | None = None) -> None:
-        """Send what was submitted before this call, and wait until all of it has ended.
+        """Send all records submitted so far; wait until each is acknowledged or has failed.
 
         Args:
             timeout: seconds; None waits as long as the delivery deadlines do.
 
         Raises:
-            TimeoutError: not all has ended in time; it goes on.
+            TimeoutError: some records are still pending; sending continues.
             ClientError: a submitted record failed, and no future of its batch was asked about it;
                 raised for the first of them. All others have ended too.
         """
@@ -267,15 +270,16 @@ class AsyncProducer(AsyncSendingClient):
         return await self._partition_count(topic)
 
     def health(self) -> ClientHealth:
-        """Tell how this producer stands to its brokers, and what it waits for; asks nobody."""
+        """Report this producer's broker problems and long waits, without sending a request."""
         return self._session.health(self._core.accumulator.buffered_bytes)
 
     async def close(self, timeout: float | None = None) -> None:
         """Flush, end the background, and close the connections; any number of times.
 
         Args:
-            timeout: seconds to flush for; what has not ended then is abandoned, and its futures
-                raise ``ClientClosedError``. None waits as long as the delivery deadlines do.
+            timeout: seconds to flush for; records still pending then are abandoned, and their
+                futures raise ``ClientClosedError``. None waits as long as the delivery deadlines
+                do.
 
         Raises:
             ClientError: as for ``flush``; the producer is closed nevertheless.

@@ -1,4 +1,4 @@
-"""What the async producer does behind its public methods (``_producer``)."""
+"""The implementation of the async producer's public methods (``_producer``)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from streambus_client._arguments import partition_of, timestamp_of
 from streambus_client._callbacks import call_back
 from streambus_client._encoding import encode_record
 from streambus_client._operations import partition_count, refresh
-from streambus_client._options import time_of_record
+from streambus_client._options import EXIT_S, time_of_record
 from streambus_client._producing import (
     RECORD_BYTES_MAX,
     OneRecord,
@@ -40,6 +40,8 @@ if TYPE_CHECKING:
     from streambus_client._aio._member import AsyncMemberClient
     from streambus_client._aio._transactions import AsyncTransactingClient, AsyncTransaction
     from streambus_client._arguments import FlatHeaders
+    from streambus_client._consumption import Consumption
+    from streambus_client._grouping import GroupCore
     from streambus_client._idempotence import Sequencer
     from streambus_client._options import ClientOptions, ProducerOptions
     from streambus_client._outcome import Outcome
@@ -47,33 +49,30 @@ if TYPE_CHECKING:
     from streambus_protocol import ProducerStamp
 
 _SENDS_AT_ONCE_MAX = 64
-"""Of an idempotent producer: each send under way needs a producer id for itself."""
+"""The most concurrent sends of an idempotent producer: each needs its own producer id."""
+
+_ALONE_S_MAX = 0.005
+"""How long a program may submit before the event loop must run, to send and to see Ctrl-C."""
 
 
 class AsyncSendingClient(AsyncClient):
     """Sends single records in the caller's task, and hands the others to the background.
 
     Args:
-        client_options: of the client.
-        options: of the producer.
-        tracing: whether to open spans.
-        now_ms: the clock of default timestamps.
+        client_options: the options that all clients have.
+        options: the producer's options.
     """
 
-    def __init__(
-        self,
-        client_options: ClientOptions,
-        options: ProducerOptions,
-        tracing: bool,
-        now_ms: Callable[[], int],
-    ) -> None:
+    def __init__(self, client_options: ClientOptions, options: ProducerOptions) -> None:
         self._options = options
-        self._now_ms = now_ms
-        self._tracing = Tracing() if tracing else None
+        self._now_ms = options.now_ms
+        self._tracing = Tracing() if options.tracing else None
         super().__init__(client_options)
         self._core = ProducerCore(self._session, options)
         self._sends = anyio.Semaphore(_SENDS_AT_ONCE_MAX)
-        self._sequencers: list[Sequencer] = []  # those that no send uses now
+        self._sequencers: list[Sequencer] = []  # idle sequencers
+        self._pause_at = 0.0  # from then on ``submit`` lets the event loop run
+        self._closing = False  # from then on records are refused: the last flush would miss them
         self._send_pool = AsyncConnectionPool(self._session, self._tasks)
         self._batch_pool = AsyncConnectionPool(self._session, self._tasks)
         self._background = AsyncBackground(self._core, self._batch_pool, self._tasks, self._run)
@@ -82,12 +81,14 @@ class AsyncSendingClient(AsyncClient):
 
     # --- Transactions -----------------------------------------------------------------------------
 
-    def _transaction(self, consumer: AsyncMemberClient | None) -> AsyncTransaction:
+    def _transaction(
+        self, consumer: AsyncMemberClient | None, *consume: Callable[[GroupCore], Consumption]
+    ) -> AsyncTransaction:
         from streambus_client._aio._transactions import AsyncTransactingClient, AsyncTransaction
 
         if self._transacting is None:
             self._transacting = AsyncTransactingClient(self)
-        return AsyncTransaction(self._transacting, consumer)
+        return AsyncTransaction(self, self._transacting, consumer, *consume)
 
     # --- One record -------------------------------------------------------------------------------
 
@@ -154,14 +155,14 @@ class AsyncSendingClient(AsyncClient):
             now_count = self._session.cluster.partition_count(topic)
             if partition is not None or now_count is None or where.partition < now_count:
                 raise
-            # The topic was made again with fewer partitions: choose among those.
+            # The topic was re-created with fewer partitions: choose among those.
             return await self._send_record(topic, value, key, None, headers, timestamp_ms)
         return RecordMetadata(topic, where.partition, offset, timestamp_ms)
 
     async def _send_numbered(self, record: OneRecord) -> int:
         """Send with a sequencer that no other task uses meanwhile."""
         while not self._sequencers:
-            # Whoever is cancelled here leaves it for the next.
+            # If this caller is cancelled, the next one gets the sequencer.
             await self._share(object(), partial(self._get_sequencer, record.deadline))
         sequencer = self._sequencers.pop()
         try:
@@ -225,14 +226,22 @@ class AsyncSendingClient(AsyncClient):
         Records that come before ``until`` may follow it the short way.
         """
         background = self._background
-        if not self._core.accumulator.has_room(size_bytes):
+        if (
+            self._closing
+            or not self._core.accumulator.has_room(size_bytes)
+            or self._session.clock() >= self._pause_at
+        ):
             await self._wait_for_room(size_bytes)
-        batch, index = self._core.append(
-            where, key, value, headers, timestamp_ms, size_bytes, pinned=pinned
-        )
-        if index == 0 or batch.closed:
+        try:
+            batch, index = self._core.append(
+                where, key, value, headers, timestamp_ms, size_bytes, pinned=pinned
+            )
+            if index == 0 or batch.closed:
+                background.rouse()
+        except BaseException:  # from a signal handler: accepted records are still sent
             background.rouse()
-        future = AsyncSendFuture(batch.outcome, index, where, timestamp_ms, background.done)
+            raise
+        future = AsyncSendFuture._at(index, (batch.outcome, where, timestamp_ms, background.done))
         if until:
             self._core.open_burst(
                 batch, future, size_bytes, key, until, time.monotonic, nullcontext()
@@ -256,25 +265,32 @@ class AsyncSendingClient(AsyncClient):
         parts: list[tuple[Outcome, int, TopicPartition, int]] = []
         for part in self._core.runs(topic, values, keys, partition, count):
             await self._wait_for_room(part.size_bytes)
-            batch, index = self._core.extend(part, timestamp_ms)
-            if index == 0 or batch.closed:
+            try:
+                batch, index = self._core.extend(part, timestamp_ms)
+                if index == 0 or batch.closed:
+                    self._background.rouse()
+            except BaseException:  # as above
                 self._background.rouse()
+                raise
             parts.append((batch.outcome, index, part.where, len(part.values)))
         return AsyncSendManyFuture(parts, self._background.done)
 
     async def _wait_for_room(self, size_bytes: int) -> None:
-        while not self._core.accumulator.has_room(size_bytes):
+        """Wait while the buffer is full; a program that only submits lets others run, too."""
+        if self._session.clock() >= self._pause_at:
+            await anyio.lowlevel.checkpoint()
+            self._pause_at = self._session.clock() + _ALONE_S_MAX
+        while not (self._closing or self._core.accumulator.has_room(size_bytes)):
             self._background.rouse()
             await self._background.room.wait()
-            if self._closed:
-                raise ClientClosedError(
-                    f"this {type(self).__name__} was closed while it waited for room"
-                )
+        if self._closing:
+            raise ClientClosedError(f"this {type(self).__name__} is closed")
 
     async def _flush(self, timeout: float | None) -> None:
         self._core.accumulator.close_all()
         outcomes = [batch.outcome for batch in self._core.accumulator.pending()]
-        self._background.work.notify()
+        if outcomes:
+            self._background.rouse()
         with anyio.fail_after(timeout):
             for outcome in outcomes:
                 await wait_for(outcome, self._background.done)
@@ -307,6 +323,7 @@ class AsyncSendingClient(AsyncClient):
     # --- The end ----------------------------------------------------------------------------------
 
     async def _close(self, timeout: float | None) -> None:
+        self._closing = True
         try:
             if not self._closed:
                 with contextlib.suppress(TimeoutError):
@@ -317,19 +334,18 @@ class AsyncSendingClient(AsyncClient):
     async def _leave(self, exc_type: type[BaseException] | None) -> None:
         if exc_type is None:
             await self._close(None)
-        elif issubclass(exc_type, Exception):
+        elif issubclass(exc_type, Exception | SystemExit):
             with contextlib.suppress(ClientError):  # the block's own error is the one to be seen
-                await self._close(None)
+                await self._close(EXIT_S if issubclass(exc_type, SystemExit) else None)
 
     async def _shut(self) -> None:
+        self._closing = True
         if self._transacting is not None:
             await self._transacting._end()
         await super()._shut()
         await self._send_pool.close()
         await self._batch_pool.close()
-        callbacks = self._core.abandon(
-            ClientClosedError("the producer was closed before the record was acknowledged")
-        )
+        callbacks = self._core.close()
         self._background.done.notify()
         self._background.room.notify()
         call_back(callbacks)

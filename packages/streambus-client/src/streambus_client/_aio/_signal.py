@@ -1,4 +1,4 @@
-"""Something happened: wakes all that wait, remembers nothing."""
+"""A signal that wakes all waiting tasks and keeps no state."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ import anyio
 class Signal:
     """A condition without a lock, for the tasks of one loop.
 
-    A task that checks its state and then waits, without an await in between, misses nothing.
-    Every batch and every answer passes through one, so on asyncio a waiter is a bare future and a
-    timer; an event in a cancel scope costs three times as much.
+    A task that checks its state and then waits, without an await in between, misses nothing. Every
+    batch and every answer passes through a signal, so on asyncio a waiter is a bare future and a
+    timer. An event in a cancel scope costs three times as much.
     """
 
     __slots__ = ("_event", "_waiters")
@@ -22,11 +22,12 @@ class Signal:
         self._event: anyio.Event | None = None  # on any other loop
 
     def notify(self) -> None:
-        """Wake every task that waits now."""
-        if self._waiters:
-            waiters, self._waiters = self._waiters, {}
-            for waiter in waiters:
-                _end(waiter, True)
+        """Wake every task that waits now.
+
+        Waiters stay known until they run: where this is cut off, the next call wakes the others.
+        """
+        for waiter in list(self._waiters) if self._waiters else ():
+            _end(waiter, True)
         if self._event is not None:
             self._event.set()
             self._event = None

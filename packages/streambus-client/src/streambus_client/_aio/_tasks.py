@@ -1,13 +1,14 @@
 """The tasks of one client. They belong to no caller's task, and end with the client.
 
 So a client may be opened in one task and closed in another, as test fixtures and the hooks of web
-frameworks do; what is under way goes on when the caller that began it is cancelled; and a fault in
-the background is logged, and cancels nobody.
+frameworks do. Work continues when the caller that began it is cancelled. A fault in the background
+is logged, and cancels no caller.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _log = logging.getLogger("streambus_client")
+_ownerless: set[Tasks] = set()  # a loop holds its tasks weakly
 
 
 def current_loop() -> object:
@@ -33,127 +35,194 @@ def current_loop() -> object:
         return trio.lowlevel.current_trio_token()
 
 
+def start_in(loop: Any, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    """Run a function as a task of ``current_loop``'s result; from any thread, or a finalizer."""
+    tasks = Tasks()
+
+    async def run() -> None:
+        _ownerless.add(tasks)
+        try:
+            await function()
+        finally:
+            _ownerless.discard(tasks)
+
+    with contextlib.suppress(RuntimeError):  # the loop has ended, and all its tasks with it
+        if isinstance(loop, asyncio.AbstractEventLoop):
+            loop.call_soon_threadsafe(tasks.start, run)
+        else:
+            loop.run_sync_soon(tasks.start, run)
+
+
+class Work:
+    """The job of one client task; it counts as running until its function has ended.
+
+    Attributes:
+        begun: whether its function was called; then it is not called again.
+        kept: whether the job runs until the client ends; such a job is restarted after a failure.
+        ended: set once that is so.
+        scope: the task's cancel scope, once it has begun.
+    """
+
+    __slots__ = ("arguments", "begun", "ended", "function", "kept", "scope")
+
+    def __init__(
+        self, function: Callable[..., Coroutine[Any, Any, None]], arguments: tuple[object, ...]
+    ) -> None:
+        self.function = function
+        self.arguments = arguments
+        self.begun = self.kept = False
+        self.ended = anyio.Event()
+        self.scope: anyio.CancelScope | None = None
+
+
 class _Deed(Generic[T]):
     """Something that one or several callers wait for."""
 
     def __init__(self) -> None:
-        self.done = anyio.Event()
-        self.scope: anyio.CancelScope | None = None
+        self.work: Work | None = None
+        self.done = False
         self.result: T | None = None
         self.error: Exception | None = None
 
 
 class Tasks:
-    """See the module. For one event loop.
+    """Runs the background tasks of one client. For one event loop.
 
     Attributes:
         ending: whether the client has been closed.
     """
 
     def __init__(self) -> None:
-        self._scopes: dict[anyio.CancelScope, None] = {}
+        self._works: dict[Work, None] = {}
         self._held: dict[asyncio.Task[None], None] = {}  # a loop holds its tasks weakly
         self._deeds: dict[Hashable, _Deed[Any]] = {}
+        self._kept: dict[Hashable, Work] = {}
         self._none_left = anyio.Event()
         self.ending = False
 
-    def start(
-        self, function: Callable[..., Coroutine[Any, Any, None]], *arguments: object
-    ) -> anyio.CancelScope:
-        """Run ``function(*arguments)`` until it ends, or the client does; gives its scope."""
+    def start(self, function: Callable[..., Coroutine[Any, Any, None]], *arguments: object) -> Work:
+        """Run ``function(*arguments)`` until it ends, or the client does."""
+        work = Work(function, arguments)
+        self._begin(work)
+        return work
+
+    def runs(self, work: Work) -> bool:
+        """Whether this has not ended yet."""
+        return work in self._works
+
+    def keep(
+        self,
+        key: Hashable,
+        function: Callable[..., Coroutine[Any, Any, None]],
+        *arguments: object,
+    ) -> None:
+        """See that one task runs ``function(*arguments)``, however often this is asked.
+
+        The check uses the running tasks, so the next call repeats an interrupted start.
+        """
+        if self._kept.get(key) not in self._works:
+            work = self._kept[key] = Work(function, arguments)
+            work.kept = True
+            self._begin(work)
+
+    def _begin(self, work: Work) -> None:
         if self.ending:
             raise ClientClosedError("the client is closed")
-        scope = anyio.CancelScope()
-        self._scopes[scope] = None
+        self._works[work] = None
         try:
-            self._spawn(scope, function, arguments)
+            self._spawn(work)
         except BaseException:
-            self._scopes.pop(scope, None)
+            self._works.pop(work, None)  # there may be a task all the same: it ends at once
             raise
-        return scope
 
-    def _spawn(
-        self,
-        scope: anyio.CancelScope,
-        function: Callable[..., Coroutine[Any, Any, None]],
-        arguments: tuple[object, ...],
-    ) -> None:
+    def _spawn(self, work: Work) -> None:
         try:
             loop = asyncio.get_running_loop()
         except RuntimeError:
             import trio
 
-            trio.lowlevel.spawn_system_task(self._run, scope, function, arguments)
+            trio.lowlevel.spawn_system_task(self._run_elsewhere, work)
             return
-        task = loop.create_task(self._run(scope, function, arguments))
+        task = loop.create_task(self._run(work))
         self._held[task] = None
-        task.add_done_callback(partial(self._ended, scope, function, arguments))
+        task.add_done_callback(partial(self._ended, work))
 
-    def _ended(
-        self,
-        scope: anyio.CancelScope,
-        function: Callable[..., Coroutine[Any, Any, None]],
-        arguments: tuple[object, ...],
-        task: asyncio.Task[None],
-    ) -> None:
-        """Begin a task again that a signal handler's exception ended before its first step."""
-        self._held.pop(task)
-        if self._scopes.pop(scope, task) is not task and not task.cancelled():
-            _log.error("a task in the client's background begins again", exc_info=task.exception())
-            if not self.ending:
-                self.start(function, *arguments)
+    def _ended(self, work: Work, task: asyncio.Task[None]) -> None:
+        """Clean up after a signal handler's exception that hit outside the job's function."""
+        self._held.pop(task, None)
+        if work in self._works and not (task.cancelled() or work.begun or self.ending):
+            if task.exception() is not None:
+                _log.error("a task of the client begins again", exc_info=task.exception())
+            self._begin(work)
+        else:
+            self._finish(work)
 
-    async def _run(
-        self,
-        scope: anyio.CancelScope,
-        function: Callable[..., Coroutine[Any, Any, None]],
-        arguments: tuple[object, ...],
-    ) -> None:
-        try:
-            with scope:
-                await function(*arguments)
-        except Exception:  # noqa: BLE001 - a bug of ours: neither silent, nor the program's end
-            _log.exception("a task in the client's background failed")
-        finally:
-            self._scopes.pop(scope, None)
-            if self.ending and not self._scopes:
-                self._none_left.set()
+    async def _run(self, work: Work) -> None:
+        if work not in self._works or self.ending:
+            self._finish(work)
+            return
+        with anyio.CancelScope() as work.scope:
+            try:
+                work.begun = True
+                await work.function(*work.arguments)
+            except Exception:  # noqa: BLE001 - a bug of ours: neither silent, nor the program's end
+                _log.exception("a task in the client's background failed")
+                work.begun = not work.kept
+            finally:
+                if work.begun:
+                    self._finish(work)
+
+    async def _run_elsewhere(self, work: Work) -> None:
+        """Run a job on trio, whose tasks have no completion callbacks."""
+        while work in self._works:
+            await self._run(work)
+
+    def _finish(self, work: Work) -> None:
+        self._works.pop(work, None)
+        work.ended.set()
+        if self.ending and not self._works:
+            self._none_left.set()
 
     async def share(self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
-        """Have a task of the client do something, and wait for it.
+        """Run a job in a client task, and wait for it.
 
-        Whoever asks for the same ``key`` meanwhile waits for the same; who is cancelled leaves it
-        under way, so that the next caller finds it done, or nearly.
+        Concurrent callers with the same ``key`` share one job. The job continues if a caller is
+        cancelled, so the next caller finds it done, or nearly.
+
+        Raises:
+            ClientClosedError: the client was closed before it was done.
         """
-        deed: _Deed[T] | None = self._deeds.get(key)
-        if deed is None or deed.scope not in self._scopes:  # its task ended without a word
-            deed = self._deeds[key] = _Deed()
-            deed.scope = self.start(self._do, key, deed, function)
-        await deed.done.wait()
-        if deed.error is not None:
-            raise deed.error
-        return deed.result  # type: ignore[return-value]  # without an error there is a result
+        while True:
+            deed: _Deed[T] | None = self._deeds.get(key)
+            if deed is None or deed.work not in self._works:  # a signal handler has cut it off
+                deed = self._deeds[key] = _Deed()
+                deed.work = self.start(self._do, key, deed, function)
+            assert deed.work is not None
+            await deed.work.ended.wait()
+            if deed.error is not None:
+                raise deed.error
+            if deed.done:
+                return deed.result  # type: ignore[return-value]  # it has one by now
 
     async def _do(
         self, key: Hashable, deed: _Deed[T], function: Callable[[], Awaitable[T]]
     ) -> None:
         try:
-            deed.error = ClientClosedError("the client was closed")  # unless it comes to an end
             deed.result = await function()
-            deed.error = None
-        except Exception as error:  # noqa: BLE001 - whoever waits gets it
+            deed.done = True
+        except Exception as error:  # noqa: BLE001 - the waiting callers get it
             deed.error = error
         finally:
-            deed.done.set()
             if self._deeds.get(key) is deed:
                 del self._deeds[key]
 
     async def end(self) -> None:
         """Cancel all tasks, and wait until they have ended."""
         self.ending = True
-        for scope in list(self._scopes):
-            scope.cancel()
+        for work in list(self._works):
+            if work.scope is not None:
+                work.scope.cancel()
         if self._held:  # a signal handler may have ended one before it did anything
             await asyncio.wait(self._held)
-        elif self._scopes:
+        elif self._works:
             await self._none_left.wait()

@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 
 
 class AsyncTransactionAdmin(AsyncClient):
-    """Looks at transactions, and aborts those that nobody ends."""
+    """Inspects transactions, and aborts abandoned ones."""
 
     async def list_transactions(self) -> list[TransactionInfo]:
-        """All open transactions, the oldest first, and those that are just ending.
+        """List all open and ending transactions, the oldest first.
 
         Raises:
             ClientError: a coordinator could not be reached.
@@ -28,7 +28,7 @@ class AsyncTransactionAdmin(AsyncClient):
         return await self._run(list_transactions(self._session, self._deadline()))
 
     async def describe_transaction(self, transaction_id: int) -> TransactionInfo:
-        """One transaction, also one that ended within the last hour.
+        """Describe a transaction that is open, or that ended within the last hour.
 
         Raises:
             TransactionNotFoundError: there is none with this number.

@@ -4,30 +4,38 @@ from __future__ import annotations
 
 import contextlib
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, Self
 
 import anyio
 
 from streambus_client._aio._member import AsyncMemberClient
 from streambus_client._aio._sending import AsyncSendingClient
+from streambus_client._burial import ELSEWHERE, Burial, options_of_letters
 from streambus_client._consumption import Consumption
 from streambus_client._transactions import (
     NOTHING,
     TransactionCore,
-    is_uncertain,
     repeats,
     transactional,
+    uncertain,
 )
+from streambus_client._workers import dead_letter_headers
 from streambus_client.errors import (
     ClientClosedError,
+    ClientError,
     InvalidArgumentError,
+    TransactionAbortedError,
     TransactionStateError,
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from types import TracebackType
 
+    from streambus_client._grouping import GroupCore
     from streambus_client._types import Headers
+    from streambus_client._workers import Task
 
 _log = logging.getLogger("streambus_client")
 _NOT_BEGUN = "has not begun: use it in an `async with` block"
@@ -41,15 +49,13 @@ class AsyncTransactingClient(AsyncSendingClient):
     """
 
     def __init__(self, producer: AsyncSendingClient) -> None:
-        super().__init__(
-            producer._session.options,
-            transactional(producer._options),
-            producer._tracing is not None,
-            producer._now_ms,
-        )
+        super().__init__(producer._session.options, transactional(producer._options))
         self.transactions = TransactionCore(
             self._session, self._core, producer._options.delivery_timeout_s
         )
+
+    def __del__(self) -> None:
+        """Do not warn: the owning producer does that."""
 
     async def _wait_for_room(self, size_bytes: int) -> None:
         if not self._core.accumulator.has_room(size_bytes):
@@ -59,10 +65,10 @@ class AsyncTransactingClient(AsyncSendingClient):
     async def commit(
         self, consumer: AsyncMemberClient | None, consumption: Consumption | None
     ) -> None:
-        """Have everything acknowledged, and commit it.
+        """Wait until all records are acknowledged, then commit.
 
         Raises:
-            ClientError: it is not committed; or, if uncertain, nobody knows.
+            ClientError: the commit failed, or its outcome is unknown.
         """
         deadline = self.transactions.deadline()
         await self._flush(None)
@@ -70,10 +76,14 @@ class AsyncTransactingClient(AsyncSendingClient):
         if consumer is not None and consumption is not None:
             await consumer._run(consumption.hold_commits())
             consumed = consumption.offsets()
-        await self._run(self.transactions.commit(consumed, deadline))
+        self._check_open()
+        try:
+            await self._run(self.transactions.commit(consumed, deadline))
+        except ClientClosedError as error:
+            raise uncertain(error) from error
 
     async def abort(self) -> None:
-        """Drop what was not sent, and have the rest left out."""
+        """Drop the unsent records, and abort the sent ones."""
         callbacks = self._core.abandon(TransactionStateError("the transaction was aborted"))
         self._background.done.notify()
         self._background.room.notify()
@@ -82,27 +92,45 @@ class AsyncTransactingClient(AsyncSendingClient):
         if not self._closed:
             await self._run(self.transactions.abort())
 
+    async def _end(self) -> None:
+        """Abort an open transaction first: it would hold up readers until its timeout."""
+        try:
+            if self.transactions.is_open:
+                with contextlib.suppress(ClientError), anyio.CancelScope(shield=True):
+                    await self.abort()
+        finally:
+            await super()._end()
+
 
 class AsyncTransaction:
     """Records that count together, or not at all; from ``AsyncProducer.transaction``.
 
     Attributes:
-        committed: whether it is committed; None while it is open, and where nobody knows.
+        committed: whether it is committed; None while it is open, or if the outcome is unknown.
     """
 
-    def __init__(self, client: AsyncTransactingClient, consumer: AsyncMemberClient | None) -> None:
+    def __init__(
+        self,
+        producer: AsyncSendingClient,
+        client: AsyncTransactingClient,
+        consumer: AsyncMemberClient | None,
+        consume: Callable[[GroupCore], Consumption] = Consumption,
+    ) -> None:
         if consumer is not None and not isinstance(consumer, AsyncMemberClient):
             raise InvalidArgumentError(
                 "consumer", f"is {consumer!r}; use an AsyncConsumer of a group"
             )
         self.committed: bool | None = None
+        self._producer = producer
         self._client = client
         self._consumer = consumer
+        self._consume = consume
         self._consumption: Consumption | None = None
         self._state = _NOT_BEGUN
 
     async def __aenter__(self) -> Self:
         client, consumer = self._client, self._consumer
+        self._producer._check_open()
         client._check_open()
         if self._state != _NOT_BEGUN:
             raise TransactionStateError("a transaction is used once: begin another")
@@ -110,7 +138,8 @@ class AsyncTransaction:
         client.transactions.begin("" if group is None else group.options.group)
         if group is not None:
             try:
-                self._consumption = Consumption(group)
+                self._consumption = self._consume(group)
+                self._consumption.begin()
             except BaseException:
                 client.transactions.ended()
                 raise
@@ -134,7 +163,7 @@ class AsyncTransaction:
         Raises:
             TransactionStateError: the transaction has ended.
             InvalidArgumentError, TopicNotFoundError, PartitionNotFoundError,
-                RecordTooLargeError: as they say; the record was not added.
+                RecordTooLargeError: the record was not added.
         """
         if self._state:
             raise TransactionStateError(f"this transaction {self._state}")
@@ -155,7 +184,8 @@ class AsyncTransaction:
                 await self._client.commit(self._consumer, self._consumption)
             except BaseException as error:
                 await self._abort(error)
-                if self._consumption is None or not repeats(error):
+                consumption = self._consumption
+                if consumption is None or not (consumption.repeats and repeats(error)):
                     raise
                 _log.warning("a transaction is repeated, as its records come again: %s", error)
             else:
@@ -167,12 +197,46 @@ class AsyncTransaction:
 
     async def _abort(self, error: BaseException | None = None) -> None:
         """Abort. After an error in the middle of the commit that may come too late."""
-        known = not is_uncertain(error)
-        self.committed = False if known else None
+        self.committed = None if self._client.transactions.may_be_committed(error) else False
         try:
             with contextlib.suppress(ClientClosedError), anyio.CancelScope(shield=True):
                 await self._client.abort()  # else its coordinator does
         finally:
             if self._consumption is not None:
-                end = self._consumption.go_back if known else self._consumption.give_up
-                end(self._client._session.clock())
+                self._consumption.end(self.committed, self._client._session.clock())
+
+
+class AsyncDeadLetters(AsyncSendingClient):
+    """Sends records that a consumer's workers gave up to another topic.
+
+    Args:
+        consumer: whose workers.
+        group: the consumer's group state.
+        topic: the dead letter topic.
+    """
+
+    def __init__(self, consumer: AsyncMemberClient, group: GroupCore, topic: str) -> None:
+        super().__init__(consumer._session.options, options_of_letters())
+        self._consumer = consumer
+        self._group = group
+        self._topic = topic
+        self._one_by_one = anyio.Lock()
+
+    async def bury(self, task: Task, error: BaseException) -> None:
+        """Store a record, and have it count as read with that.
+
+        Raises:
+            ClientError: it could not be stored, and comes again.
+        """
+        consumer, headers = self._consumer, dead_letter_headers(task, error)
+        async with self._one_by_one:
+            while self._group.may_begin(task.claim):
+                try:
+                    async with self._transaction(consumer, partial(Burial, task=task)) as letter:
+                        value, key = task.record.value, task.record.key
+                        await letter.send(self._topic, value, key=key, headers=headers)
+                except TransactionAbortedError:
+                    continue
+                except ELSEWHERE:
+                    return
+                return

@@ -18,10 +18,10 @@ if TYPE_CHECKING:
 
 
 class AsyncUserAdmin(AsyncClient):
-    """Says who may log in and what everybody may do, and reads what was done."""
+    """Manages users, grants and quotas, and reads the audit log."""
 
     async def list_users(self) -> list[User]:
-        """Give everybody who has a password or a grant, by name.
+        """List all users who have a password or a grant, by name.
 
         Raises:
             NotAllowedError: the caller is no administrator.
@@ -30,21 +30,21 @@ class AsyncUserAdmin(AsyncClient):
         return await self._run(alter_user(self._session, "list", "", None, self._deadline()))
 
     async def add_user(self, user: str, password: str) -> None:
-        """Let somebody new log in. The password is not sent: brokers keep what checks it.
+        """Add a user. The password is not sent: brokers store only its SCRAM keys.
 
         Args:
             user: 1 to 100 of ``a-z A-Z 0-9 . _ -``.
             password: any text; ``secrets.token_urlsafe(16)`` makes a good one.
 
         Raises:
-            BrokerError: there is somebody of this name already, or it is none.
+            BrokerError: the name is taken or invalid.
             NotAllowedError: the caller is no administrator.
             BrokerUnreachableError: no broker answered in time.
         """
         await self._run(alter_user(self._session, "add", user, password, self._deadline()))
 
     async def change_password(self, user: str, password: str) -> None:
-        """Give a user another password; who logged in with the old one has to do so again.
+        """Change a user's password; sessions that used the old one have to log in again.
 
         Args:
             user: the name.
@@ -61,17 +61,15 @@ class AsyncUserAdmin(AsyncClient):
         """Make a token with which new brokers join an encrypted cluster, each once.
 
         Args:
-            brokers: their numbers.
-            lasts_s: for how long it counts; seconds, up to a week.
+            brokers: the node ids of the new brokers.
+            lasts_s: how long the token is valid, in seconds; up to a week.
 
         Raises:
             BrokerError: there is a broker of such a number, or the cluster has no certificates.
             NotAllowedError: the caller is no administrator.
             BrokerUnreachableError: no broker answered in time.
         """
-        return await self._run(
-            new_join_token(self._session, tuple(brokers), lasts_s, self._deadline())
-        )
+        return await self._run(new_join_token(self._session, brokers, lasts_s, self._deadline()))
 
     async def remove_user(self, user: str) -> None:
         """Remove a user, with password and grants; the sessions end at once.
@@ -89,15 +87,16 @@ class AsyncUserAdmin(AsyncClient):
     async def alter_grants(
         self, user: str = "", *, add: Sequence[str] = (), remove: Sequence[str] = ()
     ) -> dict[str, tuple[str, ...]]:
-        """Change what a user or a role may do, all at once; give everybody's grants, by name.
+        """Change the grants of a user or role atomically; return all grants, by name.
 
         Args:
-            user: whose; ``role:NAME`` for a role, empty where nothing is to change.
+            user: the user's name; ``role:NAME`` for a role, empty to change nothing.
             add: such as ``["write orders.*", "read group:billing"]``; see the security guide.
             remove: grants to take back, written in the same way.
 
         Raises:
-            BrokerError: a grant has no meaning, or was not there. Nothing is changed.
+            BrokerError: a grant is invalid, or a grant to remove does not exist. Nothing is
+                changed.
             NotAllowedError: the caller is no administrator.
             BrokerUnreachableError: no broker answered in time.
         """
@@ -106,11 +105,11 @@ class AsyncUserAdmin(AsyncClient):
     async def alter_quota(
         self, holder: str = "", limits: Mapping[str, object | None] | None = None
     ) -> dict[str, dict[str, int]]:
-        """Change how much a user, a role or everybody may use of each broker; give all limits.
+        """Change the per-broker quota of a user, a role or the default; return all quotas.
 
         Args:
-            holder: whose: a user's name, ``role:NAME``, or ``*`` for everybody without limits of
-                its own; empty where nothing is to change.
+            holder: a user's name, ``role:NAME``, or ``*`` for all users without their own limits;
+                empty to change nothing.
             limits: ``bytes_in_per_s``, ``bytes_out_per_s``, ``handler_percent`` or
                 ``changes_per_min``; -1 for no limit, None takes one back.
 
@@ -119,18 +118,18 @@ class AsyncUserAdmin(AsyncClient):
             NotAllowedError: the caller may not operate the cluster.
             BrokerUnreachableError: no broker answered in time.
         """
-        return await self._run(alter_quota(self._session, holder, limits or {}, self._deadline()))
+        return await self._run(alter_quota(self._session, holder, limits, self._deadline()))
 
     async def revoke_certificates(
         self, name: str, kind: Literal["user", "broker"] = "user"
     ) -> None:
         """Refuse every certificate that a user or a broker has by now, and end its connections.
 
-        A certificate that is made later counts.
+        Certificates issued later are valid.
 
         Args:
-            name: of the user, or the id of the broker.
-            kind: which of both it is.
+            name: the user's name, or the broker's id.
+            kind: whether ``name`` is a user or a broker.
 
         Raises:
             BrokerError: there can be no such certificate.
@@ -140,10 +139,10 @@ class AsyncUserAdmin(AsyncClient):
         await self._run(revoke_certificates(self._session, name, kind, self._deadline()))
 
     async def audit_log(self, last: int = 100) -> list[dict[str, Any]]:
-        """Give the newest entries of the audit log, of all living brokers, in the order of time.
+        """Return the newest audit entries of all live brokers, ordered by time.
 
         Args:
-            last: how many.
+            last: how many entries to return.
 
         Raises:
             NotAllowedError: the caller has no grant ``audit``.
@@ -154,7 +153,7 @@ class AsyncUserAdmin(AsyncClient):
         return await self._run(read_audit(self._session, count, self._deadline()))
 
     async def verify_audit(self) -> tuple[AuditCheck, ...]:
-        """Read the whole audit log of each broker, and see that it is what was written.
+        """Read each broker's whole audit log, and verify that it is complete and unchanged.
 
         Raises:
             NotAllowedError: the caller has no grant ``audit``.

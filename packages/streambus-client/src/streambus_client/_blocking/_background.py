@@ -1,4 +1,4 @@
-"""The threads behind ``submit``: one for each leader that has batches, and one that looks around.
+"""The threads behind ``submit``: one for each leader that has batches, and one for upkeep.
 
 Each loop looks, under the producer's lock, for something that is due, does its request without the
 lock, and reports. All decisions are the sender's (``_sender``).
@@ -38,12 +38,12 @@ class Background:
     """The threads of one producer; they begin with the first submit.
 
     Args:
-        core: the decisions.
-        runner: of the producer; its lock guards ``core`` and everything here.
+        core: the producer's pure core, which makes all decisions.
+        runner: the producer's runner; its lock guards ``core`` and everything here.
 
     Attributes:
-        work: told when something may have become due.
-        ended: told when batches have ended, which also makes room in the buffer.
+        work: notified when a batch may have become due.
+        ended: notified when batches have ended, which also makes room in the buffer.
     """
 
     def __init__(self, core: ProducerCore, runner: Runner) -> None:
@@ -59,7 +59,7 @@ class Background:
     # --- What the producer asks for ---------------------------------------------------------------
 
     def rouse(self) -> None:
-        """Have what is due sent: start the threads, if they do not run yet, or wake them."""
+        """Start the threads, or wake them, so that due batches are sent."""
         with self._lock:
             looking = self._threads.get(None)
             if looking is None or not looking.is_alive():
@@ -68,7 +68,7 @@ class Background:
         self.work.notify()
 
     def flush(self, timeout_s: float | None) -> bool:
-        """Send what was submitted, and wait until all of it has ended; False if time ran out."""
+        """Send all submitted records and wait for their outcomes; False on timeout."""
         with self._lock:
             self._core.accumulator.close_all()
             outcomes = [batch.outcome for batch in self._core.accumulator.pending()]
@@ -79,8 +79,8 @@ class Background:
     def stop(self) -> None:
         """End all threads; the pool is closed by then, so that none waits for a broker.
 
-        Returns when they have ended. One that is in the middle of connecting, which cannot be cut
-        off, ends by itself when that times out: it finds nothing left to do.
+        Returns when they have ended. A connecting thread cannot be interrupted. It ends by itself
+        when the attempt times out.
         """
         self._stopping = True
         self.work.notify()
@@ -89,7 +89,7 @@ class Background:
                 thread.join(_JOIN_S)
 
     def runs_here(self) -> bool:
-        """Whether the calling thread is one of these: a callback that wants something."""
+        """Whether the caller runs in a background thread, as a callback does."""
         return threading.current_thread() in self._threads.values()
 
     def retire(self) -> None:
@@ -98,7 +98,7 @@ class Background:
         self.work.notify()
 
     def finish(self, deadline: float) -> None:
-        """The program ends: send what was submitted until the deadline, then say what was lost."""
+        """At program exit: send submitted records until the deadline, then report losses."""
         interrupted = ""
         try:
             self.flush(max(deadline - time.monotonic(), 0.0))
@@ -161,7 +161,7 @@ class Background:
         return True
 
     def _look_around(self, waiter: threading.Lock) -> bool:
-        """Expire what is overdue, find leaders, and see that each leader has its thread."""
+        """Expire overdue batches, find leaders, and start a thread for each leader."""
         sender, clock = self._core.sender, self._core.session.clock
         with self._lock:
             now = clock()
@@ -182,11 +182,15 @@ class Background:
             self._find_leaders(topics)
         return True
 
+    def _time_to_look(self) -> tuple[float, float]:
+        with self._lock:
+            return self._core.sender.time_to_look(self._core.session.clock())
+
     def _take_sequencer(self) -> None:
         session, sender = self._core.session, self._core.sender
         callbacks: Callbacks = []
         try:
-            operation = self._core.new_sequencer(sender.look_around_until(session.clock()))
+            operation = self._core.new_sequencer(*self._time_to_look())
             sequencer = self._runner.run(operation)
         except ClientError as error:
             with self._lock:
@@ -201,7 +205,7 @@ class Background:
         session, sender = self._core.session, self._core.sender
         failure: ClientError | None = None
         try:
-            self._runner.run(refresh(session, topics, sender.look_around_until(session.clock())))
+            self._runner.run(refresh(session, topics, *self._time_to_look()))
         except ClientError as error:
             failure = error
         with self._lock:
@@ -246,7 +250,7 @@ class Background:
         self._finish(callbacks)
 
     def _encode(self, call: ProduceCall) -> bool:
-        """Encode what is not yet; batches that cannot be end here. Whether anything is left."""
+        """Encode the call's batches, failing unencodable ones; return whether any is left."""
         for batch in list(call.batches):
             try:
                 encode_pending(batch, self._core.options.codec)
@@ -284,6 +288,6 @@ class Background:
         return response
 
     def _finish(self, callbacks: Callbacks) -> None:
-        """Tell everybody who waits, then call back, without the lock."""
+        """Wake all waiters, then run the callbacks without the lock."""
         self.ended.notify()
         call_back(callbacks)

@@ -21,12 +21,13 @@ from typing import TYPE_CHECKING, Any
 from streambus_client._blocking._spin import Spin, may_spin
 from streambus_client._connection import (
     CLOSED_AT_ONCE,
+    LOGIN_S,
     TLS_CLOSED_AT_ONCE,
     Answer,
     ConnectionCore,
 )
 from streambus_client._operations import OVERDUE_S, Looks
-from streambus_client._sockets import prepare, reason_of
+from streambus_client._sockets import prepare, reason_of, refusal_in
 from streambus_client.errors import (
     ConnectionLostError,
     ProtocolViolationError,
@@ -54,8 +55,8 @@ class BlockingConnection:
     """A connection, after ``open``.
 
     Args:
-        address: of the broker.
-        options: of the client.
+        address: the broker's address.
+        options: the client's options.
         cluster_id: refuse another cluster; None accepts any.
     """
 
@@ -100,7 +101,7 @@ class BlockingConnection:
             self.send_bytes(self.core.handshake())
             self._receive_until(1, deadline)
             if self._options.login is not None:
-                self._log_in(self._options.login, deadline)
+                self._log_in(self._options.login, max(deadline, time.monotonic() + LOGIN_S))
         except BaseException as error:
             cut_off = self.closed and endpoint is None
             self.close()
@@ -108,6 +109,9 @@ class BlockingConnection:
                 endpoints.silent(endpoint)
             if cut_off:
                 raise ConnectionLostError(self.name, "the client was closed") from error
+            refused = refusal_in(error)
+            if refused:
+                raise ConnectionLostError(self.name, refused, is_refused=True) from error
             if isinstance(error, ConnectionLostError) and not self.core.has_logged_in:
                 closed = CLOSED_AT_ONCE if self._options.tls is None else TLS_CLOSED_AT_ONCE
                 raise ConnectionLostError(self.name, closed) from error
@@ -129,7 +133,7 @@ class BlockingConnection:
                     raise ConnectionAbortedError
                 self.socket.connect(endpoint)
                 if self._options.tls is not None:
-                    self._encrypt(self._options.tls, deadline)
+                    self._encrypt(self._options.tls.context(), deadline)
             except OSError:
                 self.socket.close()
                 endpoints.silent(endpoint)
@@ -140,7 +144,7 @@ class BlockingConnection:
         raise OSError("the name has no address")
 
     def _encrypt(self, context: ssl.SSLContext, deadline: float) -> None:
-        """Go on with TLS."""
+        """Upgrade the connection to TLS."""
         from streambus_client._blocking._tls import TlsSocket  # ssl takes its time
 
         self.socket = secured = TlsSocket(self.socket, context, self.address.host)
@@ -187,8 +191,7 @@ class BlockingConnection:
         Args:
             correlation_id: of the request.
             timeout_s: seconds.
-            gives_up: called now and then while the answer is overdue; where it gives True, it is
-                waited for no longer.
+            gives_up: called periodically while the answer is overdue; True ends the wait.
             overdue_s: in how many seconds that is first.
 
         Raises:
@@ -269,7 +272,7 @@ class BlockingConnection:
             raise
 
     def receive_bytes(self, timeout_s: float) -> bytes | None:
-        """Read what is there, waiting for the first byte; None when the time is over.
+        """Read the available bytes, waiting for the first; None on timeout.
 
         Raises:
             ConnectionLostError: the connection ended.
@@ -321,7 +324,7 @@ class BlockingConnection:
             self.socket.close()
 
     def shut(self) -> None:
-        """Close from another thread; who waits on the socket gets ``ConnectionLostError``."""
+        """Close from another thread; a waiting thread gets ``ConnectionLostError``."""
         with contextlib.suppress(OSError, AttributeError):
             self.socket.shutdown(socket.SHUT_RDWR)
         self.close()

@@ -26,7 +26,7 @@ class Runner:
     """Carries out the operations of one client, each in the thread that asks for it.
 
     Attributes:
-        session: Of the client.
+        session: The client's session.
         lock: Guards the session, and all that the client decides by it.
         pool: Its connections.
     """
@@ -79,10 +79,10 @@ class Runner:
 
 
 class Client:
-    """What a blocking client has in one process, and what becomes of it after a fork.
+    """A blocking client's per-process state, and its reset after a fork.
 
     Args:
-        options: of the client.
+        options: the client's options.
     """
 
     def __init__(self, options: ClientOptions) -> None:
@@ -106,7 +106,7 @@ class Client:
         return None
 
     def _begin_in_child(self) -> None:
-        """After a fork: leave sockets and threads to the parent, and begin anew."""
+        """After a fork: leave sockets and threads to the parent, and create new ones."""
         if not self._closed:
             self._finalizer.detach()
             self._pool.forsake()

@@ -1,8 +1,8 @@
-"""What the blocking consumer does behind its public methods (``_consumer``).
+"""The implementation of the blocking consumer's public methods (``_consumer``).
 
 An exception from a signal handler may come between any two steps. So a public call marks the
-consumer as *inside*; where the mark is still there at the next call, that call first gives up all
-requests and begins again at the last positions that a caller was given.
+consumer as *inside*. If the next call finds the mark, it abandons all requests and restarts at the
+last delivered positions.
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ class FetchingClient(Client):
     """Sends fetches and receives their answers within the caller's own calls.
 
     Args:
-        client_options: of the client.
-        options: of the consumer.
-        topics: to subscribe to, if there are any yet.
+        client_options: the client's options.
+        options: the consumer's options.
+        topics: the initial subscription, if any.
     """
 
     def __init__(
@@ -113,23 +113,27 @@ class FetchingClient(Client):
     # --- Records ----------------------------------------------------------------------------------
 
     def _poll(self, records_max: int, timeout: float) -> list[Record]:
-        return self._whole(partial(self._take_records, records_max, timeout))
-
-    def _take_records(self, records_max: int, timeout: float) -> list[Record]:
+        self._enter()
         fetcher, quick = self._core.fetcher, self._quick
-        if quick is not None and timeout > 0 and not self._flights:
-            began = time.monotonic()
-            if self._may_fetch_quickly(quick, began):
-                record = self._fetch_quickly(quick, timeout, fetcher.took_one)
-                if record is not None:
-                    self._ask_ahead()
-                    return [record]
-                timeout -= time.monotonic() - began
-        if fetcher.has_records() or self._wait(timeout):
-            records = fetcher.take_records(records_max)
-            self._ask_ahead()
-            return records
-        return []
+        try:
+            if quick is not None and timeout > 0 and not self._flights:
+                began = time.monotonic()
+                if self._may_fetch_quickly(quick, began):
+                    record = self._fetch_quickly(quick, began, timeout, fetcher.took_one)
+                    if record is not None:
+                        self._ask_ahead()
+                        self._inside = False
+                        return [record]
+                    timeout -= time.monotonic() - began
+            records: list[Record] = []
+            if fetcher.has_records() or self._wait(timeout):
+                records = fetcher.take_records(records_max)
+                self._ask_ahead()
+        except ClientError:  # our own errors leave a consistent state
+            self._inside = False
+            raise
+        self._inside = False
+        return records
 
     def _batches(self, timeout: float | None) -> Iterator[RecordColumns]:
         patience_s = self._session.options.request_timeout_s if timeout is None else timeout
@@ -171,29 +175,40 @@ class FetchingClient(Client):
     # --- Waiting ----------------------------------------------------------------------------------
 
     def _whole(self, call: Callable[[], T]) -> T:
-        """Carry out a public call, after putting right what an interrupted one has left."""
-        self._check_open()
-        self._core.fetcher.end_run()
+        """Run a public call, after cleaning up from any interrupted call."""
+        self._enter()
+        try:
+            result = call()
+        except ClientError:  # our own errors leave a consistent state
+            self._inside = False
+            raise
+        self._inside = False
+        return result
+
+    def _enter(self) -> None:
+        """Begin a public call: see `_whole`."""
+        fetcher = self._core.fetcher
+        if self._closed:
+            self._check_open()
+        if fetcher.run is not None:
+            fetcher.end_run()
         if self._inside:
             for flight in list(self._flights.values()):
                 flight.connection.close()
             self._flights.clear()
             self._connections.clear()
             self._quick = None
-            self._core.fetcher.recover()
-        self._core.fetcher.undo.clear()
+            fetcher.recover()
+        fetcher.undo.clear()
         self._inside = True
-        try:
-            result = call()
-        except ClientError:  # whoever raised it has left everything as it should be
-            self._inside = False
-            raise
-        self._inside = False
-        return result
 
     def _ask_ahead(self) -> None:
-        """Have the next records come while the caller works on these."""
-        if self._options.prefetch_bytes_max:
+        """Prefetch the next records while the caller processes these.
+
+        At the end of a lone partition there is nothing to prefetch. Asking would only delay the
+        records in hand, and keep the next call from using its prepared request.
+        """
+        if self._options.prefetch_bytes_max and not self._core.fetcher.is_at_the_end():
             self._send_due()
 
     def _wait(self, timeout: float) -> bool:
@@ -205,7 +220,7 @@ class FetchingClient(Client):
             if quick is None or not self._may_fetch_quickly(quick, deadline - timeout):
                 quick = self._prepare_quickly(deadline - timeout)
             if quick is not None:
-                self._fetch_quickly(quick, timeout, fetcher.took)
+                self._fetch_quickly(quick, clock(), timeout, fetcher.took)
                 if fetcher.has_records():
                     return True
         left_s = deadline - clock()
@@ -229,7 +244,7 @@ class FetchingClient(Client):
                 return False
 
     def _may_fetch_quickly(self, quick: QuickFetch, now: float) -> bool:
-        """Whether a prepared request still is what the general way would send now."""
+        """Whether a prepared request still equals the request of the general path."""
         reader = self._core.fetcher.lone_reader()
         return (
             reader is not None
@@ -240,15 +255,16 @@ class FetchingClient(Client):
     def _fetch_quickly(
         self,
         quick: QuickFetch,
+        began: float,
         timeout_s: float,
         take: Callable[[PartitionReader, int, bytes], Record | None],
     ) -> Record | None:
         """Fetch a lone partition by a prepared request, and give what ``take`` makes of the answer.
 
-        Where the answer is late or out of the ordinary, the request stays under way as any other.
+        If the answer is late or unusual, the request stays in flight and takes the general path.
         """
-        connection, reader, began = quick.connection, quick.reader, time.monotonic()
-        timeout_s = min(timeout_s, self._core.fetcher.overdue_s())
+        connection, reader = quick.connection, quick.reader
+        timeout_s = min(timeout_s, self._core.fetcher.overdue_s)
         correlation_id = connection.core.next_id()
         frame = quick.template.frame(correlation_id, reader.fetch_offset)
         try:
@@ -257,7 +273,8 @@ class FetchingClient(Client):
             return None
         fetched = None if data is None else quick.answer.read(data, correlation_id)
         if fetched is not None:
-            return take(reader, *fetched)
+            high_watermark, batches = fetched
+            return take(reader, high_watermark, batches)
         connection.core.expect(correlation_id, ApiKey.FETCH)
         call = self._core.fetcher.began(reader, quick.node, began)
         flight = self._flight(call, connection, began)
@@ -301,7 +318,7 @@ class FetchingClient(Client):
         return max(left_s, 0.0)
 
     def _look_after_overdue(self) -> None:
-        """Give up what is overdue where another broker is to be asked by now."""
+        """Abandon overdue fetches whose partitions have moved to another broker."""
         now, fetcher = time.monotonic(), self._core.fetcher
         overdue = [flight for flight in self._flights.values() if flight.looks.at <= now]
         if not overdue:
@@ -341,7 +358,7 @@ class FetchingClient(Client):
             self._settle(self._deadline())
 
     def _send_due(self) -> None:
-        """Send every request that should be under way."""
+        """Send every request that should be in flight."""
         now = time.monotonic()
         for call in self._core.fetcher.plan(now):
             try:
@@ -353,15 +370,15 @@ class FetchingClient(Client):
             self._flight(call, connection, time.monotonic())
 
     def _flight(self, call: FetchCall, connection: BlockingConnection, began: float) -> Flight:
-        """Note that a request is under way since a time."""
+        """Note that a request is in flight since a time."""
         fetcher = self._core.fetcher
         arrival = Arrival(connection.core, began, fetcher.patience_s(call.node_id))
-        flight = Flight(call, connection, began + fetcher.overdue_s(), arrival)
+        flight = Flight(call, connection, began + fetcher.overdue_s, arrival)
         self._flights[call.node_id] = flight
         return flight
 
     def _receive(self, timeout_s: float) -> None:
-        """Receive once from whoever has something, waiting for the first."""
+        """Receive once from each ready connection, waiting until one is ready."""
         if len(self._flights) == 1:
             ready = list(self._flights.values())
         else:
@@ -385,7 +402,7 @@ class FetchingClient(Client):
                 self._pool.lost(flight.connection.address, error)
             fetcher.failed(flight.call, error, time.monotonic())
             return
-        if answers and self._session.circuits:
+        if answers and self._session.circuits.troubled:
             self._session.circuits.answered(flight.connection.address)
         for answer in answers:
             del self._flights[node]

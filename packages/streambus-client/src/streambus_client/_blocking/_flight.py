@@ -1,4 +1,4 @@
-"""Fetches of the blocking consumer: one under way, and one prepared to be repeated."""
+"""Fetches of the blocking consumer: one in flight, and one prepared to be repeated."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ if TYPE_CHECKING:
 
 
 class Flight:
-    """A fetch under way.
+    """A fetch in flight.
 
     Attributes:
-        call: What was asked.
+        call: The request.
         connection: Where the answer comes.
-        looks: When to look whether another broker is to be asked by now.
+        looks: When to check whether the fetch belongs to another broker by now.
         arrival: Until when the answer is waited for.
     """
 
@@ -41,7 +41,7 @@ class Flight:
 
 
 def readable(flights: Sequence[Flight], timeout_s: float) -> list[Flight]:
-    """Wait for the first answers; give each flight once that has something, or is late."""
+    """Wait for the first answers; return each readable or overdue flight once."""
     poller = select.poll()
     numbers = [flight.connection.socket.fileno() for flight in flights]  # -1: it was closed
     for number in numbers:
@@ -62,7 +62,7 @@ class QuickFetch:
     Attributes:
         reader: The partition.
         node: The broker that is asked.
-        connection: To it.
+        connection: The connection to that broker.
         template: The request.
         answer: Reads the plain answer.
     """
@@ -88,7 +88,7 @@ class QuickFetch:
         self.answer = answer
 
     def serves(self, reader: PartitionReader, changes: int, now: float) -> bool:
-        """Whether it still stands for what the general way would ask."""
+        """Whether it still equals the request of the general path."""
         return (
             reader is self.reader
             and changes == self._changes

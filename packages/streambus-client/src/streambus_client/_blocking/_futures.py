@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from streambus_client._arguments import timeout_of
+from streambus_client._arguments import check_function, timeout_of
 from streambus_client._outcome import Submitted, ranges_of
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class SendFuture(Submitted):
-    """What will become of one submitted record. Made by ``Producer.submit``.
+    """The outcome of one submitted record. Made by ``Producer.submit``.
 
     Every future ends: with the record's place, or with the error that kept it from being written.
     """
@@ -31,7 +31,7 @@ class SendFuture(Submitted):
             timeout: seconds; None waits until it ends, which the delivery deadline bounds.
 
         Raises:
-            TimeoutError: it has not ended in time; it goes on.
+            TimeoutError: it has not ended in time; its delivery continues.
             ClientError: why the record was not acknowledged.
         """
         error = self.exception(timeout)
@@ -53,7 +53,11 @@ class SendFuture(Submitted):
         """Call ``callback`` with this future when it ends, in the background thread.
 
         At once, in this thread, if it has ended. A callback must neither block nor raise.
+
+        Raises:
+            InvalidArgumentError: the callback is not a plain function.
         """
+        check_function("callback", callback)
         with self._ended.lock:
             if not self._outcome.done:
                 self._outcome.observed = True
@@ -63,7 +67,7 @@ class SendFuture(Submitted):
 
 
 class SendManyFuture:
-    """What will become of columns that were submitted together. Made by ``submit_many``."""
+    """The outcome of columns that were submitted together. Made by ``submit_many``."""
 
     __slots__ = ("_done", "_parts")
 
@@ -82,7 +86,7 @@ class SendManyFuture:
             timeout: seconds, for all together; None waits until they end.
 
         Raises:
-            TimeoutError: not all have ended in time; they go on.
+            TimeoutError: not all have ended in time; their delivery continues.
             ClientError: why the first failed batch was not acknowledged; others may have been.
         """
         error = self.exception(timeout)

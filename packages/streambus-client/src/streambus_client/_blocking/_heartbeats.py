@@ -1,7 +1,7 @@
 """The threads of a blocking consumer that is a member of a group.
 
-One sends heartbeats, so that a slow program is not taken for a dead one; the other commits each
-second what is done. Both decide nothing (``_grouping``), and end with the consumer.
+One sends heartbeats, so that a slow program is not taken for a dead one; the other commits the done
+records each second. Neither makes decisions (``_grouping``), and both end with the consumer.
 """
 
 from __future__ import annotations
@@ -29,21 +29,22 @@ _JOIN_S = 2.0
 
 
 class Heartbeats:
-    """See the module.
+    """Sends a member's heartbeats and commits in the background.
 
     Args:
-        runner: of the client; its lock guards ``group``.
-        core: of the consumer.
-        options: of the member.
+        runner: the client's runner; its lock guards ``group``.
+        core: the consumer's pure core.
+        options: the member's group options.
 
     Attributes:
-        group: what the threads share with the program.
+        group: the state that the threads share with the program.
         lock: guards it.
         run: carries out an operation in the calling thread.
     """
 
     def __init__(self, runner: Runner, core: ConsumerCore, options: GroupOptions) -> None:
-        random, process = runner.session.options.random, os.getpid()  # children have the same dice
+        # Forked children share the seed.
+        random, process = runner.session.options.random, os.getpid()
         self.group = GroupCore(core, options, lambda: f"{process:x}-{random.getrandbits(64):016x}")
         self.lock, self.run = runner.lock, runner.run
         self._runner = runner
@@ -65,7 +66,7 @@ class Heartbeats:
                 thread.start()
 
     def part(self) -> None:
-        """Commit what is done, and leave the group; any number of times."""
+        """Commit the done records, and leave the group; any number of times."""
         if self._threads and not self._parted:
             self._ending.set()
             self._runner.run(self.group.part())

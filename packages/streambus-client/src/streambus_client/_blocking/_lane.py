@@ -1,4 +1,4 @@
-"""What a single ``send`` to one partition needs, prepared once and used until something changes."""
+"""The prepared state for single sends to one partition, reused until it becomes stale."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ if TYPE_CHECKING:
 
 
 class Lane:
-    """What a ``send`` to one partition needs, prepared.
+    """The prepared state for a ``send`` to one partition.
 
     Attributes:
         where: The partition.
-        address: Of its leader.
+        address: The address of its leader.
         idle: The pool's idle connections there.
         template: The frame, all but the record.
-        topic_id: Of the topic, as it is known.
+        topic_id: The topic's id, as last known.
     """
 
     __slots__ = ("address", "idle", "template", "topic_id", "where")
@@ -60,8 +60,8 @@ class Lanes:
     """All lanes of one producer.
 
     Args:
-        runner: Of the producer.
-        core: Its decisions.
+        runner: The producer's runner.
+        core: The producer's pure core.
 
     Attributes:
         single: The lanes of topics with one partition, by topic: there is nothing to choose.
@@ -77,7 +77,7 @@ class Lanes:
         self.expire_at = 0.0
 
     def clear(self) -> None:
-        """Prepare all of them anew when they are next needed. Under the client's lock."""
+        """Drop all lanes; each is prepared again when needed. Call under the client's lock."""
         self._lanes.clear()
         self.single.clear()
 
@@ -103,7 +103,7 @@ class Lanes:
         return lane
 
     def connection(self, lane: Lane) -> BlockingConnection | None:
-        """Take a connection to the leader, or None where the general way has to find one."""
+        """Take a connection to the leader, or None where the general path has to find one."""
         try:
             connection = lane.idle.pop()
             if not connection.closed:
@@ -125,13 +125,13 @@ class Lanes:
         The connection goes back to the pool.
 
         Args:
-            lane: what the request was for.
+            lane: the lane of the request.
             connection: where it was sent.
-            correlation_id: of the request.
+            correlation_id: the request's correlation id.
             timeout_s: how long the answer may take in all; seconds.
 
         Raises:
-            ClientError: there is none.
+            ClientError: no answer came.
         """
         gives_up, left_s = None, 0.0
         options = self._core.options
@@ -147,7 +147,7 @@ class Lanes:
         address = self._runner.run(leader(self._session, where, self._deadline()))
         backoff = self._session.backoff()
         deadline = self._deadline()
-        # Another broker may lead by the time that one which does not answer is given up.
+        # Another broker may lead by the time that a silent leader is given up.
         failures = 0
         while True:
             hurry_s = math.inf if options.retries_max == 0 else connect_patience_s(failures)
@@ -178,7 +178,7 @@ class Lanes:
         return Lane(where, address, pool.idle(address), template, topic_id)
 
     def _renew(self, topic: str) -> None:
-        """Ask for metadata again and prepare all lanes anew."""
+        """Refresh the metadata, and drop all lanes."""
         self._runner.run(refresh(self._session, [topic], self._deadline()))
         with self._runner.lock:
             self.clear()

@@ -1,10 +1,10 @@
-"""What becomes of clients that nobody closes: at a fork, when they are dropped, at the end.
+"""Clean-up of unclosed clients: at a fork, at garbage collection, and at exit.
 
 Rules:
-    1. A forked child leaves sockets, threads and unfinished records to its parent, and begins anew:
-       a client that was made before the fork works on both sides.
-    2. A client that is dropped ends its threads, after they have sent what was submitted.
-    3. A program that ends waits `EXIT_S` at most for what was submitted, and says what was lost.
+    1. A forked child leaves sockets, threads and unfinished records to its parent, and starts
+       afresh. A client that was made before the fork works on both sides.
+    2. A client that is dropped ends its threads, after they have sent the submitted records.
+    3. A program that ends waits `EXIT_S` at most for submitted records, and reports any losses.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ import warnings
 import weakref
 from typing import Protocol
 
-EXIT_S = 10.0
+from streambus_client._options import EXIT_S
 
 
 class _Client(Protocol):
     def _begin_in_child(self) -> None:
-        """After a fork: leave everything to the parent, and begin anew."""
+        """After a fork: leave everything to the parent, and start afresh."""
 
 
 class Connections(Protocol):
@@ -39,7 +39,7 @@ class Threads(Protocol):
         """End, once everything that was submitted has ended. Takes no lock."""
 
     def finish(self, deadline: float) -> None:
-        """Send what was submitted until the deadline, then say what was lost."""
+        """Send submitted records until the deadline, then report any losses."""
 
 
 _clients: weakref.WeakSet[_Client] = weakref.WeakSet()
@@ -48,21 +48,21 @@ _told_multiprocessing = False
 
 
 def watch(client: _Client) -> None:
-    """Have a client begin anew in every child that is forked from now on."""
+    """Reset a client in every child that is forked from now on."""
     _clients.add(client)
 
 
 def end_when_dropped(
     client: _Client, connections: Connections, threads: Threads | None
 ) -> weakref.finalize[..., _Client]:
-    """Have these ended when nobody has the client any more, unless the result is detached."""
+    """End these parts when the client is garbage collected, unless the result is detached."""
     finalizer = weakref.finalize(client, _dropped, type(client).__name__, connections, threads)
     finalizer.atexit = False
     return finalizer
 
 
 def finish_at_exit(threads: Threads) -> None:
-    """Have these threads finish their work before the program ends."""
+    """Let these threads finish their work before the program ends."""
     global _told_multiprocessing
     _unfinished.add(threads)
     multiprocessing = sys.modules.get("multiprocessing.util")

@@ -1,4 +1,4 @@
-"""What the blocking consumer does where it is a member of a group.
+"""The blocking consumer's behaviour as a member of a group.
 
 Callbacks run in the program's thread, within its calls. Without a group everything is the fetching
 client's, unchanged.
@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import contextlib
 import math
+import threading
 import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from streambus_client._arguments import check_function
 from streambus_client._blocking._fetching import FetchingClient
 from streambus_client._blocking._heartbeats import Heartbeats
 from streambus_client._blocking._running import WorkerThreads
@@ -19,8 +21,8 @@ from streambus_client._consuming import names_of
 from streambus_client._group_admin import committed_offsets
 from streambus_client._grouping import lone_health
 from streambus_client._types import TopicPartition
-from streambus_client._workers import Workers, dead_letter_headers
-from streambus_client.errors import InvalidArgumentError
+from streambus_client._workers import Workers, busy_running, check_start
+from streambus_client.errors import ClientClosedError, InvalidArgumentError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -33,7 +35,6 @@ if TYPE_CHECKING:
         Order,
         Retry,
     )
-    from streambus_client._grouping import GroupCore
     from streambus_client._options import ClientOptions, ConsumerOptions, Start
     from streambus_client._types import Record, RecordColumns
     from streambus_client._workers import Task
@@ -41,19 +42,19 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 WORK_LOOK_S = 0.02
-"""The same where workers wait for what is to be tried again."""
+"""The check interval while workers wait for a retry."""
 LOOK_S = 0.1
 """How often a program that waits for records looks whether its partitions are still the same."""
 
 
 class MemberClient(FetchingClient):
-    """See the module.
+    """A blocking consumer that can be a member of a group.
 
     Args:
-        client_options: of the client.
-        options: of the consumer.
-        topics: to read, if that is known yet.
-        group_options: of the member; None for a consumer of its own.
+        client_options: the client's options.
+        options: the consumer's options.
+        topics: the initial subscription, if any.
+        group_options: the member's options; None for a consumer without a group.
     """
 
     def __init__(
@@ -63,14 +64,19 @@ class MemberClient(FetchingClient):
         topics: str | Sequence[str] | None,
         group_options: GroupOptions | None,
     ) -> None:
+        if group_options is not None:
+            for name in ("on_assigned", "on_revoked"):
+                if (callback := getattr(group_options, name)) is not None:
+                    check_function(name, callback)
         self._group_options = group_options
-        self._stopped = False
         super().__init__(client_options, options, None)
         if topics is not None:
             self._subscribe(topics)
 
     def _begin(self) -> None:
         super()._begin()
+        self._stopped = self._closing = False
+        self._running: WorkerThreads | None = None
         options = self._group_options
         self._member = None if options is None else Heartbeats(self._runner, self._core, options)
 
@@ -86,10 +92,24 @@ class MemberClient(FetchingClient):
             self._member.group.membership.topics = member.group.membership.topics
 
     def close(self) -> None:
-        """Commit what is done, leave the group, and close the connections; any number of times."""
+        """Commit the done records, leave the group, and close the connections. Idempotent.
+
+        During ``run`` the workers first finish the records in hand; then ``run`` returns. Another
+        thread waits for that, for the request timeout at most. A call from a record's handler or
+        from a signal handler returns at once, and ``run`` closes the consumer.
+        """
+        self._closing = True
+        running = self._running
+        if running is not None:
+            if running.runs_here():
+                return
+            deadline = self._deadline()
+            while not self._closed and time.monotonic() < deadline:
+                time.sleep(WORK_LOOK_S)
         member = self._member
         if member is not None and not self._closed:
-            member.part()
+            with contextlib.suppress(ClientClosedError):  # another call of close was faster
+                member.part()
         super().close()
         if member is not None:
             member.join()
@@ -129,12 +149,12 @@ class MemberClient(FetchingClient):
         return self._whole(lambda: self._next(member, take, timeout)) or []
 
     def _batches(self, timeout: float | None) -> Iterator[RecordColumns]:
-        member = self._member
-        if member is None:
+        if self._member is None:
             yield from super()._batches(timeout)
             return
         while True:
-            columns = self._whole(lambda: self._next(member, member.group.take_columns, timeout))
+            member = self._of_group()
+            columns = self._whole(partial(self._next, member, member.group.take_columns, timeout))
             if columns is None:
                 return
             yield columns
@@ -143,16 +163,20 @@ class MemberClient(FetchingClient):
         """Go through the records, for ever.
 
         In a group a record is done when the next one is asked for. After ``break``, or an
-        exception, the last one is not: it comes again, unless ``done`` says otherwise.
+        exception, the last one is not: the partition's next owner gets it, unless this consumer
+        asks for more or calls ``done``.
         """
-        return super().__iter__() if self._member is None else self._each(self._member)
+        return super().__iter__() if self._member is None else self._each()
 
-    def _each(self, member: Heartbeats) -> Iterator[Record]:
-        group, lock, clock = member.group, self._lock, time.monotonic
+    def _each(self) -> Iterator[Record]:
         while True:
-            record = self._whole(lambda: self._next(member, group.take_one, None))
+            member = self._of_group()
+            group, lock, clock = member.group, self._lock, time.monotonic
+            record = self._whole(partial(self._next, member, group.take_one, None))
             while record is not None:
                 yield record
+                if self._closed or self._member is not member:  # a forked child is another member
+                    break
                 self._inside = True
                 now = clock()
                 with lock:
@@ -164,14 +188,16 @@ class MemberClient(FetchingClient):
     def _next(
         self, member: Heartbeats, take: Callable[[float], T | None], timeout: float | None
     ) -> T | None:
-        """Have what was in hand done, and wait for more; None when the time is over."""
+        """Finish the records in hand, and wait for more; None on timeout."""
         group, clock = member.group, time.monotonic
         deadline = math.inf if timeout is None else clock() + timeout
         with self._lock:
             group.asks(clock())
         if group.membership.topics:
             member.start()
+        looked = False  # even without time, requests leave and answers are taken in
         while True:
+            self._check_open()
             self._follow(member)
             now = clock()
             with self._lock:
@@ -181,10 +207,11 @@ class MemberClient(FetchingClient):
                 if self._options.prefetch_bytes_max:
                     self._send_due()
                 return taken
-            left_s = min(deadline - now, LOOK_S)
-            if left_s <= 0:
+            left_s = min(max(deadline - now, 0.0), LOOK_S)
+            if looked and not left_s:
                 self._core.fetcher.raise_failure()
                 return None
+            looked = True
             if self._core.fetcher.readers and group.membership.may_read(now):
                 self._wait(left_s)
             else:
@@ -217,6 +244,9 @@ class MemberClient(FetchingClient):
         member = self._member
         if member is None:
             return super()._whole(call)
+        running = self._running
+        if running is not None and running.caller is not threading.current_thread():
+            raise busy_running()
         if self._inside or member.group.delivers:
             self._inside = True
             with self._lock:
@@ -258,46 +288,45 @@ class MemberClient(FetchingClient):
         retry: Retry | None,
         dead_letters: str | None,
     ) -> None:
-        member, workers = self._of_group(), Workers(count, order, retry)
-        group = member.group
-        self._stopped = False
-        with contextlib.ExitStack() as stack:
-            stack.callback(self._work_no_more, group)
+        member = self._of_group()
+        check_function("handler", handle)
+        check_start(member.group.membership.topics, dead_letters, running=self._running is not None)
+        try:
+            with contextlib.ExitStack() as stack:
+                with self._lock:
+                    member.group.work(parallel=True)
+                bury = None if dead_letters is None else self._undertaker(stack, dead_letters)
+                workers = Workers(count, order, retry)
+                threads = WorkerThreads(count, workers, member.group, self._lock, handle, bury)
+                stack.callback(threads.end)
+                self._running = threads
+                threads.start()
+                self._feed(member, workers, threads)
+        finally:
+            self._running, self._stopped = None, False
             with self._lock:
-                group.work(parallel=True)
-            bury = None
-            if dead_letters is not None:
-                bury = self._undertaker(stack, dead_letters)
-            threads = WorkerThreads(count, workers, group, self._lock, handle, bury)
-            stack.callback(threads.end)
-            threads.start()
-            while threads.failure is None and not self._stopped:
-                take = partial(group.take_for_workers, workers.room)
-                taken = self._whole(partial(self._next, member, take, WORK_LOOK_S))
-                threads.add(taken or ())
-                if not workers.room:
-                    time.sleep(WORK_LOOK_S)
+                member.group.work(parallel=False)
+            if self._closing:
+                self.close()
         if threads.failure is not None:
             raise threads.failure
 
-    def _work_no_more(self, group: GroupCore) -> None:
-        with self._lock:
-            group.work(parallel=False)
+    def _feed(self, member: Heartbeats, workers: Workers, threads: WorkerThreads) -> None:
+        """Give the workers records, until ``stop``, ``close`` or a failure."""
+        while threads.failure is None and not self._stopped and not self._closing:
+            take = partial(member.group.take_for_workers, workers.room)
+            taken = self._whole(partial(self._next, member, take, WORK_LOOK_S))
+            threads.add(taken or ())
+            if not workers.room:
+                time.sleep(WORK_LOOK_S)
 
     def _undertaker(
         self, stack: contextlib.ExitStack, topic: str
     ) -> Callable[[Task, BaseException], Any]:
         """Make the function that stores records that were given up."""
-        from streambus_client._blocking._producer import Producer
+        from streambus_client._blocking._transactions import DeadLetters
 
-        addresses = [str(address) for address in self._session.options.addresses]
-        producer = stack.enter_context(Producer(addresses, acks="all"))
-
-        def bury(task: Task, error: BaseException) -> None:
-            headers = dead_letter_headers(task, error)
-            producer.send(topic, task.record.value, key=task.record.key, headers=headers)
-
-        return bury
+        return stack.enter_context(DeadLetters(self, topic)).bury
 
     def _health(self) -> ConsumerHealth:
         member = self._member

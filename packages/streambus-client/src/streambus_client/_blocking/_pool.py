@@ -1,12 +1,12 @@
 """The open connections of one client: lent to one request at a time.
 
 Rules:
-    1. A request takes a connection out, and gives it back once its answer was read whole. A
-       connection that is not given back, because an exception came at whatever moment, is closed
-       when nobody has it any more. So no lock is held while a broker is waited for.
+    1. A request takes a connection out, and gives it back once its answer was read whole. If an
+       exception keeps a connection from being returned, garbage collection closes it. So no lock is
+       held while a broker is waited for.
     2. At most `CONNECTIONS_MAX` connections lead to one address; further requests wait.
-    3. When a connection turns out to be dead, those that were idle beside it are closed unseen:
-       the same firewall may have forgotten them.
+    3. When a connection turns out to be dead, the idle connections beside it are closed too: the
+       same firewall may have forgotten them.
     4. A broker that keeps failing is left alone for a moment (``_circuit``).
 """
 
@@ -16,7 +16,7 @@ import contextlib
 import threading
 import time
 import weakref
-from collections import deque
+from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._blocking._connection import BlockingConnection
@@ -36,13 +36,13 @@ _LOOK_S = 0.1
 
 
 class ConnectionPool:
-    """See the module. Thread-safe.
+    """Lends connections to requests, and opens new ones as needed. Thread-safe.
 
     Args:
-        session: of the client.
+        session: the client's session.
 
     Attributes:
-        closed: whether nothing is asked by it any more.
+        closed: whether the pool is closed.
     """
 
     def __init__(self, session: Session) -> None:
@@ -51,20 +51,21 @@ class ConnectionPool:
         self.closed = False
         self._waiting: deque[threading.Lock] = deque()
         self._living: list[weakref.ref[BlockingConnection]] = []
-        self._idle: dict[Address, list[BlockingConnection]] = {}
+        self._idle: defaultdict[Address, list[BlockingConnection]] = defaultdict(list)
+        self._troubled = session.circuits.troubled
 
     def idle(self, address: Address) -> list[BlockingConnection]:
         """The connections to an address that nobody uses: ``pop`` takes one, if it is not closed.
 
         The list is the same one for as long as the pool lives.
         """
-        return self._idle.setdefault(address, [])
+        return self._idle[address]
 
     def give_back(self, connection: BlockingConnection) -> None:
         """Let others use a connection whose last answer was read whole."""
-        if self._session.circuits:
+        if self._troubled:
             self._session.circuits.answered(connection.address)
-        self.idle(connection.address).append(connection)
+        self._idle[connection.address].append(connection)
         if self._waiting:
             with contextlib.suppress(IndexError):  # another thread was faster
                 self._waiting.popleft().release()
@@ -73,7 +74,7 @@ class ConnectionPool:
         """Take a connection to an address, which is opened if none is idle.
 
         Args:
-            address: of a broker.
+            address: the broker's address.
             timeout_s: seconds for connecting, at most the client's connect timeout.
 
         Raises:
@@ -136,7 +137,10 @@ class ConnectionPool:
         *,
         overdue_s: float = OVERDUE_S,
     ) -> Answer:
-        """As ``BlockingConnection.finish``; tells if it takes long. The pool has the connection."""
+        """Like ``BlockingConnection.finish``, but reports a long wait.
+
+        The pool has the connection.
+        """
         waits, what = self._session.waits, f"an answer of {connection.name}"
 
         def overdue() -> bool:
@@ -171,9 +175,9 @@ class ConnectionPool:
             connection.shut()
 
     def forsake(self) -> None:
-        """Close this process's copies of the sockets: those of the parent go on.
+        """Close this process's copies of the sockets: the parent's stay open.
 
-        For a forked child, where nobody will ever release the lock if it was held.
+        This is for a forked child, where a held lock would never be released.
         """
         self.closed = True
         for connection in self._all():

@@ -1,11 +1,14 @@
-"""The worker threads behind ``Consumer.run``; what they get next is decided in ``_workers``."""
+"""The worker threads behind ``Consumer.run``; ``_workers`` schedules their records."""
 
 from __future__ import annotations
 
+import inspect
 import threading
 import time
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
+
+from streambus_client._arguments import not_awaited
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -19,17 +22,18 @@ _LOOK_S = 0.02
 
 
 class WorkerThreads:
-    """See the module.
+    """The threads that run a handler on the records.
 
     Args:
         count: how many threads.
         workers: the records that were taken.
-        group: the member; whoever finishes a record says so here.
+        group: the member, to which workers report finished records.
         lock: guards both.
         handle: the program's function.
         bury: stores a record that was given up; None where that ends everything.
 
     Attributes:
+        caller: the thread that called ``run``.
         failure: why no further record may be begun.
     """
 
@@ -49,6 +53,7 @@ class WorkerThreads:
         self._handle = handle
         self._bury = bury
         self._ending = False
+        self.caller = threading.current_thread()
         self._ready: SimpleQueue[Task | None] = SimpleQueue()
         self._threads = [
             threading.Thread(target=self._work, name=f"streambus-worker-{number}", daemon=True)
@@ -61,7 +66,7 @@ class WorkerThreads:
             thread.start()
 
     def add(self, records: Iterable[tuple[Record, Claim]]) -> None:
-        """Give the workers more, and what is to be tried again by now."""
+        """Give the workers new records and due retries."""
         with self._lock:
             ready = [*self._workers.add(records), *self._workers.due(time.monotonic())]
         for task in ready:
@@ -75,6 +80,10 @@ class WorkerThreads:
         for thread in self._threads:
             if thread.ident is not None:
                 thread.join()
+
+    def runs_here(self) -> bool:
+        """Whether the calling thread is a worker, or the thread that called ``run``."""
+        return threading.current_thread() in (self.caller, *self._threads)
 
     def _work(self) -> None:
         while (task := self._ready.get()) is not None:
@@ -107,12 +116,16 @@ class WorkerThreads:
     def _try(self, task: Task) -> bool:
         """Whether a record is done with."""
         try:
-            self._handle(task.record)
+            result = self._handle(task.record)
         except BaseException as error:  # noqa: BLE001 - raised by `run`, or tried again
             with self._lock:
                 if isinstance(error, Exception) and self._workers.failed(task, time.monotonic()):
                     return False
             return self._give_up(task, error)
+        if inspect.iscoroutine(result):  # such as a lambda around an async function
+            result.close()
+            self.failure = self.failure or not_awaited("handler")
+            return False
         return True
 
     def _give_up(self, task: Task, error: BaseException) -> bool:

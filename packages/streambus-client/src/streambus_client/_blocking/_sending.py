@@ -1,4 +1,4 @@
-"""What the blocking producer does behind its public methods (``_producer``)."""
+"""The implementation of the blocking producer's public methods (``_producer``)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from streambus_client._cluster import OUTDATED_CODES
 from streambus_client._encoding import encode_record
 from streambus_client._idempotence import SEQUENCE_CODES
 from streambus_client._operations import OVERDUE_S, answer_timeout_s
-from streambus_client._options import time_of_record
+from streambus_client._options import EXIT_S, time_of_record
 from streambus_client._producing import (
     OneRecord,
     ProducerCore,
@@ -36,7 +36,6 @@ from streambus_client._tracing import Tracing, frame_context
 from streambus_client._types import RecordMetadata, TopicPartition
 from streambus_client.errors import (
     BrokerError,
-    ClientClosedError,
     ClientError,
     ConnectionLostError,
     PartitionNotFoundError,
@@ -54,6 +53,8 @@ if TYPE_CHECKING:
     from streambus_client._blocking._lifetime import Threads
     from streambus_client._blocking._member import MemberClient
     from streambus_client._blocking._transactions import TransactingClient, Transaction
+    from streambus_client._consumption import Consumption
+    from streambus_client._grouping import GroupCore
     from streambus_client._idempotence import Sequencer
     from streambus_client._options import ClientOptions, ProducerOptions
     from streambus_client._outcome import Outcome
@@ -67,22 +68,14 @@ class SendingClient(Client):
     """Sends single records in the caller's thread, and hands the others to the background.
 
     Args:
-        client_options: of the client.
-        options: of the producer.
-        tracing: whether to open spans.
-        now_ms: the clock of default timestamps.
+        client_options: the options that all clients have.
+        options: the producer's options.
     """
 
-    def __init__(
-        self,
-        client_options: ClientOptions,
-        options: ProducerOptions,
-        tracing: bool,
-        now_ms: Callable[[], int],
-    ) -> None:
+    def __init__(self, client_options: ClientOptions, options: ProducerOptions) -> None:
         self._options = options
-        self._now_ms = now_ms
-        self._tracing = Tracing() if tracing else None
+        self._now_ms = options.now_ms
+        self._tracing = Tracing() if options.tracing else None
         super().__init__(client_options)
 
     def _begin(self) -> None:
@@ -94,7 +87,7 @@ class SendingClient(Client):
         self._core = ProducerCore(self._session, self._options)
         self._background = Background(self._core, self._runner)
         self._lanes = Lanes(self._runner, self._core)
-        self._sequencers: list[Sequencer] = []  # those that no send uses now
+        self._sequencers: list[Sequencer] = []  # idle sequencers
         self._submitted = False  # since the background was last empty; then send goes behind it
 
         self._transacting: TransactingClient | None = None
@@ -104,16 +97,19 @@ class SendingClient(Client):
 
     # --- Transactions -----------------------------------------------------------------------------
 
-    def _transaction(self, consumer: MemberClient | None) -> Transaction:
+    def _transaction(
+        self, consumer: MemberClient | None, *consume: Callable[[GroupCore], Consumption]
+    ) -> Transaction:
         from streambus_client._blocking._transactions import TransactingClient, Transaction
 
-        self._check_open()
-        if self._transacting is None:
-            self._transacting = TransactingClient(self)
-        return Transaction(self._transacting, consumer)
+        with self._lock:
+            self._check_open()
+            if self._transacting is None:
+                self._transacting = TransactingClient(self)
+        return Transaction(self._transacting, consumer, *consume)
 
     def _begin_in_child(self) -> None:
-        """After a fork: the parent alone sends what was submitted before it."""
+        """After a fork: the parent alone sends the records submitted before it."""
         core = self._core
         super()._begin_in_child()
         core.leave_to_parent()
@@ -164,7 +160,7 @@ class SendingClient(Client):
             count = self._session.cluster.partition_count(topic)
             if partition is not None or count is None or lane.where.partition < count:
                 raise
-            # The topic was made again with fewer partitions: choose among those.
+            # The topic was re-created with fewer partitions: choose among those.
             return self._send_record(topic, value, key, None, headers, timestamp_ms)
         sent: RecordMetadata = _new_tuple(
             RecordMetadata, (topic, lane.where.partition, offset, timestamp_ms)
@@ -207,7 +203,7 @@ class SendingClient(Client):
         timestamp_ms: int,
         sequencer: Sequencer | None,
     ) -> int:
-        """Send on the lane, and where that does not succeed at once, the general way."""
+        """Send on the lane; take the general path if that does not succeed at once."""
         codec = self._options.codec
         stamp: ProducerStamp | None = None
         connection = None if self._submitted else self._lanes.connection(lane)
@@ -236,7 +232,7 @@ class SendingClient(Client):
     def _exchange(
         self, lane: Lane, connection: BlockingConnection, frame: bytes, correlation_id: int
     ) -> int | None:
-        """Send a batch on its lane; None if it has to be tried again the general way.
+        """Send a batch on its lane; None if it has to be retried on the general path.
 
         Raises:
             ClientError: a final refusal, or a failure while no retries are allowed.
@@ -288,7 +284,7 @@ class SendingClient(Client):
             self._lanes.clear()
             if error.code in OUTDATED_CODES:
                 self._session.cluster.forget(lane.where.topic)
-                return  # the general way shows whether it is so
+                return  # the general path shows whether it is so
             self._session.cluster.mark_stale(lane.where.topic)
         if not error.retriable or self._options.retries_max == 0:
             raise error
@@ -303,9 +299,9 @@ class SendingClient(Client):
         sequencer: Sequencer | None,
         stamp: ProducerStamp | None,
     ) -> int:
-        """Send with retries, or behind what was submitted to the same partition before.
+        """Send with retries, or behind the records submitted to the same partition before.
 
-        What was sent under a number already is sent again under that one.
+        A record that already has a sequence number is retried with the same number.
         """
         where = lane.where
         with self._lock:
@@ -388,9 +384,8 @@ class SendingClient(Client):
                         batch, index = core.append(
                             where, key, value, headers, timestamp_ms, size_bytes, pinned=pinned
                         )
-                        future = SendFuture(
-                            batch.outcome, index, where, timestamp_ms, background.ended
-                        )
+                        origin = batch.outcome, where, timestamp_ms, background.ended
+                        future = SendFuture._at(index, origin)
                         if until and partition is None and self._tracing is None:
                             core.open_burst(
                                 batch, future, size_bytes, key, until, time.monotonic, self._lock
@@ -448,7 +443,7 @@ class SendingClient(Client):
         )
 
     def _rouse_after_interruption(self) -> None:
-        """What was taken over before an exception came is sent as any other record."""
+        """Wake the background, so that records accepted before an exception are still sent."""
         if self._submitted and not self._closed:
             self._background.rouse()
 
@@ -465,8 +460,10 @@ class SendingClient(Client):
     # --- The end ----------------------------------------------------------------------------------
 
     def _close(self, timeout: float | None) -> None:
-        if owned(self._lock) or self._background.runs_here():
-            # The interrupted call, or the batch that calls back, has to go on before all can end.
+        amid_transaction = self._transacting is not None and owned(self._transacting._lock)
+        if amid_transaction or owned(self._lock) or self._background.runs_here():
+            # The interrupted call, or the batch that calls back, has to continue before all can
+            # end.
             _thread.start_new_thread(self._close_beside, (timeout,))
             return
         self._closed = True  # whatever comes from now on is refused, and not abandoned
@@ -488,9 +485,9 @@ class SendingClient(Client):
     ) -> None:
         if exc_type is None:
             self._close(None)
-        elif issubclass(exc_type, Exception):
+        elif issubclass(exc_type, Exception | SystemExit):
             with contextlib.suppress(ClientError):  # the block's own error is the one to be seen
-                self._close(None)
+                self._close(EXIT_S if issubclass(exc_type, SystemExit) else None)
         else:
             self._abandon()
 
@@ -500,8 +497,6 @@ class SendingClient(Client):
         super().close()
         self._background.stop()
         with self._lock:
-            callbacks = self._core.abandon(
-                ClientClosedError("the producer was closed before the record was acknowledged")
-            )
+            callbacks = self._core.close()
         self._background.ended.notify()
         call_back(callbacks)

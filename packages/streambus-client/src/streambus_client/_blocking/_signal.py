@@ -1,13 +1,13 @@
-"""Something happened: wakes every thread that waits, and remembers nothing.
+"""A signal that wakes all waiting threads and keeps no state.
 
-A condition takes its lock again after a wait, and an exception from a signal handler at that moment
+A condition takes its lock again after a wait. An exception from a signal handler at that moment
 leaves the lock in a wrong state. Here a thread waits without the lock, on a waiter of its own: an
 exception at any point leaves nothing to be put right.
 
 Rules:
     1. A thread checks its state and enrols its waiter under the client's lock, then waits without.
-    2. ``notify`` may come without the lock, from a finalizer too: whoever relies on that changes
-       the state first, and waiting threads look at the state once more after they enrolled.
+    2. ``notify`` may come without the lock, from a finalizer too. Such a caller changes the state
+       first, and waiting threads check the state once more after they enrolled.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ if TYPE_CHECKING:
 
 
 class Signal:
-    """See the module.
+    """A condition variable that is safe against exceptions from signal handlers.
 
     Args:
-        lock: The client's.
+        lock: The client's lock.
 
     Attributes:
-        lock: The client's; it guards the state that threads wait for.
+        lock: The client's lock; it guards the state that threads wait for.
     """
 
     __slots__ = ("_waiters", "lock")
@@ -40,18 +40,18 @@ class Signal:
         self._waiters: dict[threading.Lock, None] = {}
 
     def enrol(self, waiter: threading.Lock) -> None:
-        """Have the next ``notify`` release this waiter; ``acquire`` on it waits for that."""
+        """Make the next ``notify`` release this waiter; ``acquire`` on it waits for that."""
         waiter.acquire(blocking=False)  # it is held already if its last wait took too long
         self._waiters[waiter] = None
 
     def dismiss(self, waiter: threading.Lock) -> None:
-        """Nobody waits with this one any more."""
+        """Remove a waiter that is no longer used."""
         self._waiters.pop(waiter, None)
 
     def notify(self) -> None:
         """Wake every thread that waits now.
 
-        Waiters stay known: where this is cut off, the next call wakes those that were left out.
+        Waiters stay enrolled, so the next call wakes the rest if this call is interrupted.
         """
         for waiter in list(self._waiters):
             if waiter.locked():
@@ -59,7 +59,7 @@ class Signal:
                     waiter.release()
 
     def wait_for(self, holds: Callable[[], bool], timeout_s: float | None) -> bool:
-        """Wait until something holds, which is looked at under the lock; False if time ran out.
+        """Wait for a condition, checked under the lock; False on timeout.
 
         Raises:
             ClientError: a signal handler that interrupted this client would wait for itself.

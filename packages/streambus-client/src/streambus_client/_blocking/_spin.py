@@ -1,15 +1,15 @@
 """Whether to look for an answer a few times before sleeping until it comes.
 
 A core that falls asleep takes 20 to 80 µs to wake, longer than a broker on the same machine takes
-to answer; so the lock of every operating system spins for a moment before it sleeps, and so does a
-connection that waits for one answer. Measured with an echo on the other of two virtual cores: 27
-instead of 45 µs a round trip, and no more CPU time, because falling asleep and waking cost as much.
+to answer. So a connection that waits for one answer spins briefly before it sleeps, as the locks of
+operating systems do. An echo between two virtual cores took 27 instead of 45 µs a round trip. CPU
+time did not rise, because sleeping and waking cost as much.
 
 Rules:
     1. Bounded: at most `SPIN_S`, then the kernel waits.
     2. Never where this process has one core only: looking would keep the broker from answering.
-    3. Given up for the next `REST_REQUESTS` requests whenever it was in vain: of a distant broker,
-       or of one that syncs first, there is nothing to see so soon.
+    3. Given up for the next `REST_REQUESTS` requests whenever it was in vain: a distant broker, or
+       a broker that syncs first, cannot answer so soon.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Spin:
         self.rest = 0
 
     def receive(self, source: socket.socket, bytes_max: int) -> bytes | None:
-        """Give what has come, or comes at once; None if it is not tried, or was in vain.
+        """Spin for bytes and return them; None if spinning is skipped or finds nothing.
 
         Raises:
             OSError: as ``recv``.

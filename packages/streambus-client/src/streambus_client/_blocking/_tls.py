@@ -1,4 +1,4 @@
-"""A socket that encrypts, and otherwise behaves as the plain one that a connection expects.
+"""A TLS socket with the interface of a plain socket.
 
 ``ssl.SSLSocket`` takes neither MSG_DONTWAIT nor the kernel's timeouts. It also keeps decrypted
 bytes for itself, where ``poll`` does not see them. Here ``recv`` always gives all that has come.
@@ -17,11 +17,11 @@ _RECEIVE_BYTES = 128 * 1024
 
 
 class TlsSocket(socket.socket):
-    """See the module.
+    """A TLS socket on memory buffers.
 
     Args:
         plain: Connected; it is taken over.
-        context: What the client trusts, and shows.
+        context: The client's TLS context.
         host: The name that the broker's certificate must have.
     """
 
@@ -70,8 +70,8 @@ class TlsSocket(socket.socket):
         """Give everything that has come, at least a byte; empty at the end.
 
         Args:
-            bytes_max: Not kept to: what stayed behind would be seen by nobody.
-            flags: For the kernel.
+            bytes_max: Ignored: ``poll`` would not see decrypted bytes that were left over.
+            flags: The flags for the socket's ``recv``.
         """
         while True:
             size = self.recv_into(self._buffer, 0, flags)

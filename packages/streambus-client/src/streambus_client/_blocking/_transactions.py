@@ -4,34 +4,59 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import threading
 import time
+from functools import partial
 from typing import TYPE_CHECKING, Self
 
+from streambus_client._blocking._background import Background
 from streambus_client._blocking._member import MemberClient
 from streambus_client._blocking._sending import SendingClient
+from streambus_client._burial import ELSEWHERE, Burial, options_of_letters
 from streambus_client._consumption import Consumption
 from streambus_client._transactions import (
     NOTHING,
     TransactionCore,
-    is_uncertain,
     repeats,
     transactional,
+    uncertain,
 )
+from streambus_client._workers import dead_letter_headers
 from streambus_client.errors import (
     ClientClosedError,
     InvalidArgumentError,
     OtherProcessError,
+    TransactionAbortedError,
     TransactionStateError,
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from types import TracebackType
 
+    from streambus_client._blocking._driver import Runner
     from streambus_client._blocking._heartbeats import Heartbeats
+    from streambus_client._grouping import GroupCore
+    from streambus_client._producing import ProducerCore
     from streambus_client._types import Headers
+    from streambus_client._workers import Task
 
 _log = logging.getLogger("streambus_client")
+
+
+class _TransactionBackground(Background):
+    """The threads that send the records of transactions."""
+
+    def __init__(self, core: ProducerCore, runner: Runner, transactions: TransactionCore) -> None:
+        super().__init__(core, runner)
+        self._transactions = transactions
+
+    def finish(self, deadline: float) -> None:
+        """Abort an open transaction: it would hold up readers until its timeout."""
+        if self._transactions.is_open and time.monotonic() < deadline:
+            with contextlib.suppress(ClientClosedError):
+                self._runner.run(self._transactions.abort())
 
 
 class TransactingClient(SendingClient):
@@ -43,16 +68,19 @@ class TransactingClient(SendingClient):
 
     def __init__(self, producer: SendingClient) -> None:
         self._delivery_timeout_s = producer._options.delivery_timeout_s
-        super().__init__(
-            producer._client_options,
-            transactional(producer._options),
-            producer._tracing is not None,
-            producer._now_ms,
-        )
+        super().__init__(producer._client_options, transactional(producer._options))
 
     def _begin(self) -> None:
         super()._begin()
         self.transactions = TransactionCore(self._session, self._core, self._delivery_timeout_s)
+        self._background = _TransactionBackground(self._core, self._runner, self.transactions)
+
+    def _abandon(self) -> None:
+        self._closed = True
+        try:
+            self._background.finish(math.inf)
+        finally:
+            super()._abandon()
 
     def _wait_for_room(self, size_bytes: int) -> None:
         with self._lock:
@@ -60,10 +88,10 @@ class TransactingClient(SendingClient):
         super()._wait_for_room(size_bytes)
 
     def commit(self, member: Heartbeats | None, consumption: Consumption | None) -> None:
-        """Have everything acknowledged, and commit it.
+        """Wait until all records are acknowledged, then commit.
 
         Raises:
-            ClientError: it is not committed; or, if uncertain, nobody knows.
+            ClientError: the commit failed, or its outcome is unknown.
         """
         with self._lock:
             deadline = self.transactions.deadline()
@@ -73,16 +101,20 @@ class TransactingClient(SendingClient):
             member.run(consumption.hold_commits())
             with member.lock:
                 consumed = consumption.offsets()
-        self._run(self.transactions.commit(consumed, deadline))
+        self._check_open()
+        try:
+            self._run(self.transactions.commit(consumed, deadline))
+        except ClientClosedError as error:
+            raise uncertain(error) from error
 
     def abort(self) -> None:
-        """Drop what was not sent, and have the rest left out."""
+        """Drop the unsent records, and abort the sent ones."""
         with self._lock:
             callbacks = self._core.abandon(TransactionStateError("the transaction was aborted"))
         self._background.ended.notify()
         for callback in callbacks:
             callback()
-        if not self._closed:
+        with contextlib.suppress(ClientClosedError):  # closing aborts it
             self._run(self.transactions.abort())
 
 
@@ -90,19 +122,27 @@ class Transaction:
     """Records that count together, or not at all; from ``Producer.transaction``.
 
     Attributes:
-        committed: whether it is committed; None while it is open, and where nobody knows.
+        committed: whether it is committed; None while it is open, or if the outcome is unknown.
     """
 
-    def __init__(self, client: TransactingClient, consumer: MemberClient | None) -> None:
+    def __init__(
+        self,
+        client: TransactingClient,
+        consumer: MemberClient | None,
+        consume: Callable[[GroupCore], Consumption] = Consumption,
+    ) -> None:
         if consumer is not None and not isinstance(consumer, MemberClient):
             raise InvalidArgumentError("consumer", f"is {consumer!r}; use a Consumer of a group")
         self.committed: bool | None = None
         self._client = client
         self._consumer = consumer
+        self._consume = consume
         self._member: Heartbeats | None = None
         self._consumption: Consumption | None = None
         self._core = client.transactions
         self._thread: int | None = None
+        self._owns = False  # whether the client's open transaction is this one
+        self._decided = False  # whether its commit or abort has come to an end
 
     def __enter__(self) -> Self:
         client = self._client
@@ -110,18 +150,20 @@ class Transaction:
         if self._thread is not None:
             raise TransactionStateError("a transaction is used once: begin another")
         member = None if self._consumer is None else self._consumer._of_group()
-        with client._lock:
-            self._core.begin("" if member is None else member.group.options.group)
-        if member is not None:
-            try:
-                with member.lock:
-                    self._consumption = Consumption(member.group)
-            except BaseException:
-                self._core.ended()
-                raise
         self._member = member
-        self._thread = threading.get_ident()
-        return self
+        try:
+            with client._lock:
+                self._owns = not self._core.is_open
+                self._core.begin("" if member is None else member.group.options.group)
+            if member is not None:
+                with member.lock:
+                    self._consumption = self._consume(member.group)
+                    self._consumption.begin()
+            self._thread = threading.get_ident()
+            return self
+        except BaseException:
+            self._release()
+            raise
 
     def send(
         self,
@@ -141,7 +183,7 @@ class Transaction:
             TransactionStateError: the transaction has ended, or belongs to another thread.
             OtherProcessError: it was begun before a fork, by the parent.
             InvalidArgumentError, TopicNotFoundError, PartitionNotFoundError,
-                RecordTooLargeError: as they say; the record was not added.
+                RecordTooLargeError: the record was not added.
         """
         self._check()
         self._client._submit(topic, value, key, partition, headers, timestamp_ms)
@@ -161,39 +203,92 @@ class Transaction:
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> bool | None:
-        if self._core is not self._client.transactions:
-            return None  # after a fork: the parent ends it
-        self._thread = -1
         try:
-            if exc_type is not None:
-                self._abort()
-                return None
-            try:
-                self._client.commit(self._member, self._consumption)
-            except BaseException as error:
-                self._abort(error)
-                if self._consumption is None or not repeats(error):
-                    raise
-                _log.warning("a transaction is repeated, as its records come again: %s", error)
-            else:
-                self.committed = True
-                if self._member is not None and self._consumption is not None:
-                    with self._member.lock:
-                        self._consumption.committed(time.monotonic())
-        finally:
-            with self._client._lock:
-                self._core.ended()
+            if self._core is self._client.transactions:  # after a fork the parent ends it
+                self._thread = -1
+                if exc_type is None:
+                    self._commit()
+                else:
+                    self._abort()
+                self._release()
+        except BaseException:
+            self._release()
+            raise
         return None
+
+    def _commit(self) -> None:
+        consumption = self._consumption
+        try:
+            self._client.commit(self._member, consumption)
+            self.committed = self._decided = True
+        except BaseException as error:
+            self._abort(error)
+            if consumption is None or not (consumption.repeats and repeats(error)):
+                raise
+            _log.warning("a transaction is repeated, as its records come again: %s", error)
+        else:
+            self._settle(self.committed)
 
     def _abort(self, error: BaseException | None = None) -> None:
         """Abort. After an error in the middle of the commit that may come too late."""
-        known = not is_uncertain(error)
-        self.committed = False if known else None
-        try:
-            with contextlib.suppress(ClientClosedError):  # its coordinator aborts it
-                self._client.abort()
-        finally:
-            if self._member is not None and self._consumption is not None:
-                with self._member.lock:
-                    end = self._consumption.go_back if known else self._consumption.give_up
-                    end(time.monotonic())
+        self.committed = None if self._core.may_be_committed(error) else False
+        self._client.abort()
+        self._decided = True
+        self._settle(self.committed)
+
+    def _settle(self, committed: bool | None) -> None:
+        """Tell the consumer the outcome; with None it asks the coordinator where to go on."""
+        consumption = self._consumption
+        if self._member is not None and consumption is not None:
+            with self._member.lock:
+                consumption.end(committed, time.monotonic())
+            self._consumption = None
+
+    def _release(self) -> None:
+        """Free producer and consumer, also where a signal handler's exception cut a step off."""
+        if not self._owns:
+            return
+        self._settle(None)
+        if not self._decided:
+            self._client.abort()
+        with self._client._lock:
+            self._core.ended()
+            self._owns = False
+
+
+class DeadLetters(SendingClient):
+    """Sends records that a consumer's workers gave up to another topic.
+
+    Args:
+        consumer: whose workers.
+        topic: the dead letter topic.
+    """
+
+    def __init__(self, consumer: MemberClient, topic: str) -> None:
+        super().__init__(consumer._client_options, options_of_letters())
+        self._consumer = consumer
+        self._topic = topic
+        self._one_by_one = threading.Lock()
+
+    def bury(self, task: Task, error: BaseException) -> None:
+        """Store a record, and have it count as read with that.
+
+        Raises:
+            ClientError: it could not be stored, and comes again.
+        """
+        consumer = self._consumer
+        member, headers = consumer._of_group(), dead_letter_headers(task, error)
+        with self._one_by_one:
+            while True:
+                with member.lock:
+                    if not member.group.may_begin(task.claim):
+                        return
+                try:
+                    with self._transaction(consumer, partial(Burial, task=task)) as letter:
+                        value, key = task.record.value, task.record.key
+                        letter.send(self._topic, value, key=key, headers=headers)
+                except TransactionAbortedError:
+                    continue
+                except ELSEWHERE:
+                    return
+                return

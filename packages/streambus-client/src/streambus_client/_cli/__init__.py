@@ -2,9 +2,9 @@
 
 Help of the command as a whole is printed from a table, without importing typer or any sub-command:
 it has to be there at once. Other distributions add sub-commands through the entry-point group
-``streambus.commands``; each entry names a ``typer.Typer``, or a function to be made a command of.
-A function named ``run_arguments`` is called with the arguments as they are and returns the exit
-code: for commands that have to be there at once, before typer would be loaded.
+``streambus.commands``; each entry names a ``typer.Typer``, or a function to be made a command of. A
+function named ``run_arguments`` is called with the raw arguments and returns the exit code. That
+lets a command start without loading typer.
 """
 
 from __future__ import annotations
@@ -41,31 +41,47 @@ BUILT_IN = {
         "streambus_client._cli.transaction:app",
         "List, describe and abort transactions.",
     ),
+    "schema": (
+        "streambus_client._cli.schema:app",
+        "Register schemas of records, check new ones, and show them.",
+    ),
     "cluster": (
         "streambus_client._cli.cluster:app",
         "Show the cluster, check its health, and operate it.",
     ),
-    "grant": ("streambus_client._cli.grant:grant", "Let users do things, or list who may."),
+    "link": (
+        "streambus_client._cli.link:app",
+        "Keep copies of another cluster's topics, and fail over to them.",
+    ),
+    "top": ("streambus_client._cli.top:top", "Watch brokers, topics and groups."),
+    "diagnose": (
+        "streambus_client._cli.diagnose:diagnose",
+        "Pack logs, settings and metrics for a support request.",
+    ),
+    "grant": ("streambus_client._cli.grant:grant", "Grant rights to users, or list the grants."),
     "role": ("streambus_client._cli.grant:role", "Put grants together under one name."),
-    "quota": ("streambus_client._cli.grant:quota", "Say how much users may ask of each broker."),
-    "audit": ("streambus_client._cli.audit:app", "Read who did what, and check it."),
-    "user": ("streambus_client._cli.user:app", "Say who may log in with a password."),
+    "quota": ("streambus_client._cli.grant:quota", "Set users' quotas on each broker."),
+    "audit": ("streambus_client._cli.audit:app", "Read and verify the audit log."),
+    "user": ("streambus_client._cli.user:app", "Manage users and their passwords."),
     "bench": ("streambus_client._cli.bench:bench", "Measure a running cluster."),
     "completion": (
         "streambus_client._cli.completion:completion",
-        "Have the shell complete commands, options and topics.",
+        "Set up tab completion of commands, options and topics.",
     ),
 }
-"""Sub-commands of this distribution: where each is, and what help says of it."""
+"""Sub-commands of this distribution: the location and help text of each."""
 
 KNOWN_ELSEWHERE = {
     "serve": "Run a broker. (streambus-broker)",
-    "security": "Encrypt, and know who calls: certificates. (streambus-broker)",
+    "backup": "Back up the cluster continuously, and verify backups. (streambus-broker)",
+    "restore": "Bring a cluster or topics back to a moment. (streambus-broker)",
+    "security": "Manage TLS certificates. (streambus-broker)",
+    "kubernetes": "Run a cluster in Kubernetes. (streambus-broker)",
     "demo": "See a broker lose nothing, kill -9 included. (streambus-broker)",
     "migrate": "Move from Apache Kafka. (streambus-migrate)",
     "storage": "Look into a data directory. (streambus-storage)",
 }
-"""What help says of sub-commands of the other distributions, which it does not import."""
+"""Help texts for sub-commands of other distributions, so that help need not import them."""
 
 _HEAD = """\
 Usage: streambus [OPTIONS] COMMAND ...
@@ -77,7 +93,7 @@ _TAIL = """
 Options:
   -b, --brokers HOST:PORT,...  Servers to begin with. Also STREAMBUS_BROKERS. [127.0.0.1:9092]
   --version                    The version.
-  -h, --help                   This; `streambus COMMAND --help` says more.
+  -h, --help                   Show this help; see also `streambus COMMAND --help`.
 
 Exit codes: 0 ok, 1 failed, 2 usage, 3 unreachable or timed out, 4 not allowed, 5 not found,
 6 exists, 7 partly done, 8 a check failed, 130 interrupted.
@@ -119,7 +135,7 @@ def run(arguments: list[str]) -> int:
 
 
 def _failed_on(error: OSError) -> int:
-    """Say what the operating system refused; returns the exit code."""
+    """Print an error of the operating system; return the exit code."""
     reason = error.strerror or str(error)
     if error.filename is not None:
         reason = f"{error.filename}: {reason}"

@@ -1,4 +1,4 @@
-"""What Tab may complete: the answer to ``streambus --complete LINE``.
+"""Candidates for tab completion: the answer to ``streambus --complete LINE``.
 
 Commands and options come from what `--help` knows, names of topics and groups from the cluster, if
 it answers within a second. Typer is only loaded where a sub-command is being completed.
@@ -65,7 +65,7 @@ def _commands() -> Iterable[Candidate]:
         yield name, KNOWN_ELSEWHERE.get(name, "")
     yield "--brokers", "Servers to begin with."
     yield "--version", "The version."
-    yield "--help", "What there is."
+    yield "--help", "List the commands."
 
 
 def _of_command(before: list[str], unfinished: str) -> Iterable[Candidate]:
@@ -96,7 +96,7 @@ def _of_command(before: list[str], unfinished: str) -> Iterable[Candidate]:
             for names in (each.opts, each.secondary_opts)
             if names
         ]
-        return [*found, ("--help", "What this command takes.")]
+        return [*found, ("--help", "Show this command's options.")]
     valued = {name for option in options if not option.is_flag for name in option.opts}
     placed = [
         word

@@ -106,7 +106,7 @@ def rebalance(
 ) -> None:
     """Spread replicas and leaders evenly.
 
-    By the fewest moves; racks are kept. Replicas are copied in the background: see
+    Uses the fewest moves, and respects racks. Replicas are copied in the background: see
     `streambus cluster copies`.
     """
     with admin_of(brokers, timeout_s) as admin:
@@ -129,7 +129,7 @@ def add(
     Waits for it to join and to catch up, then promotes it.
 
     The broker itself is started with `streambus serve --node-id N --join HOST:PORT`. The cluster
-    goes on with it by itself if this command ends before.
+    finishes the change even if this command is interrupted.
     """
     import time
 
@@ -178,11 +178,11 @@ def replace(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Have a broker take over from another.
+    """Replace a broker with another.
 
     Moves every replica, the leaderships and the vote of the old one, and removes it at the end.
 
-    The cluster goes on with it by itself if this command ends before.
+    The cluster finishes the change even if this command is interrupted.
     """
     if (new is None) != cancel:
         raise typer.BadParameter("give OLD and NEW, or OLD and --cancel")
@@ -253,7 +253,7 @@ def elect_unclean(
 ) -> None:
     """Elect a leader that is not in sync.
 
-    Gives a partition without a leader to any living replica: acknowledged records may be lost.
+    Gives a partition without a leader to any live replica: acknowledged records may be lost.
     """
     where = TopicPartition(topic, partition)
     confirm(f"Accept that acknowledged records of {where} may be lost?", yes=yes)
@@ -276,7 +276,7 @@ def _alter(node: int, action: MemberAction, outcome: str, output: Output, admin:
 
 
 def _told(node: int, output: Output, **facts: object) -> None:
-    """Tell what became of a broker: as a sentence for people, as facts for programs."""
+    """Report a broker's change: as a sentence for people, as facts for programs."""
     if output is Output.table:
         say(f"broker {node} {facts['outcome']}")
     else:

@@ -1,4 +1,4 @@
-"""Help and usage errors of every sub-command in one form, whoever wrote the command.
+"""Help and usage errors of every sub-command in one form, whichever package adds it.
 
 typer and the click below it change their own form from version to version. `styled` therefore has a
 command describe itself here, from what all versions know of it: names, metavars and help texts.
@@ -35,7 +35,7 @@ ELSEWHERE = {
     "--topic": "the topic's name alone",
     "--whitelist": "a pattern such as 'orders-*' in place of the topic",
 }
-"""Options of kcat, rpk and Kafka's own tools, and what stands for them here."""
+"""Options of kcat, rpk and Kafka's own tools, and their equivalents here."""
 
 
 _REWORDED = (
@@ -46,7 +46,7 @@ _REWORDED = (
     (r"'(-[\w-]+)'", r"\1"),
     (r"(--[\w-]+) / -\w\b|-\w / (--[\w-]+)", r"\1\2"),
 )
-"""What typer and pydantic say, and what is said here instead."""
+"""Messages of typer and pydantic, and their replacements."""
 
 
 class _HelpContext(typer.Context):
@@ -73,10 +73,10 @@ def subcommands(command: Any) -> dict[str, Any]:
 
 
 def parameters(command: Any, kind: str) -> list[Any]:
-    """What a command takes and does not hide.
+    """The visible parameters of a command.
 
     Args:
-        command: of typer.
+        command: the typer command.
         kind: ``"argument"`` or ``"option"``.
     """
     return [
@@ -106,12 +106,12 @@ def help_of(context: Any) -> str:
         listed = [(_metavar(each), each.help or "") for each in arguments]
         parts.append(_section("Arguments", listed, columns))
     options = [(_names(each), _explained(each)) for each in parameters(command, "option")]
-    parts.append(_section("Options", [*options, ("-h, --help", "This.")], columns))
+    parts.append(_section("Options", [*options, ("-h, --help", "Show this help.")], columns))
     return "\n\n".join(parts)
 
 
 def usage_problem(error: Any) -> str:
-    """Say in one line what is wrong with a command's arguments, and what may have been meant."""
+    """Describe an error in a command's arguments in one line, with a suggested correction."""
     context = getattr(error, "ctx", None)
     name = getattr(error, "option_name", None)
     if name is not None and type(error).__name__ == "NoSuchOption" and context is not None:
@@ -129,7 +129,7 @@ def usage_problem(error: Any) -> str:
 
 
 def suggestion(name: str, known: Iterable[str]) -> str:
-    """Say what may have been meant by a name that is not known; empty if nothing is like it."""
+    """Suggest a known name for an unknown one; empty if none is similar."""
     if name in ELSEWHERE:
         return f", here it is {ELSEWHERE[name]}"
     close = difflib.get_close_matches(name, list(known), 1)

@@ -17,7 +17,7 @@ _NAMES = frozenset({"topic", "partition", "offset", "timestamp_ms", "key", "valu
 
 
 class ReadRecord(NamedTuple):
-    """A record that was read from JSON. What the object did not have is None."""
+    """A record that was read from JSON. Missing fields are None."""
 
     key: bytes | None
     value: bytes | None
@@ -26,7 +26,7 @@ class ReadRecord(NamedTuple):
     partition: int | None
 
 
-def as_json(record: Record) -> str:
+def record_as_json(record: Record) -> str:
     """Write a record as a JSON object in one line."""
     thing = {
         "topic": record.topic,
@@ -41,10 +41,10 @@ def as_json(record: Record) -> str:
 
 
 def from_json(line: bytes) -> ReadRecord:
-    """Read what ``as_json`` wrote. Topic and offset are of the place where it was.
+    """Read what ``record_as_json`` wrote. Topic and offset are of the place where it was.
 
     Raises:
-        ValueError: it is something else; the message says what.
+        ValueError: the line is not a valid record; the message gives the reason.
     """
     try:
         thing = json.loads(line)
@@ -69,9 +69,17 @@ def from_json(line: bytes) -> ReadRecord:
     )
 
 
+class Json(bytes):
+    """A key or value that was decoded by its schema: JSON text, written without quoting."""
+
+    __slots__ = ()
+
+
 def _written(data: bytes | None) -> object:
     if data is None:
         return None
+    if isinstance(data, Json):
+        return json.loads(data)
     try:
         return data.decode()
     except UnicodeDecodeError:

@@ -1,10 +1,10 @@
 r"""Lines to records and back, byte for byte. Pure.
 
-A line is what stands before a delimiter, usually ``\n``; nothing else ends one, and nothing is
+A line is the bytes before a delimiter, usually ``\n``; nothing else ends one, and nothing is
 decoded. A last line without its delimiter becomes a record with the header
-``streambus-no-newline``, and is written without one again: what ``produce`` reads, ``consume``
-gives back to the byte. (Should a record of another partition follow such a line in the output, the
-delimiter is put in between after all.)
+``streambus-no-newline``, and is written without one again. So ``consume`` reproduces the input of
+``produce`` byte for byte. (Should a record of another partition follow such a line in the output,
+the delimiter is put in between after all.)
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class UnclosedQuoteError(ValueError):
     """A field of a CSV row begins with a quote that nothing closes.
 
     Attributes:
-        number: of the line in which the row begins, from 1.
+        number: the line in which the row begins, from 1.
     """
 
     def __init__(self, number: int) -> None:
@@ -51,7 +51,7 @@ class LineSplitter:
     """Chunks of input in, whole lines out.
 
     Args:
-        delimiter: what ends a line; at least one byte.
+        delimiter: the bytes that end a line; at least one byte.
     """
 
     def __init__(self, delimiter: bytes = b"\n") -> None:
@@ -59,7 +59,7 @@ class LineSplitter:
         self._rest: list[bytes] = []
         self._rest_bytes = 0
         self._edge = b""  # the end of the rest, which may hold the first bytes of a delimiter
-        self._number = 1  # of the line that the rest belongs to
+        self._number = 1  # the line that the rest belongs to
         self._skipping = False  # the rest is the end of a line that is too long
 
     def feed(self, chunk: bytes) -> Lines:
@@ -81,7 +81,7 @@ class LineSplitter:
         return Lines(range(first, self._number), texts, too_long)
 
     def last(self) -> Lines:
-        """What is left at the end of the input: at most one line, which has no delimiter."""
+        """The rest of the input: at most one line, which has no delimiter."""
         if self._skipping:
             return Lines((), [], (self._number,))
         return Lines((self._number,), [b"".join(self._rest)]) if self._rest else Lines((), [])
@@ -120,7 +120,7 @@ class RowSplitter:
         return self._rows(self._lines.feed(chunk))
 
     def last(self) -> Lines:
-        """What is left at the end of the input: at most one row, which has no newline.
+        """The rest of the input: at most one row, which has no newline.
 
         Raises:
             UnclosedQuoteError: the input ends within quotes.

@@ -69,7 +69,7 @@ def without_empty(rows: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
 
 
 def typed(value: str) -> str | int | bool:
-    """Turn a setting's text into what a program expects in JSON: numbers and truths as such."""
+    """Convert a setting's text to its JSON type: numbers and booleans lose their quotes."""
     if value in ("true", "false"):
         return value == "true"
     digits = value.removeprefix("-")
@@ -77,7 +77,7 @@ def typed(value: str) -> str | int | bool:
 
 
 def explained(key: str, value: str) -> str:
-    """Write a setting's value for people: what a -1 means is said beside it."""
+    """Format a setting's value for people, with the meaning of -1 beside it."""
     meaning = _MEANT_BY_NONE.get(key)
     return value if value != "-1" or meaning is None else f"-1 ({meaning})"
 
@@ -93,7 +93,7 @@ def sized(size_bytes: int) -> str:
 
 
 def lasting(seconds: float | None) -> str:
-    """Write a duration for people; None is one that nobody can tell."""
+    """Write a duration for people; None means unknown."""
     if seconds is None:
         return "unknown"
     whole = round(seconds)
@@ -107,8 +107,8 @@ def table_lines(rows: Sequence[Mapping[str, Any]], columns: int | None) -> list[
 
     Args:
         rows: at least one; each with the same names.
-        columns: of the terminal. What does not fit is laid out as one block of lines a row, with a
-            line between: a table whose words are broken cannot be read. None for no limit.
+        columns: the terminal's width. A table that does not fit is printed as one block of lines
+            per row, because broken words are unreadable. None for no limit.
     """
     names = [name.upper() for name in rows[0]]
     texts = [[cell(value) for value in row.values()] for row in rows]

@@ -1,8 +1,8 @@
 """Where to begin and where to stop, as people write it. Pure.
 
-A time is a number of seconds, milliseconds, microseconds or nanoseconds since 1970 (its size tells
-which), ISO 8601, a time of today, or a span before now such as ``-5m``. What names no zone is local
-time, as for every other program on the machine.
+A time is a number of seconds, milliseconds, microseconds or nanoseconds since 1970, told apart by
+size. It may also be ISO 8601, a time of today, or a span before now such as ``-5m``. A time without
+a zone is local time, as for every other program on the machine.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def parse_place(text: str, now: dt.datetime) -> Place:
         now: the time at which spans end, with its zone.
 
     Raises:
-        ValueError: it is none of them; the message says what would be.
+        ValueError: the text is not a place; the message lists the valid forms.
     """
     if text in EARLIEST:
         return "earliest"
@@ -67,7 +67,7 @@ def parse_time(text: str, now: dt.datetime) -> Timestamp:
         now: the time at which spans end, with its zone.
 
     Raises:
-        ValueError: it is no time; the message says what would be.
+        ValueError: the text is not a time; the message lists the valid forms.
     """
     if text == "now":
         return _timestamp(now)

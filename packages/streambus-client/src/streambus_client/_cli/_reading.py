@@ -1,4 +1,4 @@
-"""Records off a consumer, from where to where the command says."""
+"""Reads a consumer's records within the range that the command names."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _POLLED_MAX = 500
 COUNTED_MAX = 10_000
 _LOOK_S = 0.5
-"""How often it is looked whether somebody still reads the output."""
+"""How often to check that the output still has a reader."""
 
 
 def go_back(consumer: Consumer, ends: Mapping[TopicPartition, int], count: int) -> None:
@@ -65,7 +65,7 @@ def tail_first(
         consumer: every partition is at most ``count`` records before its end.
         ends: for each partition the offset at which its last record ends.
         count: how many.
-        rest: what the consumer gives from there on.
+        rest: the consumer's later records.
     """
     kept: list[tuple[int, str, int, int, Record]] = []
     for columns in batches_until(consumer, ends):
@@ -83,7 +83,7 @@ def tail_first(
 def as_member(
     consumer: Consumer, count: int | None, *, exit_at_end: bool
 ) -> Iterator[RecordColumns]:
-    """What a member of a group gets. A record is done when the next ones are asked for.
+    """Read records as a member of a group. A record is done when the next ones are asked for.
 
     Args:
         consumer: of a group.
@@ -125,7 +125,7 @@ def batches_until(
 
     Args:
         consumer: open.
-        ends: for each partition the offset at which to stop; None goes on for ever.
+        ends: for each partition the offset at which to stop; None reads for ever.
         look: called twice a second while there is nothing to read.
     """
     left = None if ends is None else _not_reached(consumer, ends)
@@ -142,7 +142,7 @@ def batches_until(
         if reader_is_gone():
             return
         look()
-        if left is not None:  # what brokers write for themselves moves a position without a record
+        if left is not None:  # control batches move a position without a record
             left = _not_reached(consumer, left)
 
 

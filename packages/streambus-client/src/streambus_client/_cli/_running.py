@@ -13,7 +13,7 @@ from streambus_protocol import ErrorCode
 
 
 class ExitCode(IntEnum):
-    """What a command ends with; the same for all of them."""
+    """The exit codes, shared by all commands."""
 
     OK = 0
     FAILED = 1
@@ -39,8 +39,12 @@ _EXITS: tuple[tuple[type[errors.ClientError], ExitCode], ...] = (
     (errors.PartitionNotFoundError, ExitCode.NOT_FOUND),
     (errors.GroupNotFoundError, ExitCode.NOT_FOUND),
     (errors.TransactionNotFoundError, ExitCode.NOT_FOUND),
+    (errors.LinkNotFoundError, ExitCode.NOT_FOUND),
+    (errors.SchemaNotFoundError, ExitCode.NOT_FOUND),
+    (errors.IncompatibleSchemaError, ExitCode.CHECK_FAILED),
     (errors.OffsetOutOfRangeError, ExitCode.NOT_FOUND),
     (errors.NotAllowedError, ExitCode.NOT_ALLOWED),
+    (errors.CertificateRefusedError, ExitCode.NOT_ALLOWED),
     (errors.TopicExistsError, ExitCode.EXISTS),
     (errors.InvalidArgumentError, ExitCode.USAGE),
     (errors.InvalidTopicError, ExitCode.USAGE),
@@ -57,10 +61,10 @@ def exit_code_for(error: errors.ClientError) -> ExitCode:
 
 
 class _Saying(logging.Handler):
-    """Says what the clients log: what they wait for, and what changed under them."""
+    """Prints the clients' log messages about waits and changes in the cluster."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Say one warning."""
+        """Print one warning."""
         say(record.getMessage())
 
 
@@ -86,7 +90,7 @@ def run_target(name: str, target: str, arguments: list[str]) -> int:
         say(str(error))
         return exit_code_for(error)
     except Exception as error:
-        if not hasattr(error, "format_message"):  # what typer raises for wrong usage has it
+        if not hasattr(error, "format_message"):  # typer's usage errors have this method
             raise
         if type(error).__name__ == "NoArgsIsHelpError":
             sys.stderr.write(f"{error.format_message()}\n")
@@ -97,7 +101,7 @@ def run_target(name: str, target: str, arguments: list[str]) -> int:
 
 
 def say(message: str) -> None:
-    """Tell the person at the terminal; never mixed with data."""
+    """Print a message on standard error, apart from the data."""
     sys.stderr.write(f"streambus: {message}\n")
 
 

@@ -1,4 +1,4 @@
-"""Records on their way from input to topic, and what became of each line."""
+"""Records on their way from input to topic, and the outcome of each line."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class _Sent(NamedTuple):
 
 
 class Tally:
-    """What is under way, and what became of the rest.
+    """The sends in flight, and the outcomes of the finished ones.
 
     Args:
         limit_bytes: the topic's ``max_message_bytes``, for messages.
@@ -59,12 +59,12 @@ class Tally:
         self._under_way: deque[_Sent] = deque()
 
     def add(self, sent: _Sent) -> None:
-        """Watch records; waits where too many are under way."""
+        """Watch records; wait if too many are in flight."""
         self._under_way.append(sent)
         self.reap(under_way_max=_UNDER_WAY_MAX)
 
     def reap(self, *, under_way_max: int) -> None:
-        """Count what has ended; wait where more than so many are under way."""
+        """Count the finished sends; wait while more than ``under_way_max`` are in flight."""
         while self._under_way:
             sent = self._under_way[0]
             if not sent.future.done() and len(self._under_way) <= under_way_max:
@@ -100,14 +100,14 @@ class Sender:
 
     Args:
         producer: open.
-        topic: where to.
-        tally: told of everything.
-        batch_bytes_max: of the producer. What is submitted together fits one batch, so it is
-            acknowledged together, and the tally is right.
-        key: of all records; None for none.
-        separator: what stands between key and value in a line; None for no keys.
+        topic: the target topic.
+        tally: counts the outcome of every record.
+        batch_bytes_max: the producer's batch limit. Records submitted together fit one batch, so
+            they are acknowledged together, and the tally is right.
+        key: the key of all records, or None.
+        separator: the separator between key and value in a line; None for no keys.
         null: whether an empty key or value is none.
-        headers: of all records.
+        headers: the headers of all records.
         partition: all go there; None leaves it to the keys.
         partitioner: the producer's, by name.
     """
@@ -171,7 +171,7 @@ class Sender:
         """Send records that were written as JSON.
 
         Raises:
-            BadLineError: a line is something else; those before it are under way.
+            BadLineError: a line is not a valid record; the earlier lines are submitted.
         """
         for number in lines.too_long:
             self._too_long(source, number)

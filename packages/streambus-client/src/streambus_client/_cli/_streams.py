@@ -33,7 +33,7 @@ class _ClosedStream(io.TextIOBase):
 
 
 class _DeafStream(io.TextIOBase):
-    """Stands for a closed standard error: nobody can be told, and that ends no command."""
+    """Replaces a closed standard error: messages are dropped, and the command continues."""
 
     def write(self, text: str) -> int:
         """Forget it."""
@@ -41,7 +41,7 @@ class _DeafStream(io.TextIOBase):
 
 
 def replace_closed() -> None:
-    """Put streams that say what is wrong where Python found a closed one.
+    """Replace closed standard streams with streams that report the problem.
 
     Their descriptors are taken, or the next socket would get them and be written to as output.
     """

@@ -24,7 +24,7 @@ def matching(patterns: Iterable[str], names: Iterable[str]) -> list[str]:
 
     Args:
         patterns: names and patterns.
-        names: of all topics.
+        names: the names of all topics.
 
     Returns:
         Each topic once, in the order of the patterns.

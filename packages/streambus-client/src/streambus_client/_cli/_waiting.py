@@ -1,6 +1,6 @@
-"""Says on standard error what a command does, once that takes longer than a second.
+"""Reports a command's activity on standard error, once it takes longer than a second.
 
-What clients wait for they tell themselves: see ``_Saying`` in ``_running``.
+Clients report their own waits: see ``_Saying`` in ``_running``.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ _AGAIN_S = 10.0
 
 @contextmanager
 def told(what: str) -> Iterator[None]:
-    """Tell after a second, and then every ten, what the block does.
+    """Report the block's activity after a second, and then every ten seconds.
 
     Args:
-        what: is said.
+        what: the activity to report.
     """
     ended = threading.Event()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from streambus_client._cli._json_records import as_json
+from streambus_client._cli._json_records import record_as_json
 from streambus_client._cli._lines import NO_NEWLINE, Format, LineWriter
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ class ValueOutput:
         return self._writer.values((columns.topic, columns.partition), columns.values, open_ended)
 
     def end(self) -> bytes:
-        """Write what stands behind the last record."""
+        """Return the bytes that follow the last record."""
         return b""
 
 
@@ -60,7 +60,7 @@ class FormatOutput:
         return b"".join(map(self._template.write, columns.records()))
 
     def end(self) -> bytes:
-        """Write what stands behind the last record."""
+        """Return the bytes that follow the last record."""
         return b""
 
 
@@ -77,7 +77,7 @@ class JsonOutput:
 
     def records(self, columns: RecordColumns) -> bytes:
         """Write a batch."""
-        objects = list(map(as_json, columns.records()))
+        objects = list(map(record_as_json, columns.records()))
         if not self._array:
             return "".join(f"{each}\n" for each in objects).encode()
         before = ",\n" if self._begun else "[\n"
@@ -85,7 +85,7 @@ class JsonOutput:
         return (before + ",\n".join(objects)).encode() if objects else b""
 
     def end(self) -> bytes:
-        """Write what stands behind the last record."""
+        """Return the bytes that follow the last record."""
         if not self._array:
             return b""
         return b"\n]\n" if self._begun else b"[]\n"

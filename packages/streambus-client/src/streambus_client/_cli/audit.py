@@ -15,7 +15,7 @@ from streambus_protocol import AuditReader
 EXIT_CHECK_FAILED = 8
 
 app = typer.Typer(
-    help="Read who did what, and check that it is what was written.",
+    help="Read the audit log, and check it for tampering.",
     no_args_is_help=True,
     add_completion=False,
     rich_markup_mode=None,
@@ -59,8 +59,8 @@ def verify(
 ) -> None:
     """Find entries that were removed, changed, put elsewhere or cut off.
 
-    Ends with 8 if there are any. The brokers remember each other's newest entry: for files alone,
-    nobody can say whether more came behind the last one.
+    Ends with 8 if there are any. The brokers remember each other's newest entry. Files alone cannot
+    show whether entries were cut off the end.
     """
     if files:
         reader = AuditReader()

@@ -1,4 +1,4 @@
-"""``streambus bench``: what a running cluster gives, seen from here."""
+"""``streambus bench``: measure a running cluster from this machine."""
 
 import os
 import time
@@ -27,7 +27,7 @@ def bench(
         int, typer.Option("--size", "-s", min=0, metavar="BYTES", help="Of a value.")
     ] = 100,
     partitions: Annotated[
-        int, typer.Option("--partitions", "-p", min=1, metavar="N", help="Of the topic.")
+        int, typer.Option("--partitions", "-p", min=1, metavar="N", help="The topic's partitions.")
     ] = 1,
     acks: Annotated[
         str, typer.Option("--acks", metavar="0|1|all", help="When a send is answered.")
@@ -64,7 +64,7 @@ def bench(
 
 
 class Figure(NamedTuple):
-    """What was measured."""
+    """One measurement."""
 
     what: str
     value: float

@@ -1,4 +1,4 @@
-"""``streambus cluster``: look at a cluster; what changes it is in ``_cluster_changes``."""
+"""``streambus cluster``: inspect a cluster; ``_cluster_changes`` has the other commands."""
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -9,6 +9,7 @@ import typer
 
 from streambus_client import ClusterMember, TopicPartition
 from streambus_client._cli import _cluster_changes as changing
+from streambus_client._cli import _upgrading as upgrading
 from streambus_client._cli._admin import admin_of
 from streambus_client._cli._copying import copy_facts, copy_rows, summary
 from streambus_client._cli._options import (
@@ -30,6 +31,7 @@ from streambus_client._cli._output import (
 )
 from streambus_client._cli._running import ExitCode, say
 from streambus_client._cli._waiting import told
+from streambus_client._cli.link import link_problems
 from streambus_client.errors import ClientError
 
 app = typer.Typer(
@@ -83,13 +85,13 @@ def health(
 ) -> None:
     """Check every broker and partition.
 
-    Ends with exit code 8 if something is wrong; what, is said on standard error.
+    Exits with code 8 if there is a problem, and describes it on standard error.
     """
     with admin_of(brokers, timeout_s) as admin:
         cluster = admin.cluster()
         healths = admin.health()
         known: tuple[ClusterMember, ...] = ()
-        with suppress(ClientError):  # nobody tells without a controller: the brokers' health does
+        with suppress(ClientError):  # fails without a controller; the brokers' health shows that
             known = admin.describe_cluster().members
     problems = [
         f"broker {one.node_id} at {one.host}:{one.port} is away: nothing is heard of it"
@@ -135,7 +137,7 @@ def health(
 
 
 def _partitions_that(found: Sequence[TopicPartition], one: str, many: str) -> list[str]:
-    """Say of partitions what is wrong with them; where they are many, of the first ones by name."""
+    """Describe a problem of partitions; if there are many, name only the first ones."""
     if len(found) <= _NAMED_MAX:
         return [f"partition {where} {one}" for where in found]
     named = ", ".join(map(str, found[:_NAMED_MAX]))
@@ -157,8 +159,8 @@ def members(
 ) -> None:
     """Show every broker, living or not.
 
-    With its state, its role in the metadata group, and how many partitions it leads and holds. What
-    it lacks of the metadata, its rack, and what is to become of it are shown where there is such.
+    With its state, its role in the metadata quorum, and how many partitions it leads and holds. Its
+    metadata lag, its rack and any pending change are shown if it has them.
     """
     with admin_of(brokers, timeout_s) as admin:
         described = admin.describe_cluster()
@@ -200,8 +202,8 @@ def check(
 ) -> None:
     """List troubled partitions, compare replicas.
 
-    What is committed is read on every replica, epoch by epoch and byte by byte, and compared. Ends
-    with exit code 8 if a partition needs attention, or replicas differ.
+    Compares the committed records of all replicas, epoch by epoch and byte by byte. Ends with exit
+    code 8 if a partition or a link needs attention, or replicas differ.
     """
     rows: list[dict[str, object]] = []
     problems, compared, compared_bytes = 0, 0, 0
@@ -212,6 +214,9 @@ def check(
             if not topic or each.topic in topic:
                 problems += each.problem != "reassigning"
                 rows.append({**asdict(each), "broker": None, "offset": None})
+        for problem in link_problems(admin, topic):
+            problems += 1
+            say(problem)
         names = [] if quick else topic or [each.name for each in admin.list_topics()]
         for name in names:
             for place in admin.describe_topic(name).partitions:
@@ -249,7 +254,7 @@ def copies(
 ) -> None:
     """Show how far copies of replicas are.
 
-    Of each replica that is being copied: how much, how fast, how long still.
+    Shows the progress, rate and remaining time of each replica that is being copied.
     """
     with admin_of(brokers, timeout_s) as admin:
         progress = admin.copy_progress()
@@ -296,5 +301,7 @@ for command in (
     changing.rebalance,
     changing.transfer_leader,
     changing.elect_unclean,
+    upgrading.restart,
+    upgrading.upgrade,
 ):
     app.command(name=command.__name__.replace("_", "-"))(command)

@@ -66,10 +66,10 @@ def completion(
         Shell | None, typer.Argument(metavar="bash|zsh|fish", help="Your login shell by default.")
     ] = None,
     install: Annotated[
-        bool, typer.Option("--install", help="Have it loaded by every new terminal.")
+        bool, typer.Option("--install", help="Load it in every new terminal.")
     ] = False,
 ) -> None:
-    """Have the shell complete commands, options and topics.
+    """Set up tab completion of commands, options and topics.
 
     Prints the script; --install writes it where the shell finds it.
     """
@@ -99,7 +99,7 @@ def _login_shell() -> Shell:
 
 
 def _load_from(rc: Path, script: Path) -> None:
-    """Have a shell's start-up file load the script, once."""
+    """Make a shell's start-up file load the script, once."""
     line = f'source "{script}"\n'
     present = rc.read_text(encoding="utf-8") if rc.exists() else ""
     if line in present:

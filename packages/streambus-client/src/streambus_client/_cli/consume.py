@@ -1,5 +1,6 @@
 """``streambus consume``: records become lines of standard output."""
 
+import contextlib
 import datetime as dt
 import sys
 import time
@@ -11,6 +12,7 @@ import typer
 
 from streambus_client import Consumer, RecordColumns, TopicPartition
 from streambus_client._cli._admin import admin_of
+from streambus_client._cli._decoding import decoded
 from streambus_client._cli._lines import Format
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
@@ -80,7 +82,7 @@ def consume(
         ),
     ] = None,
     delimiter: Annotated[
-        str, typer.Option("--delimiter", "-D", metavar="TEXT", help="What follows each value.")
+        str, typer.Option("--delimiter", "-D", metavar="TEXT", help="Text after each value.")
     ] = r"\n",
     null: Annotated[
         bool, typer.Option("--null", "-Z", help="Write a missing key or value as NULL.")
@@ -101,6 +103,10 @@ def consume(
         Shape | None,
         typer.Option(metavar="lines|json|jsonl", help="Values, a JSON array, or JSON objects."),
     ] = None,
+    decode: Annotated[
+        bool,
+        typer.Option("--decode", help="Decode records with the cluster's schemas, and write JSON."),
+    ] = False,
     client_rack: Annotated[
         str,
         typer.Option(envvar=RACK_VARIABLE, metavar="RACK", help="Read from replicas there."),
@@ -136,13 +142,15 @@ def consume(
             for name in topics:
                 if not is_pattern(name):
                     admin.describe_topic(name)  # a group would wait for it to be created
-        with opened(topics=topics, group=group) as consumer:
-            _print(as_member(consumer, count, exit_at_end=exit_at_end), writer)
+        with opened(topics=topics, group=group) as consumer, admin_of(brokers, timeout_s) as admin:
+            batches = as_member(consumer, count, exit_at_end=exit_at_end)
+            _print(decoded(batches, admin) if decode else batches, writer)
             consumer.commit()
         return
     with admin_of(brokers, timeout_s) as admin:
         names = resolve(topics, admin)
-    with opened() as consumer:
+    with contextlib.ExitStack() as stack:
+        consumer = stack.enter_context(opened())
         look = _nothing
         if partition:
             consumer.assign(TopicPartition(name, each) for name in names for each in partition)
@@ -159,7 +167,10 @@ def consume(
         batches = batches_until(consumer, bounded, look)
         if tail is not None:
             batches = tail_first(consumer, ends, tail, batches)
-        _print(first_records(batches, count), writer)
+        batches = first_records(batches, count)
+        if decode:
+            batches = decoded(batches, stack.enter_context(admin_of(brokers, timeout_s)))
+        _print(batches, writer)
 
 
 class _Asked(NamedTuple):
@@ -172,7 +183,7 @@ class _Asked(NamedTuple):
 def _asked(
     given: list[str], output: Shape | None, *, from_beginning: bool, tail: int | None
 ) -> _Asked:
-    """Tell the places among the values of ``-o`` from the forms, which other commands have there.
+    """Separate the values of ``-o`` into start positions and output formats.
 
     Raises:
         typer.BadParameter: a value is neither, or there are several places.
@@ -265,7 +276,7 @@ class _NewTopics:
             with admin_of(self._brokers, self._timeout_s) as admin:
                 found = resolve(self._patterns, admin)
         except ClientError:
-            return  # the next look may succeed; what is read already goes on
+            return  # the next check may succeed; known topics are still read
         new = [name for name in found if name not in self._names]
         if new:
             self._names += new

@@ -27,7 +27,8 @@ Right = Annotated[
 On = Annotated[
     str,
     typer.Argument(
-        metavar="[TOPIC]", help="orders, 'orders.*', group:billing, transaction:NAME or user:NAME."
+        metavar="[TOPIC]",
+        help="orders, 'orders.*', group:billing, transaction:, subject: or user:NAME.",
     ),
 ]
 Remove = Annotated[bool, typer.Option("--remove", help="Take the grant back.")]
@@ -41,7 +42,7 @@ def grant(
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
 ) -> None:
-    """Let a user do something, or list who may do what.
+    """Grant a user a right, or list the grants.
 
     Nothing is allowed without a grant, except to the user 'admin'. A change holds at once.
     """
@@ -65,8 +66,8 @@ def role(
 ) -> None:
     """Put grants together under one name, or list the roles and who has them.
 
-    The first grant makes a role, and `streambus grant USER role:NAME` gives it to a user. With its
-    last grant a role ends, also for those who had it.
+    The first grant makes a role, and `streambus grant USER role:NAME` gives it to a user. Revoking
+    its last grant deletes the role, and takes it from its users.
     """
     holder = name and _ROLE + name
     grants = _changed(holder, right, on, remove, brokers)
@@ -98,10 +99,10 @@ def quota(
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
 ) -> None:
-    """Limit what a user may ask of each broker, or list the limits.
+    """Set a user's quota on each broker, or list the quotas.
 
-    Whoever is over a limit is slowed down, and gets no error. A user's own limits come first, then
-    those of its roles, then those of everybody. The user 'admin' has none but its own.
+    A client that is over a limit is slowed down, and gets no error. A user's own limits come first,
+    then its roles' limits, then the default. The user 'admin' has none but its own.
     """
     wanted: dict[str, object | None] = {**parse_settings(limits, "LIMIT=VALUE")}
     with admin_of(brokers, 30.0) as admin:

@@ -106,7 +106,7 @@ def offsets(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Show where a group goes on in each partition; `reset --from-file` reads this as JSON."""
+    """Show a group's offset in each partition; `reset --from-file` reads this as JSON."""
     with admin_of(brokers, timeout_s) as admin:
         rows = _rows(admin.describe_group(name), with_member=False)
     write_rows(_for_people(rows) if output is Output.table else rows, output)
@@ -133,7 +133,7 @@ def _rows(group: GroupInfo, *, with_member: bool) -> list[dict[str, Any]]:
 
 
 def _for_people(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The same with times that people read."""
+    """Return the rows with readable times."""
     shown = []
     for row in rows:
         line = {key: value for key, value in row.items() if key != "committed_ms"}
@@ -175,7 +175,7 @@ def reset(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Have a group without members go on elsewhere."""
+    """Move the offsets of a group that has no members."""
     if (to is None) == (from_file is None):
         raise typer.BadParameter("give either --to or --from-file")
     with admin_of(brokers, timeout_s) as admin:
@@ -205,13 +205,13 @@ def reset(
         if dry_run:
             say(f"group {name} could be reset")
             return
-        confirm(f"Have group {name} go on at these offsets?", yes=yes)
+        confirm(f"Reset group {name} to these offsets?", yes=yes)
         admin.reset_group(name, wanted)
     say(f"group {name} reset")
 
 
 def _offsets_of(admin: Admin, name: str) -> dict[TopicPartition, int | None]:
-    """Where a group is; nowhere if there is none."""
+    """A group's offsets; empty if the group does not exist."""
     if all(each.name != name for each in admin.list_groups()):
         return {}
     return {
@@ -240,7 +240,7 @@ def _chosen(admin: Admin, name: str, topics: list[str] | None) -> Iterable[Topic
 def _find(
     admin: Admin, to: str, partitions: Iterable[TopicPartition]
 ) -> dict[TopicPartition, int | None]:
-    """The offset of each partition that a place means, within what the log has."""
+    """Resolve a place to an offset in each partition, within the log's range."""
     try:
         place = parse_place(to, dt.datetime.now(dt.UTC))
     except ValueError as error:

@@ -40,7 +40,7 @@ STDIN = "-"
 
 
 class Form(StrEnum):
-    """What becomes a record."""
+    """The unit of input that becomes a record."""
 
     lines = "lines"
     csv = "csv"
@@ -87,12 +87,12 @@ def produce(
         typer.Option(
             *("--input", "-i"),
             metavar="lines|csv|jsonl|whole",
-            help="What becomes a record: a line; a CSV row, newlines within quotes included; a JSON"
+            help="The unit of a record: a line; a CSV row, newlines within quotes included; a JSON"
             " object as `consume -o jsonl` writes it; a whole file.",
         ),
     ] = Form.lines,
     delimiter: Annotated[
-        str, typer.Option("--delimiter", "-D", metavar="TEXT", help="What ends a line.")
+        str, typer.Option("--delimiter", "-D", metavar="TEXT", help="The line delimiter.")
     ] = r"\n",
     key_separator: Annotated[
         str | None,
@@ -277,7 +277,7 @@ def _chunks(path: str) -> Iterator[bytes]:
 
 
 def _conclude(topic: str, tally: Tally, bad_line: BadLineError | None, *, quiet: bool) -> None:
-    """Say what became of the lines.
+    """Report the outcome of the lines.
 
     Raises:
         typer.Exit: not all were sent.

@@ -280,7 +280,7 @@ def purge(
 ) -> None:
     """Delete all records of topics, and keep the topics.
 
-    A topic is made anew with its partitions, replicas and settings; its offsets begin at 0 again.
+    A topic is re-created with its partitions, replicas and settings; its offsets begin at 0 again.
     """
     with admin_of(brokers, timeout_s) as admin:
         found = resolve(names, admin)
@@ -315,7 +315,7 @@ def _purger(admin: Admin) -> Callable[[str], None]:
             make(name, validate_only=False)
         except BaseException:
             settings = "".join(f" -c {key}={value}" for key, value in own.items())
-            say(f"topic {name} is deleted and not made anew; do it by: "
+            say(f"topic {name} is deleted but not re-created; run: "
                 f"streambus topic create {name} -p {partitions} -r {factor}{settings}")  # fmt: skip
             raise
 
@@ -323,11 +323,11 @@ def _purger(admin: Admin) -> Callable[[str], None]:
 
 
 def _each(names: list[str], outcome: str, change: Callable[[str], None] | bool) -> None:
-    """Change one topic after the other, and say what became of each.
+    """Change one topic after the other, and report each outcome.
 
     Args:
-        names: of the topics.
-        outcome: what is said of a topic that was changed.
+        names: the topics' names.
+        outcome: the word to print for a topic that was changed.
         change: carries it out; True changes nothing.
 
     Raises:

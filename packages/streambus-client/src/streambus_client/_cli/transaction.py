@@ -49,7 +49,7 @@ def describe(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Show one transaction, also one that ended within the last hour."""
+    """Show a transaction that is open, or that ended within the last hour."""
     with admin_of(brokers, timeout_s) as admin:
         found = admin.describe_transaction(number)
     write_one(_row(found, output), output)

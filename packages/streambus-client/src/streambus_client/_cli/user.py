@@ -26,7 +26,7 @@ from streambus_client._users import new_password
 _TIMEOUT_S = 30.0
 _STANDARD_INPUT = "-"
 
-app = typer.Typer(no_args_is_help=True, help="Say who may log in with a password.")
+app = typer.Typer(no_args_is_help=True, help="Manage users and their passwords.")
 
 Name = Annotated[str, typer.Argument(metavar="USER", help="Of a-z A-Z 0-9 . _ -")]
 PasswordFile = Annotated[
@@ -50,7 +50,7 @@ def add(
     to: Folder = "",
     brokers: Brokers = DEFAULT_BROKERS,
 ) -> None:
-    """Let somebody new log in; without other orders a password is made, and printed once.
+    """Add a user; by default a password is generated, and printed once.
 
     A new user may do nothing yet: see `streambus grant`.
     """
@@ -69,7 +69,7 @@ def password(
     to: Folder = "",
     brokers: Brokers = DEFAULT_BROKERS,
 ) -> None:
-    """Give a user another password; who logged in with the old one is cut off at once."""
+    """Change a user's password; sessions that used the old one end at once."""
     secret = _password(user, password_file, ask)
     folder = _folder(user, to)
     with admin_of(brokers, _TIMEOUT_S) as admin:
@@ -79,7 +79,7 @@ def password(
 
 @app.command(name="list")
 def list_(output: OutputOption = Output.table, brokers: Brokers = DEFAULT_BROKERS) -> None:
-    """List everybody who has a password or a grant."""
+    """List all users who have a password or a grant."""
     with admin_of(brokers, _TIMEOUT_S) as admin:
         rows = [
             {
@@ -108,7 +108,7 @@ def _password(user: str, file: str, ask: bool) -> str:
         if not sys.stdin.isatty():
             raise typer.BadParameter("nobody is here to be asked", param_hint="--ask")
         found = getpass.getpass(f"Password of {user}: ")
-        if found != getpass.getpass("The same again: "):
+        if found != getpass.getpass("Repeat the password: "):
             raise typer.BadParameter("the two are not the same", param_hint="--ask")
     elif file == _STANDARD_INPUT:
         found = sys.stdin.readline().rstrip("\r\n")

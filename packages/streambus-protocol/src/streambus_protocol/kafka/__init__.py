@@ -12,6 +12,7 @@ Many names here are those of StreamBus's own protocol, one level up, so import t
 
 from streambus_protocol.kafka._apis import APIS, Api, find_api
 from streambus_protocol.kafka._batches import (
+    check_produced_records,
     decode_record_batch,
     encode_marker,
     encode_record_batch,
@@ -38,6 +39,7 @@ from streambus_protocol.kafka._record_batch import (
     check_record_batch,
     iterate_record_batches,
     read_record_batch_header,
+    set_record_batch_producer,
 )
 from streambus_protocol.kafka._records import RecordColumns, decode_records, encode_records
 from streambus_protocol.kafka._stored import (
@@ -58,6 +60,7 @@ __all__ = [
     "RecordColumns",
     "RequestHeader",
     "Response",
+    "check_produced_records",
     "check_record_batch",
     "decode_message",
     "decode_record_batch",
@@ -78,6 +81,7 @@ __all__ = [
     "kafka_code_of",
     "read_record_batch_header",
     "read_request_header",
+    "set_record_batch_producer",
     "unwrap_record_batch",
     "wrap_record_batch",
 ]

@@ -1,7 +1,7 @@
 """Whole record batches: columns in, a batch out, and back.
 
-The columns are those of StreamBus's own batches, and so is the header that comes with them: who
-reads records need not care which of the two formats they were stored in.
+The columns and the header have the types of StreamBus's own batches. So a reader need not know in
+which format the records were stored.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from streambus_protocol.kafka._record_batch import (
     native_header,
     read_record_batch_header,
 )
-from streambus_protocol.kafka._records import decode_records, encode_records
+from streambus_protocol.kafka._records import check_records, decode_records, encode_records
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -41,7 +41,7 @@ _BYTES_OR_NONE = frozenset({bytes, type(None)})
 _MARKER_KEY = struct.Struct(">hh")
 _MARKER_VALUE = struct.Struct(">hi")
 UNKNOWN_MARKER_KEY = _MARKER_KEY.pack(0, -1)
-"""Of a control record whose kind no client knows: all of them pass it over."""
+"""The key of a control record of an unknown kind, which all clients skip."""
 
 
 def encode_record_batch(
@@ -141,7 +141,7 @@ def decode_record_batch(
     """Open a batch of magic 2.
 
     Args:
-        batch: one whole batch; bytes behind it are ignored.
+        batch: one whole batch; bytes after it are ignored.
         decompressed_bytes_max: the most memory that its records section may take.
         verify: check the CRC32C; False only for bytes that were verified in this process.
 
@@ -152,6 +152,26 @@ def decode_record_batch(
     header = check_record_batch(batch) if verify else read_record_batch_header(batch)
     section = memoryview(batch)[RECORD_BATCH_HEADER_BYTES : header.size]
     return open_records(header, section, decompressed_bytes_max)
+
+
+def check_produced_records(
+    batch: bytes | memoryview, *, decompressed_bytes_max: int = DECOMPRESSED_BYTES_MAX
+) -> None:
+    """Check the inside of a producer's batch, as a broker must before consumers see it.
+
+    Args:
+        batch: one whole batch; its checksum is not verified here.
+        decompressed_bytes_max: the most memory that its records section may take.
+
+    Raises:
+        BatchError: a record is malformed, the offsets have gaps, or the batch is too large.
+    """
+    header = read_record_batch_header(batch)
+    if header.last_offset_delta != header.record_count - 1:
+        raise CorruptBatchError("the offsets of a produced batch have gaps")
+    section = memoryview(batch)[RECORD_BATCH_HEADER_BYTES : header.size]
+    records = decompress_records(header.codec, section, decompressed_bytes_max)
+    check_records(records, header.record_count)
 
 
 def open_records(header: RecordBatchHeader, section: memoryview, bytes_max: int) -> Columns:
@@ -181,7 +201,7 @@ def iterate_records(
         verify: check the checksums.
 
     Raises:
-        BatchError: damaged, too large or of an unknown kind; what came before it was yielded.
+        BatchError: damaged, too large or of an unknown kind; the earlier records were yielded.
     """
     view = memoryview(data)
     at = old_from = 0

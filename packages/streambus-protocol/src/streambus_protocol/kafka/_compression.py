@@ -1,7 +1,7 @@
-"""Compression of Kafka's records, whose uncompressed size nobody declares.
+"""Compression of Kafka's records, whose uncompressed size is not declared.
 
 Each format tells a bound of that size in the lengths of its blocks. Memory for that bound is taken
-at once, unless it is above the caller's cap, so that a bomb costs nothing but the look at it.
+at once, unless it is above the caller's cap. So a decompression bomb costs only the check.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What a message holds in one version: its NamedTuple declaration, read for the compilers.
+"""A message's fields in one version: its NamedTuple declaration, read for the compilers.
 
 ``_types`` describes the notation of the declarations.
 """

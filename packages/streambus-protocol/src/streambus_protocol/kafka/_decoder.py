@@ -1,8 +1,8 @@
 """The compiler of decoders: from a message's declaration to straight-line Python.
 
 Consecutive fields of a fixed size become one ``struct`` call, together with the length of the field
-behind them. A length is held against the bytes that are left before anything is built from it, and
-the entries of all arrays are counted against a budget.
+behind them. A length is checked against the bytes that are left before anything is built from it.
+The entries of all arrays are counted against a budget.
 """
 
 from __future__ import annotations

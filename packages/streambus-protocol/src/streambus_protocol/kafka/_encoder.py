@@ -1,7 +1,7 @@
 """The compiler of encoders: from a message's declaration to straight-line Python.
 
 Consecutive fields of a fixed size become one ``struct`` call, together with the length of the field
-behind them; everything is joined once at the end, so that records are copied once.
+after them. Everything is joined once at the end, so that records are copied once.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What StreamBus's error codes are called among Kafka's clients."""
+"""The mapping from StreamBus's error codes to Kafka's."""
 
 from __future__ import annotations
 
@@ -42,6 +42,7 @@ _CODES = {
     ErrorCode.UNKNOWN_BROKER: KafkaErrorCode.BROKER_ID_NOT_REGISTERED,
     ErrorCode.NO_REASSIGNMENT: KafkaErrorCode.NO_REASSIGNMENT_IN_PROGRESS,
     ErrorCode.MISSING_KEY: KafkaErrorCode.INVALID_RECORD,
+    ErrorCode.UNKNOWN_SCHEMA: KafkaErrorCode.INVALID_RECORD,
     ErrorCode.NOT_AUTHENTICATED: KafkaErrorCode.SASL_AUTHENTICATION_FAILED,
     ErrorCode.NOT_ALLOWED: KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED,
     ErrorCode.TOPIC_IS_IMPORTING: KafkaErrorCode.POLICY_VIOLATION,
@@ -50,7 +51,7 @@ _CODES = {
 
 
 def kafka_code_of(code: ErrorCode) -> KafkaErrorCode:
-    """Give the code that makes a Kafka client do what ``code`` asks a native one to do.
+    """The Kafka error code that makes a client react as a native client does to ``code``.
 
     A code without a counterpart becomes REQUEST_TIMED_OUT where another attempt may help: Kafka's
     clients give up on UNKNOWN_SERVER_ERROR.

@@ -1,8 +1,8 @@
 """Kafka's frames: a length, a header, and the body of a request or a response.
 
-The client id of a request keeps its old length of 16 bits in every version, so that a broker can
-read the header of a request that is newer than itself. Responses to ApiVersions never have the
-newer header, because the client does not know yet what the broker speaks (KIP-511).
+The client id of a request keeps its old length of 16 bits in every version. So a broker can read
+the header of a request that is newer than itself. Responses to ApiVersions never have the newer
+header, because the client does not know yet what the broker speaks (KIP-511).
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 _MessageT = TypeVar("_MessageT", bound=tuple[Any, ...])
 
 FRAME_BYTES_MAX = 100 * 1024 * 1024
-"""What Kafka accepts by default (``socket.request.max.bytes``)."""
+"""Kafka's default limit (``socket.request.max.bytes``)."""
 _LENGTH = struct.Struct(">i")
 _REQUEST = struct.Struct(">hhih")
 _REQUEST_FRAME = struct.Struct(">ihhih")
@@ -44,13 +44,13 @@ _UNSUPPORTED = int(KafkaErrorCode.UNSUPPORTED_VERSION).to_bytes(2, "big")
 
 
 class RequestHeader(NamedTuple):
-    """What stands before every request.
+    """The header of every request.
 
     Attributes:
         api_key: the number of the API, not checked.
         api_version: its version, not checked.
         correlation_id: the response repeats it.
-        client_id: what the client calls itself, or None.
+        client_id: the name that the client reports, or None.
         body_at: where the body begins in the frame.
     """
 
@@ -69,7 +69,7 @@ class Response(NamedTuple, Generic[_MessageT]):
 
 
 def read_request_header(frame: bytes) -> RequestHeader:
-    """Read the header of a request, also of an API or a version that nobody here knows.
+    """Read the header of a request, even of an unknown API or version.
 
     The body of an unknown API begins where its client id ends: only a known API says whether tags
     follow.
@@ -105,7 +105,7 @@ def decode_request(
 
     Args:
         frame: the frame without its length.
-        header: what ``read_request_header`` gave, if it was called before.
+        header: the result of ``read_request_header``, if it was called before.
         entries_max: the most entries that all arrays may have together.
 
     Raises:

@@ -106,7 +106,7 @@ def decode_message(
         message: the class of the message, such as ``FetchRequest``.
         data: the bytes that hold the body; records in the message are views into them.
         version: the API's version.
-        position: where the body begins. Bytes behind it are ignored, as Kafka ignores them.
+        position: where the body begins. Bytes after it are ignored, as Kafka ignores them.
         entries_max: the most entries that all arrays may have together.
 
     Raises:
@@ -129,8 +129,8 @@ def encode_message(message: tuple[Any, ...], version: int) -> bytes:
     """Encode a body.
 
     Raises:
-        InvalidKafkaMessageError: a field has a value of a wrong type or out of its range, or one
-            that the version has no room for; the error names the field.
+        InvalidKafkaMessageError: a field has a value of a wrong type or out of its range, or the
+            version cannot carry it. The error names the field.
         UnsupportedKafkaVersionError: the codec does not know the version.
     """
     return b"".join(encode_pieces(message, version, b""))

@@ -7,8 +7,8 @@
     12  u32 crc                 18  i64 timestamp_ms (magic 1 only)
 
 The checksum is CRC-32 of every byte from 16 on. The value of a compressed message holds further
-messages; with magic 1 their offsets count from the first of them, and the outer offset is that of
-the last.
+messages. With magic 1 their offsets count from the first of them, and the outer offset is the last
+message's.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class _Message(NamedTuple):
 
 
 def decode_old_messages(data: bytes | memoryview, bytes_max: int, *, verify: bool) -> Columns:
-    """Open messages that lie one behind the other, compressed ones among them.
+    """Decode consecutive messages, including compressed ones.
 
     Args:
         data: whole messages.

@@ -106,7 +106,7 @@ class RecordBatchHeader(NamedTuple):
 
     @property
     def flags(self) -> int:
-        """What kind of batch it is, as BatchFlags bits."""
+        """The batch's kind, as BatchFlags bits."""
         return _FLAGS_OF[self.attributes & _KNOWN_BITS]
 
     @property
@@ -125,7 +125,7 @@ def read_record_batch_header(data: bytes | memoryview, position: int = 0) -> Rec
 
     Raises:
         CorruptBatchError: fewer bytes than declared, or fields that contradict each other.
-        UnsupportedBatchError: another magic than 2, or attributes that nobody here knows.
+        UnsupportedBatchError: a magic other than 2, or unknown attributes.
         UnsupportedCodecError: unknown codec.
     """
     available = len(data) - position
@@ -165,6 +165,27 @@ def check_record_batch(data: bytes | memoryview, position: int = 0) -> RecordBat
             f"checksum of a batch of {header.size} bytes does not match: it was damaged"
         )
     return header
+
+
+def set_record_batch_producer(batch: bytes | memoryview, producer_id: int) -> bytes:
+    """Give a batch with another producer id; epoch and sequence numbers stay.
+
+    A proxy needs it where two clusters give out ids that must not meet.
+
+    Args:
+        batch: one whole batch of magic 2; its checksum is verified.
+        producer_id: 63 bits.
+
+    Raises:
+        BatchError: as for ``check_record_batch``.
+        ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.
+    Cost: two checksums and one copy.
+    """
+    header = check_record_batch(batch)._replace(producer_id=producer_id)
+    section = memoryview(batch)[RECORD_BATCH_HEADER_BYTES : header.size]
+    crc32c = crc32c_function()
+    header = header._replace(crc=crc32c(section, crc32c(CHECKED_HEADER.pack(*header[5:]))))
+    return b"".join((HEADER.pack(*header), section))
 
 
 def iterate_record_batches(
@@ -209,7 +230,7 @@ def crc32c_function() -> Callable[..., int]:
 
 
 def native_header(header: RecordBatchHeader) -> BatchHeader:
-    """Say the facts of a Kafka batch as a StreamBus header; checksum and length stay Kafka's."""
+    """Convert a Kafka batch's header to a StreamBus header; checksum and length stay Kafka's."""
     return BatchHeader(
         base_offset=header.base_offset,
         leader_epoch=header.leader_epoch,

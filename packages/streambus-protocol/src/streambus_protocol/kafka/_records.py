@@ -5,11 +5,12 @@ but the attributes are zigzag varints, and -1 as a length is None. The columns a
 StreamBus's own batches; all but the values are None where they would say nothing.
 
 Most numbers take one or two bytes. The loops below read those in place and call a function for the
-others, which makes them four times faster than a call for each number.
+others. That makes them four times faster than a call for each number.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
@@ -25,6 +26,11 @@ _OFFSET_WIDTHS = ((64, 1), (8192, 2), (1 << 20, 3))
 """Below which delta an offset takes how many bytes."""
 _KEPT_MAX = 1 << 16
 _VARINT_BYTES_MAX = 10
+_NOWHERE = 1 << 40
+_LENGTHS = [_NOWHERE] * (1 << 15)
+"""A varint's first two bytes → how many bytes follow it; _NOWHERE for a longer or negative one."""
+_LENGTHS[: 1 << 14 : 2] = range(1 << 13)
+_LENGTHS[1] = 0  # None
 
 
 class RecordColumns(NamedTuple):
@@ -32,7 +38,7 @@ class RecordColumns(NamedTuple):
 
     Attributes:
         values: a record's bytes, or None.
-        keys: the same for keys; None where no record has one.
+        keys: each record's key, or None. The whole column is None if no record has a key.
         timestamp_deltas: milliseconds after the batch's base timestamp; None where all are 0.
         flat_headers: a record's headers as name, value, name, value ...; None where none has any.
         offset_deltas: ascending, counted from the base offset; None where they are 0, 1, 2 ...
@@ -65,7 +71,7 @@ VARINTS = _Varints()
 
 
 def read_zigzag(data: bytes, at: int) -> tuple[int, int]:
-    """Read a signed number of up to 64 bits; give it and the position behind it.
+    """Read a signed number of up to 64 bits; give it and the position after it.
 
     Raises:
         IndexError: the data ends within the number.
@@ -86,7 +92,7 @@ def decode_records(section: bytes, count: int, last_offset_delta: int) -> Record
     Args:
         section: all of it.
         count: how many records the batch's header declares.
-        last_offset_delta: the same header's; it tells whether offsets are missing.
+        last_offset_delta: the header's last offset delta, which shows whether offsets are missing.
 
     Raises:
         CorruptBatchError: the bytes are not that many records.
@@ -103,6 +109,62 @@ def decode_records(section: bytes, count: int, last_offset_delta: int) -> Record
     except IndexError:
         raise CorruptBatchError("the records of a batch end too early") from None
     return columns
+
+
+def check_records(section: bytes, count: int) -> None:
+    """Check that an uncompressed section holds ``count`` records at the offset deltas 0, 1, 2 ...
+
+    Raises:
+        CorruptBatchError: it does not. Cost: about half as much as ``decode_records``: no key or
+            value is copied.
+    """
+    with suppress(IndexError, CorruptBatchError):
+        if _is_sound(section, count):
+            return
+    try:
+        if _decode_any(section, count).offset_deltas:
+            raise CorruptBatchError("the offsets of a produced batch have gaps")
+    except IndexError:
+        raise CorruptBatchError("the records of a batch end too early") from None
+
+
+def _is_sound(data: bytes, count: int) -> bool:
+    """Walk over the lengths of records; False or an error leaves the verdict to ``_decode_any``."""
+    at = 0
+    for offset in range(0, 2 * count, 2):  # as zigzag numbers
+        size = data[at]
+        if size > 127:
+            at += 1
+            size += data[at] * 128 - 128
+        stop = at + _LENGTHS[size]  # the record's last byte
+        at += 3
+        if data[at - 1] > 127:
+            at = read_zigzag(data, at - 1)[1]
+        size = data[at]
+        if size > 127:
+            at += 1
+            size += data[at] * 128 - 128
+            if size > 16383:
+                size, at = _read_length(data, at - 1)
+                at -= 1
+        if size != offset:
+            return False
+        size = data[at + 1]
+        if size > 127:
+            at += 1
+            size += data[at + 1] * 128 - 128
+        at += 2 + _LENGTHS[size]
+        size = data[at]
+        if size > 127:
+            at += 1
+            size += data[at] * 128 - 128
+        at += 1 + _LENGTHS[size]
+        if data[at]:
+            at = _read_headers(data, at)[1] - 1
+        if at != stop:
+            return False
+        at += 1
+    return at == len(data)
 
 
 def _decode(data: bytes, count: int) -> RecordColumns | None:
@@ -175,7 +237,7 @@ def _decode(data: bytes, count: int) -> RecordColumns | None:
 
 
 def _decode_any(data: bytes, count: int) -> RecordColumns:
-    """Decode records number by number, and say what is wrong."""
+    """Decode records number by number, and report the exact fault."""
     at = 0
     values: list[bytes | None] = []
     keys: list[bytes | None] = []
@@ -213,7 +275,7 @@ def _columns(
     headers: dict[int, FlatHeaders],
     offsets: list[int] | None,
 ) -> RecordColumns:
-    """Leave out the columns that say nothing."""
+    """Omit the columns that hold only defaults."""
     count = len(values)
     return RecordColumns(
         values,
@@ -242,7 +304,7 @@ def _read_bytes(data: bytes, at: int) -> tuple[bytes | None, int]:
 
 
 def _read_headers(data: bytes, at: int) -> tuple[FlatHeaders, int]:
-    """Read a record's headers; a name that is not UTF-8 is mended as Kafka's own clients do."""
+    """Read a record's headers; a name that is not UTF-8 is repaired as Kafka's own clients do."""
     count, at = read_zigzag(data, at)
     if not 0 <= count <= len(data) - at:
         raise CorruptBatchError(f"a record declares {count} headers")

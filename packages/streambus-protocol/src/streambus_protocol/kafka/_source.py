@@ -1,7 +1,7 @@
 """Straight-line Python for one message and version: what both compilers write into.
 
 Every line remembers the field that it serves. When it fails, the line number of the traceback names
-the field, so that no second implementation is needed to find what is wrong.
+the field. So no second implementation is needed to find the fault.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Run:
         self._fields.append((code, name, self._source.path))
 
     def clear(self) -> None:
-        """Begin anew, behind the call."""
+        """Start a new run of fields, after the call."""
         self._fields.clear()
 
     @property
@@ -62,7 +62,7 @@ class Source:
         self._last = 0
 
     def add(self, *lines: str, serves: str = "") -> None:
-        """Add lines at the present depth, for the present field or the one that is named."""
+        """Add lines at the current depth, for the current or the named field."""
         for line in lines:
             self._lines.append("  " * self._depth + line)
             self._fields.append(serves or self.path)

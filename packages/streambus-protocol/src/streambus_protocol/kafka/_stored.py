@@ -2,8 +2,8 @@
 
 A stored batch of magic 2 has StreamBus's own header, so that a broker handles it like any other.
 Kafka's attributes and checksum follow, then Kafka's records (``docs/formats/batch.md``). Those 78
-bytes tell every field of Kafka's header, so that a batch comes out as it went in. Nobody looks at a
-record: 1,000 of them take 20 µs, where translating them takes 600.
+bytes tell every field of Kafka's header, so that a batch comes out as it went in. No record is
+decoded: 1,000 of them take 20 µs, where translating them takes 600.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def wrap_record_batch(batch: bytes | memoryview) -> bytes:
     """Turn a batch of Kafka's into one for StreamBus's log, its records untouched.
 
     Args:
-        batch: one whole batch of magic 2; its CRC32C is verified. Bytes behind it are ignored.
+        batch: one whole batch of magic 2; its CRC32C is verified. Bytes after it are ignored.
 
     Raises:
         BatchError: damaged, of an unknown kind, or without records; see its subclasses.
@@ -66,7 +66,7 @@ def wrap_record_batch(batch: bytes | memoryview) -> bytes:
 
 
 def detach_record_batch(batch: bytes | memoryview) -> bytes:
-    """Turn a batch of a Kafka cluster's log into one that StreamBus imports, its records untouched.
+    """Convert a batch from a Kafka log for import into StreamBus, leaving its records untouched.
 
     As ``wrap_record_batch`` and then ``detach_batch`` of ``streambus_protocol``: the producer and
     the flag *transactional* go, the leader epoch becomes ``BatchHeader.source_epoch``.
@@ -119,7 +119,7 @@ def unwrap_record_batch(stored: bytes | memoryview, *, verify: bool = True) -> b
     """Turn a batch out of StreamBus's log into one of Kafka's, whichever kind of client wrote it.
 
     Args:
-        stored: one whole batch; bytes behind it are ignored.
+        stored: one whole batch; bytes after it are ignored.
         verify: check StreamBus's checksum; False only for bytes that were verified before.
 
     Raises:
@@ -202,8 +202,8 @@ def open_stored(header: BatchHeader, stored: bytes | memoryview, bytes_max: int)
     return Columns(header, *decode_records(records, header.record_count, header.last_offset_delta))
 
 
-def seal_again(header: BatchHeader, payload: bytes) -> bytes:
-    """Compute Kafka's attributes and checksum anew, after a broker has changed the header.
+def seal_again(header: BatchHeader, payload: bytes | memoryview) -> bytes:
+    """Recompute Kafka's attributes and checksum, after a broker has changed the header.
 
     Args:
         header: the header as it is now.

@@ -9,8 +9,8 @@ where a field is not in every version::
     cluster_id: Annotated[str | None, "12+ tag 0"] = None # a tagged field
     topics: Annotated[tuple[Topic, ...] | None, "null 1+"] = ()  # may be None from version 1 on
 
-An ignorable field is left out of older versions whatever its value is. Another one must have its
-default there, because leaving it out would change what the message says.
+An ignorable field is left out of older versions whatever its value is. Any other field must have
+its default there, because leaving it out would change the message's meaning.
 """
 
 from __future__ import annotations

@@ -6,11 +6,11 @@ _BYTES_MAX = 5
 
 
 class VarintError(ValueError):
-    """A number goes on for longer than a number of 32 bits can."""
+    """A number has more bytes than 32 bits need."""
 
 
 def read_varint(data: bytes | memoryview, at: int) -> tuple[int, int]:
-    """Read an unsigned number of up to 32 bits; give it and the position behind it.
+    """Read an unsigned number of up to 32 bits; give it and the position after it.
 
     Raises:
         IndexError: the data ends within the number.
@@ -43,7 +43,7 @@ def write_varint(value: int) -> bytes:
 
 
 def skip_tags(data: bytes | memoryview, at: int, end: int, count: int) -> int:
-    """Step over a section of ``count`` tagged fields that nobody here knows.
+    """Skip a section of ``count`` unknown tagged fields.
 
     Raises:
         IndexError, VarintError: the section is damaged.

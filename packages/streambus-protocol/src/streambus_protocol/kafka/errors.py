@@ -1,4 +1,4 @@
-"""What can be wrong with Kafka's frames and messages; all of it is a ``ProtocolError``.
+"""Errors in Kafka's frames and messages; each is a ``ProtocolError``.
 
 ``kafka_code`` is what a broker answers with. Errors of record batches are those of StreamBus's own
 batches, in ``streambus_protocol.errors``; ``kafka_code_of`` gives Kafka's code for each of them.
@@ -24,8 +24,8 @@ class KafkaFrameError(KafkaProtocolError):
     """A frame declares an impossible length: close the connection, its bytes mean nothing more.
 
     Attributes:
-        length_bytes: what the frame declares.
-        limit_bytes: what the receiver accepts.
+        length_bytes: the frame's declared length.
+        limit_bytes: the receiver's limit.
     """
 
     def __init__(self, length_bytes: int, limit_bytes: int) -> None:

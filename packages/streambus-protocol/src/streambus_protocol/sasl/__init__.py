@@ -1,4 +1,4 @@
-"""How a client proves who it is: the SASL mechanisms, without I/O, clock or dice.
+"""How a client proves who it is: the SASL mechanisms, without I/O, clock or randomness.
 
 Start here: `ScramClient` and `ScramServer` are the two halves of a login by password. Each takes
 the other side's messages as bytes and gives its own. `make_keys` makes what a server keeps of a

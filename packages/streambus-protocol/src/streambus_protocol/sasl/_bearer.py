@@ -1,4 +1,4 @@
-"""OAUTHBEARER (RFC 7628): a token that somebody else has signed. For TLS alone."""
+"""OAUTHBEARER (RFC 7628): a token that an identity provider has signed. For TLS alone."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def read_bearer(message: bytes) -> tuple[str, str]:
         scheme, _, token = found[0].decode("ascii").partition(" ")
         name = identity.decode()
     except UnicodeDecodeError:
-        raise SaslError("the login message holds what is no token") from None
+        raise SaslError("the login message holds an invalid token") from None
     if scheme.lower() != _SCHEME or not token or (name and name[:2] != "a="):
         raise SaslError("the login message holds no bearer token")
     return name[2:], token

@@ -1,7 +1,7 @@
 """Which TLS connection a login belongs to: ``tls-server-end-point`` of RFC 5929.
 
-Both sides hash the server's certificate. Whoever sits between them has another one, so a login
-that was passed on does not fit.
+Both sides hash the server's certificate. A man in the middle has another one, so a login that was
+passed on does not fit.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What a server keeps of a password: enough to check it, not enough to log in with it.
+"""The stored keys of a password: enough to check it, not enough to log in with it.
 
 Source: RFC 5802, section 3. StoredKey checks a client, ServerKey proves the server to the client.
 """
@@ -20,12 +20,12 @@ ITERATIONS = 16_384
 ITERATIONS_MIN = 4_096
 """Fewer are refused on both sides (RFC 7677)."""
 ITERATIONS_MAX = 1_000_000
-"""More are refused on both sides: whoever names the number decides how long the others compute."""
+"""Both sides refuse more: the side that names the count decides how long the other computes."""
 SALT_BYTES_MAX = 1_024
 
 
 class ScramKeys(NamedTuple):
-    """What a server keeps of a password for one mechanism.
+    """The stored keys of a password for one mechanism.
 
     Attributes:
         salt: Random, new with each password.
@@ -51,17 +51,17 @@ def salt_password(mechanism: str, password: str, salt: bytes, iterations: int) -
 
 
 def client_key(mechanism: str, salted: bytes) -> bytes:
-    """What a client proves to have, made of the hashed password."""
+    """Derive SCRAM's ClientKey from the hashed password."""
     return hmac.digest(salted, b"Client Key", HASHES[mechanism])
 
 
 def server_key(mechanism: str, salted: bytes) -> bytes:
-    """What a server proves to have, made of the hashed password."""
+    """Derive SCRAM's ServerKey from the hashed password."""
     return hmac.digest(salted, b"Server Key", HASHES[mechanism])
 
 
 def stored_key(mechanism: str, key: bytes) -> bytes:
-    """What a server keeps of the client's key."""
+    """Derive SCRAM's StoredKey, which the server keeps, from the client's key."""
     return hashlib.new(HASHES[mechanism], key).digest()
 
 
@@ -74,7 +74,7 @@ def keys_of_salted(mechanism: str, salted: bytes, salt: bytes, iterations: int) 
 def make_keys(
     mechanism: str, password: str, salt: bytes, iterations: int = ITERATIONS
 ) -> ScramKeys:
-    """Make what a server keeps of a password. Slow, as `salt_password`.
+    """Derive the keys that a server stores for a password. Slow, as `salt_password`.
 
     Args:
         mechanism: ``SCRAM-SHA-256`` or ``SCRAM-SHA-512``.
@@ -88,9 +88,9 @@ def make_keys(
 
 
 def false_keys(mechanism: str, secret: bytes, user: str) -> ScramKeys:
-    """Make the keys of somebody who does not exist: no password fits.
+    """Make keys for an unknown user: no password matches them.
 
-    The same name gets the same salt at each try, as that of a real user would be.
+    A name gets the same salt at each attempt, as a real user would.
 
     Args:
         mechanism: As in `make_keys`.
@@ -103,7 +103,7 @@ def false_keys(mechanism: str, secret: bytes, user: str) -> ScramKeys:
 
 
 def check_password(mechanism: str, password: str, keys: ScramKeys) -> bool:
-    """Tell whether a password fits. Slow, as `salt_password`, and as slow where it does not."""
+    """Report whether a password fits. Slow, as `salt_password`, and as slow where it does not."""
     salted = salt_password(mechanism, password, keys.salt, keys.iterations)
     found = stored_key(mechanism, client_key(mechanism, salted))
     return hmac.compare_digest(found, keys.stored_key)

@@ -12,7 +12,7 @@ def read_plain(message: bytes) -> tuple[str, str]:
     """Read a client's only message; returns name and password.
 
     Raises:
-        SaslError: It is none, or is for another name than the one whose password it holds.
+        SaslError: The message is malformed, or asks to act as another user.
     """
     parts = message.split(b"\0")
     if len(parts) != 3 or not parts[1] or not parts[2] or max(map(len, parts)) > _PART_BYTES_MAX:
@@ -22,7 +22,7 @@ def read_plain(message: bytes) -> tuple[str, str]:
     except UnicodeDecodeError:
         raise SaslError("the login message is no UTF-8") from None
     if identity not in ("", user):
-        raise SaslError("a login may not be for another name than the one that is proven")
+        raise SaslError("a login may not act under another name than its own")
     return user, password
 
 

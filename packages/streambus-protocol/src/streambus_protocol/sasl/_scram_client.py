@@ -1,7 +1,7 @@
 """The client's half of a SCRAM login (RFC 5802, 7677). Bytes in, bytes out.
 
-The server proves itself, too: it has to know the password's keys. Whoever only pretends to be the
-broker learns nothing that helps to log in there.
+The server proves itself, too: it has to know the password's keys. An impostor that pretends to be
+the broker learns nothing that helps to log in there.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ class ScramClient:
     Args:
         mechanism: ``SCRAM-SHA-256`` or ``SCRAM-SHA-512``; with ``-PLUS`` the login is bound.
         user: The name.
-        password: Of the user.
+        password: The user's password.
         nonce: Random printable characters without a comma, at least 24.
-        end_point: What binds the login to the TLS connection; needed with ``-PLUS``.
+        end_point: The channel binding of the TLS connection; needed with ``-PLUS``.
     """
 
     def __init__(

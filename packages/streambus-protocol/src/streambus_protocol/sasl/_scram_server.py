@@ -3,8 +3,8 @@
 Rules:
 
 - Each message is legal in one state; after an error the login is over.
-- A name that nobody has is answered like any other, and fails at the end like a wrong password.
-- The nonce that comes back is the one that was sent.
+- An unknown name is answered like any other, and fails at the end like a wrong password.
+- The client must return the nonce that the server sent.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ class ScramServer:
         mechanism: ``SCRAM-SHA-256``, ``SCRAM-SHA-512``, or one of these with ``-PLUS``.
         find: Gives the keys for a name; those of `false_keys` where nobody has it.
         nonce: Random printable characters without a comma, at least 24.
-        end_point: What binds a login to this connection; None where nothing does.
+        end_point: This connection's channel binding; None if there is none.
         offers_binding: Whether clients were told of a mechanism with ``-PLUS``.
 
     Attributes:
-        user: Who logs in; proven only once `step` has given the last message.
+        user: The user's name; proven only once `step` has given the last message.
         is_done: Whether the client has proven it.
     """
 
@@ -73,7 +73,7 @@ class ScramServer:
         """Take the client's next message and give the answer.
 
         Raises:
-            SaslError: It is not what has to come now, or the password is wrong.
+            SaslError: The message is not the expected one, or the password is wrong.
         """
         take, self._next = self._next, None
         if take is None:
@@ -89,7 +89,7 @@ class ScramServer:
         name, client_nonce = attributes_of(bare, "n", "r")
         self.user = unescape(name)
         if identity and identity != f"a={name}":
-            raise SaslError("a login may not be for another name than the one that is proven")
+            raise SaslError("a login may not act under another name than its own")
         if not 0 < len(client_nonce) <= _NONCE_CHARACTERS_MAX:
             raise SaslError("the nonce of a login message is empty, or too long")
         keys = self._keys = self._find(self.user)

@@ -1,10 +1,10 @@
-"""What can go wrong in a login."""
+"""The errors of a login."""
 
 from __future__ import annotations
 
 
 class SaslError(Exception):
-    """The other side sent what a login does not allow, or did not prove who it is.
+    """The peer sent an invalid login message, or failed to authenticate.
 
     The conversation is over: begin a new one. The text holds no secret, and never says which part
     of a name and password was wrong.

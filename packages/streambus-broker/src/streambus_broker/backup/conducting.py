@@ -1,0 +1,349 @@
+"""The controller's part of a backup: collect end offsets, request saves, write manifests.
+
+Two jobs run on every broker, and are active only on the controller of a cluster with a backup. All
+their state is in the bucket: a new controller reads the last manifests and continues.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.backup.format import HORIZONS, STANDING_EVERY, VOLUMES, DamagedObjectError
+from streambus_broker.backup.ledger import Leader, Ledger
+from streambus_broker.backup.place import opener
+from streambus_broker.backup.saving import Saving
+from streambus_broker.backup.tidying import fold, let_go
+from streambus_broker.errors import BackupError
+from streambus_broker.network.peers import PeerError
+from streambus_protocol import (
+    BackupCheckRequest,
+    BackupCheckResponse,
+    BackupEndsRequest,
+    BackupEndsResponse,
+    BackupSaveRequest,
+    BackupSaveResponse,
+    BackupSpan,
+    SavedObject,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from streambus_broker.backup.place import Place
+    from streambus_broker.doors import ObjectStore
+    from streambus_broker.jobs import Jobs
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.metadata import MetadataQuorum
+
+NOTE_S = 1.0
+SAVE_S = 3.0
+CHECK_S = 60.0
+TIDY_S = 120.0
+OBJECT_BYTES_MAX = 8 * 1024 * 1024
+_ASK_S = 0.8
+_STORE_S = 60.0
+_FULL = 0
+"""The token that asks for all partitions."""
+_SAMPLE = 2
+"""How many of the newest objects are read back in each round."""
+
+
+class Conductor:
+    """Directs the backup while this broker is the controller.
+
+    Args:
+        node: This broker.
+        quorum: Tells who is the controller, and reaches the other brokers.
+        open_store: Opens a folder or bucket; None for the real ones.
+
+    Attributes:
+        open_place: Opens the backup at a URL.
+        saving: This broker's own part in a backup, as a leader of partitions.
+        ledger: The state of the backup; None until it was read, and on other brokers.
+        last_ms: The newest moment that can be restored, as far as this broker knows; -1 for none.
+        verified_ms: The newest moment of which a part was read back and compared; -1 for none.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        quorum: MetadataQuorum,
+        open_store: Callable[[str], ObjectStore] | None = None,
+    ) -> None:
+        self.ledger: Ledger | None = None
+        self._problem: str | None = None
+        self.last_ms = self.verified_ms = -1
+        self._node = node
+        self._quorum = quorum
+        self.open_place = opener(node.config.backup_key, open_store)
+        self.saving = Saving(node, self.open_place)
+        self._place: Place | None = None
+        self._tokens: dict[int, int] = {}
+        self._leaders: dict[int, Leader] = {}
+        self._state = b""
+        self._index = -1
+        self._swept = 0
+        self._url = ""
+        self._unchecked: list[SavedObject] = []
+        self._failed: dict[SavedObject, str] = {}  # checked again until they pass
+
+    @property
+    def problem(self) -> str | None:
+        """Why the backup is blocked, or why its last check failed; None if all is well."""
+        return self._problem or next(iter(self._failed.values()), None)
+
+    def _conducts(self) -> bool:
+        """Whether this broker is the controller of a cluster with a backup."""
+        backup = self._node.state.backup
+        if backup is None or not self._quorum.is_controller:
+            self._forget()
+            self._problem, self._url = None, self._url if backup else ""
+            return False
+        if self._url != backup.url:
+            self._forget()
+            self._url, self._unchecked, self._failed = backup.url, [], {}
+            self.last_ms = self.verified_ms = -1
+        return True
+
+    def _forget(self) -> None:
+        """Drop the backup's state: the next step reloads it from the bucket."""
+        self.ledger = self._place = None
+        self._tokens.clear()
+        self._index = -1
+
+    def begin(self, jobs: Jobs) -> None:
+        """Begin this broker's part."""
+        jobs.every(NOTE_S, "backup_moments", self.note)
+        jobs.every(SAVE_S, "backup", self.save)
+        jobs.every(CHECK_S, "backup_check", self.check)
+        jobs.every(TIDY_S, "backup_tidy", self.tidy)
+
+    # --- moments -------------------------------------------------------------------------------
+
+    async def note(self) -> None:
+        """Each second: ask every leader where its partitions end, and note the moment."""
+        ledger = self.ledger
+        if not self._conducts() or ledger is None:
+            return
+        state = self._node.state
+        if state.index != self._index:
+            self._index, self._state = state.index, state.encode()
+            self._leaders = {
+                record.partition_id: Leader(record.leader, record.leader_epoch)
+                for topic in state.topics.values()
+                for record in topic.partitions
+            }
+        encoded, leaders = self._state, self._leaders
+        brokers = {each.broker_id for each in leaders.values() if each.broker_id >= 0}
+        heard = await asyncio.gather(*(self._hear(ledger, each) for each in brokers))
+        now_ms = self._node.retention_now_ms()
+        if not all(heard) or now_ms is None or self.ledger is not ledger:
+            return
+        if not ledger.note(now_ms, encoded, leaders):
+            self._tokens.clear()
+
+    async def _hear(self, ledger: Ledger, broker_id: int) -> bool:
+        """Ask one leader; say whether it has answered."""
+        request = BackupEndsRequest(self._node.config.node_id, self._tokens.pop(broker_id, _FULL))
+        try:
+            answer: BackupEndsResponse = await self._ask(
+                broker_id, request, BackupEndsResponse, _ASK_S
+            )
+        except (PeerError, TimeoutError):
+            return False
+        if answer.error or self.ledger is not ledger:
+            return False
+        self._tokens[broker_id] = answer.token
+        ledger.heard(answer.ends)
+        return True
+
+    async def _ask(
+        self, broker_id: int, request: Any, response: type[Any], timeout_s: float
+    ) -> Any:
+        """Put a request to a broker, which may be this one.
+
+        Raises:
+            PeerError: It cannot be reached.
+            TimeoutError: It has not answered in time.
+        """
+        if broker_id == self._node.config.node_id:
+            if isinstance(request, BackupEndsRequest):
+                return self.saving.ends(request)
+            if isinstance(request, BackupSaveRequest):
+                return await self.saving.save(request)
+            return await self.saving.check(request)
+        link = self._quorum.transport.link(broker_id)
+        if link is None:
+            raise PeerError(f"broker {broker_id} cannot be reached")
+        return await link.request(request, response, timeout_s)
+
+    # --- saving --------------------------------------------------------------------------------
+
+    async def save(self) -> None:
+        """Every few seconds: have the leaders save new records, until none is missing.
+
+        Raises:
+            BackupError: It cannot continue; tried again by the next run.
+        """
+        try:
+            while self._conducts() and await self._save_some():
+                pass
+        except BackupError as error:
+            self._problem = str(error)
+            self._forget()
+            raise
+        except DamagedObjectError as error:
+            self._forget()
+            backup = self._node.state.backup
+            self._problem = f"{error}; `streambus backup start` another one, at another place"
+            raise BackupError(backup.url if backup else "", str(error), "begin another") from error
+        except OSError as error:
+            place = self._place
+            self._forget()
+            self._problem = str(error) if place is None else str(place.failed(error))
+            raise
+
+    async def _save_some(self) -> bool:
+        """Save one object of each leader, at most; say whether more is missing."""
+        backup = self._node.state.backup
+        assert backup is not None
+        if self.ledger is None:
+            self._place = self.open_place(backup.url)
+            await self._place.check_owner(self._node.state.cluster.cluster_id)
+            self.ledger = await read_ledger(self._place)
+            self.last_ms = self.ledger.last_ms
+            return False  # the next run knows where partitions end
+        ledger, place = self.ledger, self._place
+        assert place is not None
+        loop = asyncio.get_running_loop()
+        began_s, bytes_max = loop.time(), OBJECT_BYTES_MAX
+        if backup.throttle_bytes_per_s >= 0:
+            bytes_max = min(bytes_max, int(backup.throttle_bytes_per_s * SAVE_S))
+        spans: dict[int, list[BackupSpan]] = {}
+        for partition_id, span in ledger.missing().items():
+            leader = self._leaders.get(partition_id)
+            if leader is not None and leader.broker_id >= 0:
+                spans.setdefault(leader.broker_id, []).append(BackupSpan(partition_id, *span))
+        asked = [
+            self._have_saved(broker_id, backup.url, spans[broker_id], bytes_max)
+            for broker_id in spans
+        ]
+        answers = await asyncio.gather(*asked)
+        if self.ledger is not ledger:
+            return False
+        objects = tuple(saved for answer in answers if answer for saved in answer.objects)
+        manifest = ledger.draft(objects)
+        if manifest is not None:
+            try:
+                digest = await place.create_manifest(manifest)
+            except FileExistsError:  # written by another controller, or by an unanswered attempt
+                self._forget()
+                return False
+            if self.ledger is ledger:
+                ledger.created(manifest, digest)
+                self.last_ms = ledger.last_ms
+                self._unchecked = [*self._unchecked, *objects][-_SAMPLE:]
+        problems = [answer.detail for answer in answers if answer and answer.error]
+        self._problem = problems[0] if problems else None
+        is_behind = bool(objects) and bool(ledger.missing())
+        if is_behind and backup.throttle_bytes_per_s > 0:
+            due_s = max(each.size_bytes for each in objects) / backup.throttle_bytes_per_s
+            await asyncio.sleep(began_s + min(due_s, SAVE_S) - loop.time())
+        return is_behind
+
+    async def _have_saved(
+        self, broker_id: int, url: str, spans: list[BackupSpan], bytes_max: int
+    ) -> BackupSaveResponse | None:
+        request = BackupSaveRequest(self._node.config.node_id, url, tuple(spans), bytes_max)
+        try:
+            found: BackupSaveResponse = await self._ask(
+                broker_id, request, BackupSaveResponse, _STORE_S
+            )
+        except (PeerError, TimeoutError):
+            return None  # any object that it stored is ignored
+        return found
+
+    async def tidy(self) -> None:
+        """Periodically merge manifests, and delete the data that is past its retention.
+
+        Raises:
+            BrokerError, OSError: It cannot be done; tried again by the next run.
+        """
+        backup, place, ledger = self._node.state.backup, self._place, self.ledger
+        if not self._conducts() or backup is None or place is None or ledger is None:
+            return
+        await fold(place)
+        now_ms = self._node.retention_now_ms()
+        if backup.keep_ms >= 0 and now_ms is not None:
+            self._swept = await let_go(place, now_ms - backup.keep_ms, self._swept)
+
+    # --- testing -------------------------------------------------------------------------------
+
+    async def check(self) -> None:
+        """Now and then: have leaders read some of the newest objects back, and compare them.
+
+        Raises:
+            BackupError: A saved object differs from the log.
+        """
+        ledger = self.ledger
+        backup = self._node.state.backup
+        if not self._conducts() or ledger is None or backup is None or not self._unchecked:
+            return
+        last_ms, failed = ledger.last_ms, self._failed
+        for saved in (*failed, *self._unchecked):
+            leaders = {self._leaders.get(piece.partition_id) for piece in saved.pieces}
+            for leader in leaders - {None}:
+                assert leader is not None
+                request = BackupCheckRequest(self._node.config.node_id, backup.url, saved)
+                try:
+                    answer = await self._ask(
+                        leader.broker_id, request, BackupCheckResponse, _STORE_S
+                    )
+                except (PeerError, TimeoutError):
+                    return  # the next round will do
+                if answer.error:
+                    failed[saved] = str(answer.detail)
+                    remedy = "`streambus backup verify` names all that is damaged"
+                    raise BackupError(backup.url, failed[saved], remedy)
+            failed.pop(saved, None)
+        self.verified_ms = last_ms
+
+
+async def read_ledger(place: Place) -> Ledger:
+    """Read what a backup has so far, from the last standing on.
+
+    Raises:
+        DamagedObjectError: A manifest is corrupt or missing.
+        OSError: The store fails.
+    """
+    ledger = Ledger()
+    volumes, horizons = await place.marks(VOLUMES), await place.marks(HORIZONS)
+    numbers = await place.manifest_numbers(volumes[-1].number if volumes else 0)
+    count = numbers[-1] + 1 if numbers else 0
+    first = (count - 1) // STANDING_EVERY * STANDING_EVERY if count else 0
+    for number in range(first, count):
+        manifest, digest = await place.read_manifest(number)
+        if number > first and manifest.before != ledger.digest:
+            raise DamagedObjectError(f"manifest {number}", "does not follow the one before it")
+        ledger.take(manifest, digest)
+    if horizons:
+        ledger.first_ms = max(ledger.first_ms, horizons[-1].time_ms)
+    return ledger
+
+
+def behind(ledger: Ledger, partitions: Mapping[int, str]) -> dict[str, int]:
+    """Count the committed records of each topic that are not saved yet.
+
+    A topic has -1 until the leaders of all its partitions have told where these end.
+
+    Args:
+        ledger: The state of the backup.
+        partitions: The topic of each partition, by its id.
+    """
+    found = dict.fromkeys(partitions.values(), 0)
+    for partition_id, (start, end) in ledger.missing().items():
+        if partition_id in partitions:
+            found[partitions[partition_id]] += end - start
+    unknown = {topic for each, topic in partitions.items() if each not in ledger.ends}
+    return found | dict.fromkeys(unknown, -1)

@@ -1,0 +1,289 @@
+"""The objects of a backup as bytes: heads, digests, encryption, manifests. Pure but for the nonce.
+
+Every object begins with a header of 24 bytes: ``SBB1``, an encryption flag byte, three zeros, and
+the XXH3-128 of the rest.
+"""
+
+from __future__ import annotations
+
+import os
+import zlib
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgpack
+from xxhash import xxh3_128, xxh3_128_digest
+
+from streambus_broker.errors import BrokerError
+from streambus_protocol import SavedObject, SavedPiece
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+FORMAT_VERSION = 1
+OWNER = "owner"
+MANIFESTS = "manifests"
+VOLUMES = "volumes"
+HORIZONS = "horizons"
+DATA = "data"
+HEAD_BYTES = 24
+KEY_BYTES = 32
+_MAGIC = b"SBB1"
+_PLAIN, _ENCRYPTED = b"\0\0\0\0", b"\1\0\0\0"
+_NONCE_BYTES = 12
+
+
+class DamagedObjectError(BrokerError):
+    """An object of a backup is corrupt, or cannot be read with this key.
+
+    Attributes:
+        name: The object's name.
+        problem: A description of the damage.
+    """
+
+    def __init__(self, name: str, problem: str) -> None:
+        self.name = name
+        self.problem = problem
+        super().__init__(f"{name} {problem}")
+
+
+def seal(name: str, body: Sequence[bytes], key: bytes | None) -> bytes:
+    """Make an object: its head and the body, encrypted where there is a key (AES-256-GCM).
+
+    The name is authenticated, so that objects cannot be exchanged. The body comes in parts, so
+    that it is copied only once.
+    """
+    kind = _PLAIN
+    if key is not None:
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+        nonce = os.urandom(_NONCE_BYTES)
+        kind, body = _ENCRYPTED, (nonce, AESGCM(key).encrypt(nonce, b"".join(body), name.encode()))
+    hashed = xxh3_128()
+    for part in body:
+        hashed.update(part)
+    return b"".join((_MAGIC, kind, hashed.digest(), *body))
+
+
+def digest_of(sealed: bytes | memoryview) -> bytes:
+    """The digest in an object's head."""
+    return bytes(sealed[8:HEAD_BYTES])
+
+
+def unseal(
+    name: str, sealed: bytes | memoryview, key: bytes | None, digest: bytes = b""
+) -> bytes | memoryview:
+    """Give the body of an object.
+
+    Args:
+        name: The name under which the object was sealed.
+        sealed: All its bytes.
+        key: The backup's encryption key; None where it is not encrypted.
+        digest: The expected digest; empty for any.
+
+    Raises:
+        DamagedObjectError: A byte has changed, it is another object, or it needs another key.
+    """
+    if len(sealed) < HEAD_BYTES or sealed[:4] != _MAGIC:
+        raise DamagedObjectError(name, f"is damaged: {len(sealed)} bytes without the head")
+    body = memoryview(sealed)[HEAD_BYTES:]
+    kind, told = sealed[4:8], digest_of(sealed)
+    if xxh3_128_digest(body) != told:
+        raise DamagedObjectError(name, "is damaged: its bytes are not those that were written")
+    if digest and digest != told:
+        raise DamagedObjectError(name, "is damaged: another object has taken its place")
+    if kind == _PLAIN:
+        return body
+    if kind != _ENCRYPTED:
+        raise DamagedObjectError(name, "is damaged, or of a later release")
+    if key is None:
+        raise DamagedObjectError(name, "is encrypted: name the key of the backup")
+    from cryptography.exceptions import InvalidTag
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+    try:
+        nonce = bytes(body[:_NONCE_BYTES])
+        return AESGCM(key).decrypt(nonce, body[_NONCE_BYTES:], name.encode())
+    except InvalidTag:
+        raise DamagedObjectError(name, "is encrypted with another key") from None
+
+
+# --- manifests -----------------------------------------------------------------------------------
+
+
+class End(NamedTuple):
+    """A partition at a moment: where its records begin, and the offset behind the last one."""
+
+    leader_epoch: int
+    start_offset: int
+    end_offset: int
+
+
+class Saved(NamedTuple):
+    """A partition's newest saved offsets without a gap, and the leader epoch of the last one."""
+
+    start_offset: int
+    next_offset: int
+    last_epoch: int
+
+
+class Moment(NamedTuple):
+    """One time for the whole cluster.
+
+    Attributes:
+        time_ms: Milliseconds since 1970; later than the previous moment.
+        ends: Partitions that changed since the moment before, by id.
+        state: The metadata (`ClusterState.encode`); empty if unchanged since the previous moment.
+    """
+
+    time_ms: int
+    ends: dict[int, End]
+    state: bytes
+
+
+class Standing(NamedTuple):
+    """A checkpoint: the sum of all manifests so far, so that no reader needs them all.
+
+    Attributes:
+        saved: The saved offsets of each partition.
+        ends: Each partition at the newest moment.
+        state: The metadata at that moment.
+        first_ms: The first moment that can be restored; -1 before there is one.
+        last_ms: The newest moment.
+    """
+
+    saved: dict[int, Saved]
+    ends: dict[int, End]
+    state: bytes
+    first_ms: int
+    last_ms: int
+
+
+class Manifest(NamedTuple):
+    """The objects and moments that one step adds to a backup.
+
+    Attributes:
+        number: The manifest's number, from 0.
+        before: Digest of the manifest before it; empty in the first.
+        anew: Partitions whose logs were truncated: they are saved from their beginning again, and
+            their data in earlier manifests is void from here on.
+        objects: The objects that hold the new batches.
+        moments: The moments that this manifest completes, in order.
+        standing: The sum of all earlier manifests; present in every `STANDING_EVERY`-th one.
+    """
+
+    number: int
+    before: bytes
+    anew: tuple[int, ...]
+    objects: tuple[SavedObject, ...]
+    moments: tuple[Moment, ...]
+    standing: Standing | None
+
+
+STANDING_EVERY = 128
+"""Manifests in a volume: nobody could list or read all of them one by one."""
+
+
+class Mark(NamedTuple):
+    """A point in the history of a backup, as the names of volumes and horizons say it.
+
+    Attributes:
+        number: The number of the first manifest.
+        time_ms: The newest moment before it; 0 for none.
+    """
+
+    number: int
+    time_ms: int
+
+    def name(self, folder: str) -> str:
+        """The name of the object for this point."""
+        return f"{folder}/{self.number:012}-{self.time_ms:014}"
+
+    @classmethod
+    def of(cls, name: str) -> Mark:
+        """Read a name.
+
+        Raises:
+            DamagedObjectError: It is not the name of a volume or a horizon.
+        """
+        try:
+            number, time_ms = map(int, name.rpartition("/")[2].split("-"))
+        except ValueError:
+            raise DamagedObjectError(name, "does not belong to a backup") from None
+        return cls(number, time_ms)
+
+
+def manifest_name(number: int) -> str:
+    """The name of a manifest's object."""
+    return f"{MANIFESTS}/{number:012}"
+
+
+def encode_manifest(manifest: Manifest) -> bytes:
+    """The body of a manifest's object."""
+    return zlib.compress(msgpack.packb([FORMAT_VERSION, *manifest]), 1)
+
+
+def encode_volume(manifests: Sequence[tuple[Manifest, bytes]]) -> bytes:
+    """The body of a volume: manifests, each with its digest."""
+    rows = [[digest, FORMAT_VERSION, *manifest] for manifest, digest in manifests]
+    return zlib.compress(msgpack.packb(rows), 1)
+
+
+def decode_volume(name: str, body: bytes | memoryview) -> list[tuple[Manifest, bytes]]:
+    """Read the output of `encode_volume`.
+
+    Raises:
+        DamagedObjectError: It is of a later release, or no volume.
+    """
+    try:
+        rows = msgpack.unpackb(zlib.decompress(body), strict_map_key=False)
+        return [(_manifest(name, row), digest) for digest, *row in rows]
+    except (TypeError, ValueError, zlib.error, msgpack.UnpackException) as exc:
+        raise DamagedObjectError(name, f"is no volume: {exc}") from exc
+
+
+def decode_manifest(name: str, body: bytes | memoryview) -> Manifest:
+    """Read the output of `encode_manifest`.
+
+    Raises:
+        DamagedObjectError: It is of a later release, or no manifest.
+    """
+    try:
+        return _manifest(name, msgpack.unpackb(zlib.decompress(body), strict_map_key=False))
+    except (TypeError, ValueError, zlib.error, msgpack.UnpackException) as exc:
+        raise DamagedObjectError(name, f"is no manifest: {exc}") from exc
+
+
+def _manifest(name: str, row: list[Any]) -> Manifest:
+    version, *fields = row
+    if version != FORMAT_VERSION:
+        raise DamagedObjectError(name, f"has format {version}: a later release reads it")
+    number, before, anew, objects, moments, standing = fields
+    return Manifest(
+        number,
+        before,
+        tuple(anew),
+        tuple(_saved_object(*each) for each in objects),
+        tuple(Moment(time_ms, _ends(ends), state) for time_ms, ends, state in moments),
+        None if standing is None else _standing(*standing),
+    )
+
+
+def _saved_object(
+    name: str, size_bytes: int, digest: bytes, pieces: list[list[int]]
+) -> SavedObject:
+    return SavedObject(name, size_bytes, digest, tuple(SavedPiece(*each) for each in pieces))
+
+
+def _ends(rows: dict[int, list[int]]) -> dict[int, End]:
+    return {partition_id: End(*each) for partition_id, each in rows.items()}
+
+
+def _standing(
+    saved: dict[int, list[int]],
+    ends: dict[int, list[int]],
+    state: bytes,
+    first_ms: int,
+    last_ms: int,
+) -> Standing:
+    ranges = {partition_id: Saved(*each) for partition_id, each in saved.items()}
+    return Standing(ranges, _ends(ends), state, first_ms, last_ms)

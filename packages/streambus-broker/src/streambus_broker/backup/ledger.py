@@ -1,0 +1,263 @@
+"""The controller's view of a backup: saved and unsaved records, and complete moments. Pure.
+
+Rules:
+    1. A moment waits here until all records before its ends are saved.
+    2. A moment that cannot be completed is dropped, so one partition never holds the others up.
+    3. The backup follows each log as a replica does (KIP-101: truncate by epoch). Two logs agree up
+       to an offset if the same leader epoch wrote the record before it. A partition whose log
+       disagrees with the backup is saved again.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from itertools import takewhile
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_broker.backup.format import STANDING_EVERY, End, Manifest, Moment, Saved, Standing
+from streambus_broker.partitions.epochs import NO_EPOCH, LeaderEpochs
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from streambus_protocol import PartitionEnds, SavedObject, SavedPiece
+
+QUIET_MS = 10_000
+"""While nothing changes, a moment is noted this often."""
+PENDING_MAX = 120
+"""The most pending moments. At this limit none is added: the oldest completes soonest."""
+_UNSAVED = Saved(0, 0, NO_EPOCH)
+_EMPTY = End(0, 0, 0)
+
+
+class Leader(NamedTuple):
+    """A partition's leader and leader epoch."""
+
+    broker_id: int
+    leader_epoch: int
+
+
+class Ledger:
+    """Tracks the progress of a backup, and drafts its manifests.
+
+    Attributes:
+        number: The number of the next manifest.
+        digest: The digest of the last manifest.
+        saved: The saved offsets of each partition.
+        ends: Each online partition's end, as its leader last reported it.
+        first_ms: The first moment that can be restored; -1 for none.
+        last_ms: The newest moment that can be restored.
+    """
+
+    def __init__(self) -> None:
+        self.number = 0
+        self.digest = b""
+        self.saved: dict[int, Saved] = {}
+        self.ends: dict[int, End] = {}
+        self.first_ms = self.last_ms = -1
+        self._epochs: dict[int, LeaderEpochs] = {}  # of the logs in `ends`
+        self._written: dict[int, End] = {}  # at the newest moment of a manifest
+        self._written_state = b""
+        self._noted = Moment(-1, {}, b"")  # the next moment names what differs from this one
+        self._pending: deque[Moment] = deque()
+        self._anew: set[int] = set()
+
+    # --- what is in the bucket -----------------------------------------------------------------
+
+    def take(self, manifest: Manifest, digest: bytes) -> None:
+        """Apply the next manifest, or any manifest that carries a standing."""
+        standing = manifest.standing
+        if manifest.number != self.number and standing is not None:
+            self.saved, self._written = dict(standing.saved), dict(standing.ends)
+            self._written_state = standing.state
+            self.first_ms, self.last_ms = standing.first_ms, standing.last_ms
+        for partition_id in manifest.anew:
+            self._forget_saved(partition_id)
+        self._add_objects(manifest.objects)
+        self._add_moments(manifest.moments)
+        self.created(manifest, digest)
+
+    def _add_objects(self, objects: Iterable[SavedObject]) -> None:
+        for piece in (piece for each in objects for piece in each.pieces):
+            start, reached, _ = self.saved.get(piece.partition_id, _UNSAVED)
+            if piece.base_offset > reached:
+                start = piece.base_offset
+            self.saved[piece.partition_id] = Saved(start, piece.next_offset, piece.last_epoch)
+
+    def _add_moments(self, moments: Iterable[Moment]) -> None:
+        for moment in moments:
+            self._written.update(moment.ends)
+            self._written_state = moment.state or self._written_state
+
+    def _forget_saved(self, partition_id: int) -> None:
+        self.saved.pop(partition_id, None)
+        self._written.pop(partition_id, None)
+
+    def _restorable(self, partition_id: int) -> tuple[int, int]:
+        """The range of a partition's offsets that is saved, and that no tidying deletes."""
+        start, end, _ = self.saved.get(partition_id, _UNSAVED)
+        start = max(start, self._written.get(partition_id, _EMPTY).start_offset)
+        return start, max(start, end)
+
+    def _first_unsaved(self, partition_id: int, end: End) -> int:
+        return max(self.saved.get(partition_id, _UNSAVED).next_offset, end.start_offset)
+
+    # --- what leaders say ----------------------------------------------------------------------
+
+    def heard(self, ends: Iterable[PartitionEnds]) -> None:
+        """A leader says where its partitions end.
+
+        A new leader's log start and high watermark may lag behind those of its predecessor. The
+        ledger keeps the higher ones.
+        """
+        for told in ends:
+            partition_id = told.partition_id
+            if told.leader_epoch < self.ends.get(partition_id, _EMPTY).leader_epoch:
+                continue  # a deposed leader
+            if told.epochs is not None:
+                self._compare(told)
+            elif partition_id not in self.ends:
+                continue  # `note` has the leader asked for everything
+            start, end = self._restorable(partition_id)
+            if told.log_start_offset > end:  # retention was faster than the backup
+                self._give_up(partition_id, told.log_start_offset)
+            end = max(end, told.high_watermark, self.ends.get(partition_id, _EMPTY).end_offset)
+            self.ends[partition_id] = End(told.leader_epoch, max(start, told.log_start_offset), end)
+
+    def _compare(self, told: PartitionEnds) -> None:
+        """Forget the records that a leader's log has lost, saved ones and unsaved ones."""
+        partition_id, epochs = told.partition_id, LeaderEpochs()
+        for each in told.epochs or ():
+            epochs.begin(*each)
+
+        def lacks(end: int, last_epoch: int) -> bool:
+            return end > told.next_offset or epochs.epoch_before(end) != last_epoch
+
+        if partition_id in self.ends:
+            end = self.ends[partition_id].end_offset
+            if lacks(end, self._epochs[partition_id].epoch_before(end)):
+                self._lose(partition_id)
+        _, end, last_epoch = self.saved.get(partition_id, _UNSAVED)
+        if lacks(end, last_epoch) or self._restorable(partition_id)[0] > told.next_offset:
+            self._anew.add(partition_id)
+            self._forget_saved(partition_id)
+            self._keep_pending(())
+        self._epochs[partition_id] = epochs
+
+    def note(self, time_ms: int, state: bytes, leaders: Mapping[int, Leader]) -> bool:
+        """Note a moment, if all leaders have told where their partitions end.
+
+        A partition without a leader enters the moment as far as it is saved.
+
+        Args:
+            time_ms: The time.
+            state: The metadata now.
+            leaders: The leader of every partition; those without a leader have broker -1.
+
+        Returns:
+            Whether there is a moment. If not, the leaders have to report all partitions again.
+        """
+        for partition_id in list(self.ends):
+            if partition_id not in leaders or leaders[partition_id].broker_id < 0:
+                self._lose(partition_id)
+        if not self._pending:  # else a moment may still need a deleted topic
+            for partition_id in (self.saved.keys() | self._written.keys()) - leaders.keys():
+                self._forget_saved(partition_id)
+        ends = dict(self.ends)
+        for partition_id, (broker_id, epoch) in leaders.items():
+            if broker_id < 0:
+                ends[partition_id] = End(epoch, *self._restorable(partition_id))
+            elif partition_id not in ends or ends[partition_id].leader_epoch != epoch:
+                return False
+        noted, newest_ms = self._noted, max(self._noted.time_ms, self.last_ms)
+        changed = {key: end for key, end in ends.items() if noted.ends.get(key) != end}
+        news = state if state != noted.state else b""
+        is_due = bool(news or changed) or time_ms >= newest_ms + QUIET_MS
+        if len(self._pending) < PENDING_MAX and is_due:
+            time_ms = max(time_ms, newest_ms + 1)  # the clock may have been set back
+            self._pending.append(Moment(time_ms, changed, news))
+            self._noted = Moment(time_ms, ends, state)
+        return True
+
+    def _lose(self, partition_id: int) -> None:
+        """Stop waiting for a partition's unsaved records: no leader has them."""
+        del self._epochs[partition_id]
+        self._give_up(partition_id, self.ends.pop(partition_id).end_offset)
+
+    def _give_up(self, partition_id: int, offset: int) -> None:
+        """Drop the moments that wait for a partition's records before an offset."""
+
+        def is_possible(moment: Moment) -> bool:
+            end = moment.ends.get(partition_id, _EMPTY)
+            return self._first_unsaved(partition_id, end) >= min(end.end_offset, offset)
+
+        if not all(map(is_possible, self._pending)):
+            self._keep_pending(takewhile(is_possible, self._pending))
+
+    def _keep_pending(self, moments: Iterable[Moment]) -> None:
+        """Drop the other pending moments; the next moment names all partitions and the metadata."""
+        self._pending = deque(moments)
+        self._noted = Moment(self._noted.time_ms, {}, b"")
+
+    # --- saving --------------------------------------------------------------------------------
+
+    def missing(self) -> dict[int, tuple[int, int]]:
+        """The range of committed offsets that is not saved yet, by partition."""
+        return {
+            partition_id: (start, end.end_offset)
+            for partition_id, end in self.ends.items()
+            if (start := self._first_unsaved(partition_id, end)) < end.end_offset
+        }
+
+    def _fits(self, piece: SavedPiece) -> bool:
+        """Whether a piece belongs to the present log, and continues the saved records.
+
+        A piece does not fit if the log was truncated while the piece was in flight. Nor does it fit
+        after a deletion by retention that the leader has not reported yet.
+        """
+        end = self.ends.get(piece.partition_id)
+        return (
+            end is not None
+            and piece.base_offset <= self._first_unsaved(piece.partition_id, end)
+            and piece.next_offset <= end.end_offset
+            and piece.last_epoch == self._epochs[piece.partition_id].epoch_before(piece.next_offset)
+        )
+
+    def draft(self, objects: tuple[SavedObject, ...]) -> Manifest | None:
+        """Make the next manifest; None where there is nothing to say.
+
+        The objects are counted as saved from now on. If the manifest cannot be created, the caller
+        must discard this ledger.
+        """
+        if not (objects or (self._pending and self._is_whole(self._pending[0]))):
+            return None
+        standing = None
+        if self.number % STANDING_EVERY == 0:
+            standing = Standing(
+                dict(self.saved), dict(self._written), self._written_state,
+                self.first_ms, self.last_ms,
+            )  # fmt: skip
+        objects = tuple(
+            each._replace(pieces=tuple(filter(self._fits, each.pieces))) for each in objects
+        )
+        self._add_objects(objects)
+        moments = []
+        while self._pending and self._is_whole(self._pending[0]):
+            moments.append(self._pending.popleft())
+        self._add_moments(moments)
+        anew, self._anew = tuple(sorted(self._anew)), set()
+        return Manifest(self.number, self.digest, anew, objects, tuple(moments), standing)
+
+    def created(self, manifest: Manifest, digest: bytes) -> None:
+        """The manifest that `draft` made is stored: its moments can be restored."""
+        self.number, self.digest = manifest.number + 1, digest
+        if manifest.moments:
+            self.last_ms = manifest.moments[-1].time_ms
+            if self.first_ms < 0:
+                self.first_ms = manifest.moments[0].time_ms
+
+    def _is_whole(self, moment: Moment) -> bool:
+        return all(
+            self._first_unsaved(partition_id, end) >= end.end_offset
+            for partition_id, end in moment.ends.items()
+        )

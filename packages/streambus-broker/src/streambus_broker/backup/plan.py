@@ -1,0 +1,187 @@
+"""Which moment is restored, and which saved pieces that needs. Pure.
+
+Manifests are taken in one after the other, up to the first moment that is too late.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_broker.controller.state import ClusterState
+from streambus_broker.errors import BrokerError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_broker.backup.format import End, Manifest
+    from streambus_broker.controller.records import TopicRecord
+    from streambus_protocol import SavedObject
+
+NEWEST_MS = 1 << 62
+"""The time that selects the newest moment."""
+
+
+class NoMomentError(BrokerError):
+    """A backup has no moment at the time that is asked for.
+
+    Attributes:
+        first_ms: The oldest moment that it has; -1 for none.
+        last_ms: The newest one; -1 where nobody has looked for it.
+    """
+
+    def __init__(self, problem: str, first_ms: int, last_ms: int) -> None:
+        self.first_ms = first_ms
+        self.last_ms = last_ms
+        super().__init__(problem)
+
+
+class MissingRecordsError(BrokerError):
+    """A backup lacks records of a moment, which its manifests promise."""
+
+
+class Part(NamedTuple):
+    """A partition that is restored: which it was, and its log at the moment."""
+
+    topic: str
+    number: int
+    end: End
+
+
+class Plan(NamedTuple):
+    """The saved data that a restore needs.
+
+    Attributes:
+        time_ms: The moment.
+        metadata: The saved metadata at that moment.
+        topics: The topics that are restored.
+        parts: Their partitions, by id.
+        objects: The objects to read, in order, each with only the pieces that are needed.
+        size_bytes: The total size of these pieces.
+    """
+
+    time_ms: int
+    metadata: bytes
+    topics: tuple[TopicRecord, ...]
+    parts: dict[int, Part]
+    objects: tuple[SavedObject, ...]
+    size_bytes: int
+
+
+class Planner:
+    """Builds the plan of a restore from the manifests.
+
+    Args:
+        at_ms: The time to restore to; `NEWEST_MS` for the newest moment.
+    """
+
+    def __init__(self, at_ms: int) -> None:
+        self._at_ms = at_ms
+        self._objects: list[tuple[int, SavedObject]] = []
+        self._void_before: dict[int, int] = {}
+        self._ends: dict[int, End] = {}
+        self._metadata = b""
+        self._first_ms = self._last_ms = -1
+        self._count = 0  # objects that the moment may need
+        self._void_then: dict[int, int] = {}
+        self._passed = False
+
+    def take(self, manifest: Manifest, *, counts: bool = True) -> bool:
+        """Take in the next manifest; say whether later ones may matter.
+
+        Args:
+            manifest: The manifest.
+            counts: Whether its moments can be restored; of an old one only the objects matter.
+        """
+        standing = manifest.standing
+        if counts and standing is not None and self._first_ms < 0:
+            self._ends = dict(standing.ends)
+            self._metadata = standing.state
+        for partition_id in manifest.anew:
+            self._void_before[partition_id] = manifest.number
+        self._objects += [(manifest.number, each) for each in manifest.objects]
+        for moment in manifest.moments if counts else ():
+            if self._first_ms < 0:
+                self._first_ms = moment.time_ms
+            if moment.time_ms > self._at_ms:
+                self._passed = True
+                return False
+            self._ends.update(moment.ends)
+            self._metadata = moment.state or self._metadata
+            self._last_ms = moment.time_ms
+            self._count = len(self._objects)
+            self._void_then = dict(self._void_before)
+        return True
+
+    def topic_names(self) -> list[str]:
+        """The topics at the moment.
+
+        Raises:
+            NoMomentError: As for `plan`.
+        """
+        return list(self._state().topics)
+
+    def _state(self) -> ClusterState:
+        """The metadata at the moment."""
+        found = self._last_ms >= 0 and (self._passed or self._at_ms in (NEWEST_MS, self._last_ms))
+        if not found and self._first_ms < 0:
+            raise NoMomentError("it has no whole moment yet", -1, -1)
+        if not found:
+            where = "before the first" if self._last_ms < 0 else "behind the last"
+            raise NoMomentError(f"the time lies {where} moment", self._first_ms, self._last_ms)
+        state = ClusterState()
+        state.load(self._metadata)
+        return state
+
+    def plan(self, chosen: Iterable[str] | None = None) -> Plan:
+        """Build the plan of the restore.
+
+        Args:
+            chosen: Names of topics; None for all, and the brokers' own.
+
+        Raises:
+            NoMomentError: The time lies before the first moment, or behind the last one.
+            MissingRecordsError: Records of the moment are in no piece.
+        """
+        state = self._state()
+        wanted = None if chosen is None else set(chosen)
+        topics = tuple(
+            each for each in state.topics.values() if wanted is None or each.name in wanted
+        )
+        parts = {
+            record.partition_id: Part(topic.name, number, self._ends[record.partition_id])
+            for topic in topics
+            for number, record in enumerate(topic.partitions)
+            if record.partition_id in self._ends
+        }
+        objects = self._needed(parts)
+        size_bytes = sum(piece.length for each in objects for piece in each.pieces)
+        return Plan(self._last_ms, self._metadata, topics, parts, objects, size_bytes)
+
+    def _needed(self, parts: dict[int, Part]) -> tuple[SavedObject, ...]:
+        """The pieces of these partitions, without a gap."""
+        reached = {partition_id: part.end.start_offset for partition_id, part in parts.items()}
+        objects = []
+        for number, each in self._objects[: self._count]:
+            pieces = []
+            for piece in each.pieces:
+                part = parts.get(piece.partition_id)
+                if part is None or number < self._void_then.get(piece.partition_id, 0):
+                    continue
+                position = reached[piece.partition_id]
+                if piece.next_offset <= position or position >= part.end.end_offset:
+                    continue
+                if piece.base_offset > position:
+                    raise _missing(part, position, piece.base_offset)
+                reached[piece.partition_id] = piece.next_offset
+                pieces.append(piece)
+            if pieces:
+                objects.append(each._replace(pieces=tuple(pieces)))
+        for partition_id, part in parts.items():
+            if reached[partition_id] < part.end.end_offset:
+                raise _missing(part, reached[partition_id], part.end.end_offset)
+        return tuple(objects)
+
+
+def _missing(part: Part, start: int, stop: int) -> MissingRecordsError:
+    where = f"{part.topic}[{part.number}]"
+    return MissingRecordsError(f"the offsets {start} to {stop - 1} of {where} are in no object")

@@ -1,0 +1,183 @@
+"""Reading a backup back: its manifests in order, the stretches of time that it has, every byte."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_broker.backup.format import (
+    HORIZONS,
+    STANDING_EVERY,
+    VOLUMES,
+    DamagedObjectError,
+    Manifest,
+    Mark,
+    manifest_name,
+)
+from streambus_broker.backup.tidying import is_needed
+from streambus_protocol import check_batch, iterate_batches
+from streambus_protocol.errors import ProtocolError
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable
+    from random import Random
+
+    from streambus_broker.backup.format import Manifest
+    from streambus_broker.backup.place import Place
+    from streambus_protocol import SavedObject
+
+_AT_ONCE = 32
+STRETCH_MS = 30_000
+"""Two moments that are further apart have a gap between them."""
+
+
+class History(NamedTuple):
+    """A manifest, and whether its moments can still be restored."""
+
+    manifest: Manifest
+    counts: bool
+
+
+async def history(place: Place) -> AsyncGenerator[History, None]:
+    """Read all manifests in order, some ahead: out of volumes, and the newest ones singly.
+
+    Raises:
+        DamagedObjectError: A manifest or a volume is corrupt, or does not follow the one before it.
+        OSError: One is missing, or the store fails.
+    """
+    horizons = await place.marks(HORIZONS)
+    horizon = horizons[-1].number if horizons else 0
+    volumes = await place.marks(VOLUMES)
+    numbers = await place.manifest_numbers(volumes[-1].number + STANDING_EVERY if volumes else 0)
+    places: list[Mark | int] = [*volumes, *numbers]
+    reading: list[asyncio.Task[list[tuple[Manifest, bytes]]]] = []
+    digest, following = b"", 0
+    try:
+        while places or reading:
+            while places and len(reading) < _AT_ONCE:
+                reading.append(asyncio.create_task(_read(place, places.pop(0))))
+            for manifest, its_digest in await reading.pop(0):
+                missing = max(following, horizon)
+                if manifest.number > missing:
+                    raise DamagedObjectError(manifest_name(missing), "is not there")
+                if digest and manifest.number == following and manifest.before != digest:
+                    name = manifest_name(manifest.number)
+                    raise DamagedObjectError(name, "does not follow the manifest before it")
+                digest, following = its_digest, manifest.number + 1
+                yield History(manifest, manifest.number >= horizon)
+    finally:
+        for task in reading:
+            task.cancel()
+        await asyncio.gather(*reading, return_exceptions=True)
+
+
+async def _read(place: Place, where: Mark | int) -> list[tuple[Manifest, bytes]]:
+    """Read a volume or a single manifest."""
+    if isinstance(where, int):
+        return [await place.read_manifest(where)]
+    return await place.read_volume(where)
+
+
+class Stretch(NamedTuple):
+    """A time without gaps: each of its moments can be restored, one a second."""
+
+    first_ms: int
+    last_ms: int
+    moments: int
+    saved_bytes: int
+
+
+async def stretches(place: Place) -> list[Stretch]:
+    """List the times that can be restored.
+
+    Raises:
+        DamagedObjectError, OSError: As for `history`.
+    """
+    found: list[Stretch] = []
+    async for manifest, counts in history(place):
+        if not counts:
+            continue
+        saved_bytes = sum(each.size_bytes for each in manifest.objects)
+        for moment in manifest.moments:
+            if not found or moment.time_ms - found[-1].last_ms > STRETCH_MS:
+                found.append(Stretch(moment.time_ms, moment.time_ms, 0, 0))
+            last = found[-1]
+            found[-1] = last._replace(last_ms=moment.time_ms, moments=last.moments + 1)
+        if found:
+            last = found[-1]
+            found[-1] = last._replace(saved_bytes=last.saved_bytes + saved_bytes)
+    return found
+
+
+class Verified(NamedTuple):
+    """The result of verifying a backup.
+
+    Attributes:
+        objects: The number of objects read.
+        size_bytes: Their total size.
+        problems: One sentence for each that is damaged or missing.
+    """
+
+    objects: int
+    size_bytes: int
+    problems: list[str]
+
+
+async def verify(
+    place: Place, share: float, random: Random, told: Callable[[int], None]
+) -> Verified:
+    """Read saved objects, and check every byte of them.
+
+    Args:
+        place: The backup.
+        share: The share of objects that is read, above 0 and up to 1; all manifests always are.
+        random: Chooses the sample.
+        told: Called with the bytes of each object that was read.
+    """
+    problems: list[str] = []
+    needed: list[SavedObject] = []
+    old: list[SavedObject] = []
+    try:
+        async for manifest, counts in history(place):
+            if counts and old and manifest.standing is not None:
+                needed += [each for each in old if is_needed(each, manifest.standing)]
+                old.clear()
+            (needed if counts else old).extend(manifest.objects)
+    except (DamagedObjectError, OSError) as error:
+        problems.append(str(error))
+    chosen = [each for each in needed if random.random() < share]
+    limit = asyncio.Semaphore(4)
+
+    async def look(saved: SavedObject) -> None:
+        async with limit:
+            try:
+                _check_pieces(saved, await place.read(saved.name, saved.digest))
+            except (DamagedObjectError, OSError) as error:
+                problems.append(str(error))
+            told(saved.size_bytes)
+
+    async with asyncio.TaskGroup() as tasks:
+        for each in chosen:
+            tasks.create_task(look(each))
+    return Verified(len(chosen), sum(each.size_bytes for each in chosen), sorted(problems))
+
+
+def _check_pieces(saved: SavedObject, body: bytes | memoryview) -> None:
+    """Check that an object has the batches that its manifest lists.
+
+    Raises:
+        DamagedObjectError: The object's batches differ from that list.
+    """
+    for piece in saved.pieces:
+        position = piece.base_offset
+        try:
+            for header, batch in iterate_batches(
+                body[piece.position : piece.position + piece.length]
+            ):
+                check_batch(batch)
+                if not position <= header.base_offset < header.next_offset <= piece.next_offset:
+                    problem = f"has offset {header.base_offset} where {position} is expected"
+                    raise DamagedObjectError(saved.name, problem)
+                position = header.next_offset
+        except ProtocolError as exc:
+            raise DamagedObjectError(saved.name, f"has a damaged batch: {exc}") from exc

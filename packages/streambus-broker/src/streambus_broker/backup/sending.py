@@ -1,0 +1,73 @@
+"""Sends the saved batches of a restore to their partitions.
+
+Each partition has a queue and one request under way. So the target works while the next objects
+are read, and many small pieces share one request and one sync.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    Append = Callable[[bytes, int], Awaitable[None]]
+
+REQUEST_BYTES_MAX = 1020 * 1024
+"""Below 1 MiB the encoder reuses its buffer."""
+_QUEUED_BYTES_MAX = 16 * 1024 * 1024
+_REQUESTS_MAX = 64
+
+
+class Chunk(NamedTuple):
+    """Consecutive batches of a partition, and the offset at which its log ends behind them."""
+
+    batches: bytes
+    end: int
+
+
+class Sending:
+    """The queues of all partitions, within one limit of bytes.
+
+    Args:
+        tasks: Runs the requests. Leaving it waits for them, and raises their errors.
+    """
+
+    def __init__(self, tasks: asyncio.TaskGroup) -> None:
+        self._tasks = tasks
+        self._queues: dict[Append, deque[Chunk]] = {}
+        self._queued_bytes = 0
+        self._answered = asyncio.Event()
+        self._requests = asyncio.Semaphore(_REQUESTS_MAX)
+
+    async def put(self, append: Append, chunk: Chunk) -> None:
+        """Queue a chunk for the partition that ``append`` writes to; wait while queues are full."""
+        if append not in self._queues:
+            self._queues[append] = deque()
+            self._tasks.create_task(self._drain(append))
+        self._queues[append].append(chunk)
+        self._queued_bytes += len(chunk.batches)
+        while self._queued_bytes > _QUEUED_BYTES_MAX:
+            self._answered.clear()
+            await self._answered.wait()
+
+    async def _drain(self, append: Append) -> None:
+        queue = self._queues[append]
+        while queue:
+            async with self._requests:
+                batches, end = _merged(queue)
+                await append(batches, end)
+            self._queued_bytes -= len(batches)
+            self._answered.set()
+        del self._queues[append]
+
+
+def _merged(queue: deque[Chunk]) -> Chunk:
+    """Take as many chunks as fit into one request, one at least."""
+    taken = [queue.popleft()]
+    size_bytes = len(taken[0].batches)
+    while queue and (size_bytes := size_bytes + len(queue[0].batches)) <= REQUEST_BYTES_MAX:
+        taken.append(queue.popleft())
+    return Chunk(b"".join(each.batches for each in taken), taken[-1].end)

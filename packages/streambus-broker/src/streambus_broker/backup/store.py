@@ -1,0 +1,200 @@
+"""Folders and buckets through obstore, which is loaded when the first one is opened."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import datetime as dt
+import os
+import posixpath
+import re
+from typing import TYPE_CHECKING, Any, TypeVar
+from urllib.parse import urlsplit
+
+from streambus_broker.backup.format import OWNER
+from streambus_broker.errors import BackupError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from streambus_broker.doors import ObjectStore
+
+_AnswerT = TypeVar("_AnswerT")
+
+TIMEOUT_S = 30.0
+"""For one request, with all its attempts."""
+_GIVES_UP_S = 25
+"""The time at which obstore stops retrying, before its caller times out."""
+_SCHEMES = {
+    "s3": "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, for others than Amazon,"
+    " AWS_ENDPOINT",
+    "gs": "GOOGLE_SERVICE_ACCOUNT",
+    "az": "AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY",
+}
+_ALLOW_HTTP = {"s3": "AWS_ALLOW_HTTP", "gs": "GOOGLE_ALLOW_HTTP", "az": "AZURE_ALLOW_HTTP"}
+_CREDENTIALS = re.compile(r"^[^/:]*:.*@|\?")
+"""``KEY:SECRET@`` before the bucket, or a signature behind it."""
+_EXTRA = "run `pip install 'streambus-broker[backup]'` here and on every broker"
+
+
+def check_url(url: str) -> str:
+    """Give a URL in the form in which the cluster keeps it: without a slash at its end.
+
+    Raises:
+        BackupError: It names neither a folder nor a bucket, or holds credentials.
+    """
+    scheme, _, place = url.partition("://")
+    if not place and os.path.isabs(url):
+        scheme, place = "file", url
+    if scheme == "file" and os.path.isabs(place):
+        return "file://" + (posixpath.normpath(place))
+    if scheme in _SCHEMES and _CREDENTIALS.search(place):  # the URL is stored, logged and shown
+        remedy = f"leave them out, and set {_SCHEMES[scheme]} in the environment of every broker"
+        raise BackupError(f"{scheme}://***", "holds credentials", remedy)
+    if scheme in _SCHEMES and urlsplit(url).netloc:
+        return url.rstrip("/")
+    raise BackupError(
+        url,
+        "names no place for a backup",
+        "use a folder that all brokers share (/mnt/backup/prod), s3://BUCKET/PREFIX,"
+        " gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",
+    )
+
+
+def open_store(url: str) -> ObjectStore:
+    """Open the folder or bucket of a URL; nothing is asked of it yet.
+
+    Raises:
+        BackupError: The URL is wrong, the folder is not there, or obstore is not installed.
+    """
+    url = check_url(url)
+    scheme = url.partition("://")[0]
+    try:
+        from obstore.exceptions import BaseError
+        from obstore.store import from_url
+    except ImportError:
+        raise BackupError(url, "needs a library that is not installed", _EXTRA) from None
+    if scheme == "file" and not os.path.isdir(url.removeprefix("file://")):
+        raise BackupError(url, "is no folder", "make the folder, on each broker the same")
+    try:
+        if scheme == "file":
+            return _Store(url, from_url(url), url.removeprefix("file://"))
+        options: dict[str, Any] = {
+            "client_options": {"timeout": "20s", "connect_timeout": "5s"},
+            "retry_config": {"max_retries": 5, "retry_timeout": dt.timedelta(seconds=_GIVES_UP_S)},
+        }
+        if os.environ.get(_ALLOW_HTTP[scheme], "").lower() == "true":
+            options["client_options"]["allow_http"] = True
+        return _Store(url, from_url(url, **options), "")
+    except (BaseError, ValueError) as exc:
+        remedy = "let the broker's user read and write the folder"
+        if scheme != "file":
+            remedy = f"set {_SCHEMES[scheme]} in the environment of every broker"
+        raise BackupError(url, f"cannot be opened: {_first_line(exc)}", remedy) from exc
+
+
+class _Store:
+    """See `ObjectStore`.
+
+    Args:
+        url: For errors.
+        store: The obstore client.
+        folder: Where the objects are files; else empty.
+    """
+
+    def __init__(self, url: str, store: Any, folder: str) -> None:
+        self._url = url
+        self._store = store
+        self._folder = folder
+
+    async def create(self, name: str, data: bytes) -> None:
+        """See `ObjectStore`."""
+        import obstore
+
+        def put() -> None:
+            if self._folder and name != OWNER:
+                _see_mounted(self._folder)
+            obstore.put(self._store, name, data, mode="create", use_multipart=False)
+            if self._folder:
+                _sync(self._folder, name)
+                _see_mounted(self._folder)  # it may have gone meanwhile
+
+        await self._answer(name, put)
+
+    async def read(self, name: str) -> bytes | memoryview:
+        """See `ObjectStore`."""
+        import obstore
+
+        return await self._answer(name, lambda: memoryview(obstore.get(self._store, name).bytes()))
+
+    async def names(self, folder: str, after: str = "") -> list[str]:
+        """See `ObjectStore`."""
+        import obstore
+
+        def gather() -> list[str]:
+            found = obstore.list(self._store, folder, offset=after or None)
+            return sorted(each["path"] for several in found for each in several)
+
+        return await self._answer(folder, gather)
+
+    async def delete(self, names: Sequence[str]) -> None:
+        """See `ObjectStore`."""
+        import obstore
+
+        def delete() -> None:
+            for name in names:
+                with contextlib.suppress(FileNotFoundError):
+                    obstore.delete(self._store, name)
+
+        if names:
+            await self._answer(names[0], delete)
+
+    async def _answer(self, name: str, ask: Callable[[], _AnswerT]) -> _AnswerT:
+        """Run a request in a thread; raise the errors that `ObjectStore` documents.
+
+        Not by obstore's coroutines: their answers come from threads of its own, which abort the
+        process where Python is just ending.
+        """
+        from obstore.exceptions import AlreadyExistsError, BaseError
+
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                return await asyncio.to_thread(ask)
+        except TimeoutError:
+            problem = f"{self._url} has not answered for {TIMEOUT_S:g} s about {name}"
+            raise TimeoutError(problem) from None
+        except AlreadyExistsError:
+            raise FileExistsError(f"{self._url}/{name} exists") from None
+        except FileNotFoundError:
+            raise FileNotFoundError(f"{self._url}/{name} is not there") from None
+        except BaseError as exc:
+            raise OSError(f"{self._url}/{name}: {_first_line(exc)}") from exc
+
+
+def _see_mounted(folder: str) -> None:
+    """See that a folder is still the one where the backup was begun.
+
+    Raises:
+        OSError: It is not: where a share is unmounted, an empty folder of this machine is left.
+    """
+    if not os.path.exists(os.path.join(folder, OWNER)):
+        raise OSError(f"{folder} has no file {OWNER!r}: the share is not mounted here")
+
+
+def _sync(folder: str, name: str) -> None:
+    """Sync a new file and its parent folders, so that it survives a power cut."""
+    path = os.path.join(folder, name)
+    while True:
+        number = os.open(path, os.O_RDONLY)
+        try:
+            os.fsync(number)
+        finally:
+            os.close(number)
+        if os.path.samefile(path, folder):
+            return
+        path = os.path.dirname(path)
+
+
+def _first_line(error: Exception) -> str:
+    """The message of an obstore error, without its debug dump."""
+    return str(error).partition("\n")[0]

@@ -1,0 +1,136 @@
+"""Restores: the order of their steps, for a whole cluster and for single topics."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from streambus_broker.backup.restoring import restore_records
+from streambus_broker.config.table import setting_text
+from streambus_broker.controller.backup import marked, other_moment, source_of
+from streambus_broker.controller.state import ClusterState
+from streambus_broker.errors import BackupError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from streambus_broker.backup.place import Place
+    from streambus_broker.backup.plan import Plan
+    from streambus_client import AsyncAdmin, AsyncImporter
+
+
+def choose(pattern: str, target: str, names: Iterable[str]) -> dict[str, str]:
+    """Choose topics, and the name under which each is restored.
+
+    Args:
+        pattern: A name, in which ``*`` stands for anything: ``orders.*``.
+        target: The name in the target, where ``*`` stands for the same; empty for the same name.
+        names: The topics in the backup; the brokers' own are never chosen.
+
+    Raises:
+        ValueError: Nothing matches, or two topics would get one name.
+    """
+    before, star, behind = pattern.partition("*")
+    form = re.compile(re.escape(before) + ("(.*)" + re.escape(behind) if star else ""))
+    chosen = {
+        name: target.replace("*", found[1] if star else "") if target else name
+        for name in names
+        if not name.startswith("__") and (found := form.fullmatch(name))
+    }
+    if not chosen:
+        raise ValueError(f"no topic of this moment matches {pattern!r}")
+    if len(set(chosen.values())) < len(chosen):
+        raise ValueError(
+            f"{len(chosen)} topics match {pattern!r}: put a * into the new name, as in 'restored.*'"
+        )
+    return chosen
+
+
+def without_retention(plan: Plan) -> Plan:
+    """Change a plan so that its topics keep their records, however old these are by now."""
+    saved = ClusterState()
+    saved.load(plan.metadata)
+    for topic in plan.topics:
+        if not topic.name.startswith("__"):
+            overrides = {**topic.overrides, "retention_ms": -1, "retention_bytes": -1}
+            saved.topics[topic.name] = replace(topic, overrides=overrides)
+    topics = tuple(saved.topics[each.name] for each in plan.topics)
+    return plan._replace(metadata=saved.encode(), topics=topics)
+
+
+async def restore_cluster(
+    place: Place,
+    plan: Plan,
+    admin: AsyncAdmin,
+    importer: AsyncImporter,
+    told: Callable[[int], None],
+) -> None:
+    """Restore a whole backup into an empty cluster.
+
+    Raises:
+        ClientError: The cluster is not empty, or refuses the data. The call may be repeated.
+        BrokerError: The backup is damaged.
+        OSError: The backup cannot be read.
+    """
+    saved = ClusterState()
+    saved.load(plan.metadata)
+    await admin.begin_restore(marked(saved, plan.time_ms))
+    names = {part.topic: part.topic for part in plan.parts.values()}
+    await restore_records(place, plan, importer, names, whole=True, told=told)
+    await admin.end_restore(plan.metadata)
+
+
+async def restore_topics(
+    place: Place,
+    plan: Plan,
+    admin: AsyncAdmin,
+    importer: AsyncImporter,
+    names: dict[str, str],
+    told: Callable[[int], None],
+) -> None:
+    """Bring topics back under their names, or others; the other topics stay as they are.
+
+    Raises:
+        BackupError: One of the names is taken.
+        ClientError, BrokerError, OSError: As for `restore_cluster`.
+    """
+    taken = {each.name for each in await admin.list_topics()}
+    source = source_of(plan.time_ms)
+    for topic in plan.topics:
+        name = names[topic.name]
+        if name in taken and not await _is_ours(admin, name, source):
+            remedy = "give the restored one another name with --as, or delete this one first"
+            raise BackupError(f"topic {name!r}", "exists", remedy)
+    brokers = len((await admin.cluster()).brokers)
+    for topic in plan.topics:
+        config = {key: setting_text(value) for key, value in topic.overrides.items()}
+        factor = min(brokers, len(topic.partitions[0].replicas))
+        if int(config.get("min_insync_replicas", "-1")) > factor:
+            del config["min_insync_replicas"]
+        await admin.create_topic(
+            names[topic.name],
+            partitions=len(topic.partitions),
+            replication_factor=factor,
+            config={**config, "importing": "true", "imported_from": source},
+            if_not_exists=True,
+        )
+    await restore_records(place, plan, importer, names, whole=False, told=told)
+    for name in names.values():
+        await admin.alter_topic(name, config={"importing": None})
+
+
+async def _is_ours(admin: AsyncAdmin, name: str, source: str) -> bool:
+    """Whether a topic was begun by the same restore, which was interrupted.
+
+    Raises:
+        BackupError: It was begun by a restore to another moment.
+    """
+    config = (await admin.describe_topic(name)).config
+    if config.get("importing") != "true":
+        return False
+    known = config.get("imported_from") or ""
+    if other := other_moment(known, source):
+        remedy = f"go on with --at '{other}', or delete this topic first"
+        raise BackupError(f"topic {name!r}", "waits for the records of another moment", remedy)
+    return known == source

@@ -1,0 +1,242 @@
+"""``streambus backup``: back a cluster up continuously, and inspect the backup."""
+
+from __future__ import annotations
+
+import asyncio
+import datetime as dt
+import json
+import os
+import random
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated, Any, NoReturn
+
+import typer
+
+from streambus_broker.backup.place import opener
+from streambus_broker.backup.reading import stretches, verify
+from streambus_broker.commands.certificates import SERVERS, Brokers
+from streambus_broker.config.table import INT64_MAX, MIB, MINUTE_MS, parse_setting, setting
+from streambus_broker.errors import BrokerError, SettingError
+from streambus_client import Admin, Security
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_broker.backup.place import Place
+    from streambus_client import BackupStatus
+
+EXIT_FAILED, EXIT_EXISTS, EXIT_CHECK_FAILED = 1, 6, 8
+
+
+@dataclass(frozen=True)
+class _Quantities:
+    """The value formats of `--keep` and `--throttle`."""
+
+    keep_ms: int = setting(0, "a time", minimum=MINUTE_MS, maximum=INT64_MAX)
+    throttle_bytes_per_s: int = setting(0, "bytes", minimum=MIB, maximum=INT64_MAX)
+
+
+app = typer.Typer(
+    no_args_is_help=True, help="Back up the cluster continuously, and verify backups."
+)
+Key = Annotated[
+    str, typer.Option("--key", metavar="FILE", help="Of an encrypted backup, as the brokers have.")
+]
+Output = Annotated[
+    str, typer.Option("--output", "-o", metavar="table|json", help="How to write it.")
+]
+Url = Annotated[str, typer.Argument(metavar="[URL]", help="The backup's URL. [the cluster's own]")]
+
+
+@app.command()
+def start(
+    url: Annotated[
+        str, typer.Argument(metavar="URL", help="A folder that all brokers share, or s3://, gs://.")
+    ],
+    keep: Annotated[
+        str, typer.Option(metavar="TIME", help="How far back you can restore: 30d. [everything]")
+    ] = "",
+    throttle: Annotated[
+        str, typer.Option(metavar="BYTES", help="Limit per broker and second: 50MiB. [no limit]")
+    ] = "",
+    brokers: Brokers = SERVERS,
+) -> None:
+    """Start saving all committed records continuously.
+
+    The brokers do that by themselves, with the credentials of their own environment. Losing the
+    whole cluster then costs the last ten seconds at most. Called again, it changes URL or options.
+    """
+    with _admin(brokers) as admin:
+        status = admin.start_backup(
+            url,
+            keep_ms=_quantity("keep_ms", keep, "--keep"),
+            throttle_bytes_per_s=_quantity("throttle_bytes_per_s", throttle, "--throttle"),
+        )
+    typer.echo(f"saving to {status.url} from now on; `streambus backup status` says how far")
+
+
+@app.command()
+def stop(brokers: Brokers = SERVERS) -> None:
+    """Stop the backup; the data saved so far stays."""
+    with _admin(brokers) as admin:
+        admin.stop_backup()
+    typer.echo("nothing is saved from now on; what was saved stays where it is")
+
+
+@app.command()
+def status(output: Output = "table", brokers: Brokers = SERVERS) -> None:
+    """Show how far the cluster is saved; ends with 8 while something keeps it from going on."""
+    with _admin(brokers) as admin:
+        found = admin.backup_status()
+    if not found.url:
+        _fail("this cluster has no backup; `streambus backup start URL` begins one")
+    if output == "json":
+        _write_json(
+            {
+                "url": found.url, "keep_ms": found.keep_ms, "first_ms": found.first_ms,
+                "last_ms": found.last_ms, "verified_ms": found.verified_ms,
+                "problem": found.problem, "behind": found.behind,
+            }
+        )  # fmt: skip
+    else:
+        _show(found)
+    if found.problem:
+        _fail(found.problem, EXIT_CHECK_FAILED)
+
+
+def _show(found: BackupStatus) -> None:
+    typer.echo(f"backup    {found.url}")
+    can_restore = found.last_ms is not None
+    span = f"{when(found.first_ms)} to {when(found.last_ms)}" if can_restore else "nothing yet"
+    typer.echo(f"restore   {span}")
+    typer.echo(
+        f"verified  {'nothing yet' if found.verified_ms is None else when(found.verified_ms)}"
+    )
+    for topic, count in found.behind.items():
+        if count != 0:
+            behind = "not known yet" if count is None else f"{count} records behind"
+            typer.echo(f"{topic:30}  {behind}")
+
+
+@app.command(name="list")
+def list_moments(
+    url: Url = "", key: Key = "", output: Output = "table", brokers: Brokers = SERVERS
+) -> None:
+    """List the times that can be restored; between them there was no backup."""
+    place = open_backup(url, key, brokers)
+    with reading(place):
+        found = asyncio.run(stretches(place))
+    if output == "json":
+        _write_json([each._asdict() for each in found])
+        return
+    for each in found:
+        size_mib = each.saved_bytes / 1024**2
+        typer.echo(f"{when(each.first_ms)}  to  {when(each.last_ms)}  {size_mib:10.1f} MiB saved")
+
+
+@app.command(name="verify")
+def verify_backup(
+    url: Url = "",
+    sample: Annotated[
+        float, typer.Option(metavar="PERCENT", min=0.01, max=100, help="How much of it to read.")
+    ] = 100.0,
+    key: Key = "",
+    brokers: Brokers = SERVERS,
+) -> None:
+    """Read the backup, and check every byte; ends with 8 if something is damaged or missing."""
+    place = open_backup(url, key, brokers)
+    with reading(place):
+        found = asyncio.run(verify(place, sample / 100, random.SystemRandom(), lambda _: None))
+    for problem in found.problems:
+        typer.echo(f"streambus backup: {problem}", err=True)
+    if found.problems:
+        raise typer.Exit(EXIT_CHECK_FAILED)
+    typer.echo(f"{found.objects} objects, {found.size_bytes / 1024**2:.1f} MiB: as written")
+
+
+@app.command()
+def key(
+    file: Annotated[str, typer.Argument(metavar="FILE", help="A new file.")],
+) -> None:
+    """Make a key for encrypted backups.
+
+    Give it to every broker (`backup_key = FILE`), and keep a copy elsewhere: without it nobody can
+    restore.
+    """
+    try:
+        number = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    except FileExistsError:
+        _fail(f"{file} exists; nothing was changed", EXIT_EXISTS)
+    with open(number, "w", encoding="ascii") as written:
+        written.write(os.urandom(32).hex() + "\n")
+    typer.echo(f"{file}: start every broker with backup_key = {file}, and keep a copy elsewhere")
+
+
+# --- shared with `streambus restore` -----------------------------------------------------------
+
+
+def open_backup(url: str, key_file: str, brokers: str) -> Place:
+    """Open the backup at a URL, or the cluster's own backup if no URL is given.
+
+    Raises:
+        typer.Exit: It cannot be opened.
+    """
+    if not url:
+        with _admin(brokers) as admin:
+            url = admin.backup_status().url
+        if not url:
+            _fail("this cluster has no backup: name the URL of one")
+    try:
+        return opener(key_file, None)(url)
+    except BrokerError as error:
+        _fail(str(error))
+
+
+@contextmanager
+def reading(place: Place) -> Iterator[None]:
+    """Say in one line why a backup cannot be read.
+
+    Raises:
+        typer.Exit: It cannot.
+    """
+    try:
+        if asyncio.run(place.owner()) is None:
+            _fail(f"{place.url} holds no backup")
+        yield
+    except BrokerError as error:
+        _fail(str(error))
+    except OSError as error:
+        _fail(str(place.failed(error)))
+
+
+def when(time_ms: int | None) -> str:
+    """Write a time for people, as `--at` takes it."""
+    if time_ms is None:
+        return "-"
+    moment = dt.datetime.fromtimestamp(time_ms / 1000).astimezone()
+    return moment.isoformat(sep=" ", timespec="milliseconds")
+
+
+def _admin(brokers: str) -> Admin:
+    return Admin(brokers, security=Security.chosen(), request_timeout_ms=40_000)
+
+
+def _quantity(name: str, text: str, option: str) -> int | None:
+    """Read a time or a number of bytes, with its unit; None for no text."""
+    if not text:
+        return None
+    try:
+        return int(parse_setting(_Quantities, name, text))
+    except SettingError as error:
+        problem = f"{text!r} {error.problem}; {error.remedy}"
+        raise typer.BadParameter(problem, param_hint=option) from error
+
+
+def _write_json(thing: Any) -> None:
+    typer.echo(json.dumps(thing, indent=2))
+
+
+def _fail(problem: str, code: int = EXIT_FAILED) -> NoReturn:
+    typer.echo(f"streambus backup: {problem}", err=True)
+    raise typer.Exit(code)

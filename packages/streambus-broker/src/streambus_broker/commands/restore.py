@@ -1,0 +1,171 @@
+"""``streambus restore``: bring a whole cluster or single topics back to a moment."""
+
+from __future__ import annotations
+
+import asyncio
+import datetime as dt
+import sys
+import time
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from streambus_broker.backup.plan import NEWEST_MS, NoMomentError, Planner
+from streambus_broker.backup.reading import history
+from streambus_broker.backup.topics import (
+    choose,
+    restore_cluster,
+    restore_topics,
+    without_retention,
+)
+from streambus_broker.commands.backup import Key, open_backup, reading, when
+from streambus_broker.commands.certificates import SERVERS, Brokers
+from streambus_broker.doors import event_loop
+from streambus_broker.errors import BackupError
+from streambus_client import AsyncAdmin, AsyncImporter, Security, parse_time
+
+if TYPE_CHECKING:
+    from streambus_broker.backup.place import Place
+    from streambus_broker.backup.plan import Plan
+
+_TIMEOUT_MS = 120_000
+_TELL_S = 1.0
+_HEAP_BYTES = 31 * 1024 * 1024
+
+
+def restore(
+    url: Annotated[str, typer.Argument(metavar="URL", help="The backup's URL.")],
+    at: Annotated[
+        str, typer.Option(metavar="TIME", help="'2026-12-17 14:03:20', or -5m. [the newest moment]")
+    ] = "",
+    topic: Annotated[
+        str, typer.Option("--topic", metavar="PATTERN", help="Only these topics: 'orders.*'.")
+    ] = "",
+    target: Annotated[
+        str, typer.Option("--as", metavar="NAME", help="Under this name: 'restored.*'.")
+    ] = "",
+    no_retention: Annotated[
+        bool, typer.Option("--no-retention", help="Turn the restored topics' retention off.")
+    ] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only say what would be restored.")
+    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
+    key: Key = "",
+    brokers: Brokers = SERVERS,
+) -> None:
+    """Bring a cluster back as it was at a moment, all partitions and groups alike.
+
+    Without --topic the target has to be a new cluster, which has had no topics: it gets topics,
+    records, groups, users, grants and settings. With --topic records come into any cluster, beside
+    its own topics. Run the same command again to resume an interrupted restore.
+    """
+    if target and not topic:
+        raise typer.BadParameter("needs --topic", param_hint="--as")
+    at_ms = _time_of(at)
+    place = open_backup(url, key, brokers)
+    with reading(place):
+        plan, names = asyncio.run(_plan(place, at_ms, topic, target))
+        count = len(plan.topics)
+        typer.echo(f"moment   {when(plan.time_ms)}")
+        typer.echo(f"topics   {count}, {len(plan.parts)} partitions")
+        typer.echo(f"records  {plan.size_bytes / 1024**2:.1f} MiB in {len(plan.objects)} objects")
+        for name, new in sorted(names.items()):
+            typer.echo(f"  {name}" + (f" as {new}" if new != name else ""))
+        if no_retention:
+            plan = without_retention(plan)
+        else:
+            typer.echo(
+                "note     retention deletes expired records again; --no-retention keeps them"
+            )
+        if dry_run:
+            return
+        _confirm(f"Restore this into {brokers}?", yes=yes)
+        began_s = time.monotonic()
+        with asyncio.Runner(loop_factory=event_loop) as runner:
+            runner.run(_restore(place, plan, names, brokers))
+    typer.echo(f"restored in {time.monotonic() - began_s:.1f} s")
+
+
+def _time_of(text: str) -> int:
+    """Read `--at`.
+
+    Raises:
+        typer.BadParameter: It is no time.
+    """
+    if not text:
+        return NEWEST_MS
+    try:
+        return parse_time(text, dt.datetime.now(dt.UTC)).ms
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint="--at") from error
+
+
+def _confirm(question: str, *, yes: bool) -> None:
+    """Ask before anything is written.
+
+    Raises:
+        typer.BadParameter: There is no terminal on which to ask.
+        typer.Exit: The answer was no.
+    """
+    if yes:
+        return
+    if not sys.stdin.isatty():
+        raise typer.BadParameter("nobody is here to be asked; give --yes", param_hint="--yes")
+    if not typer.confirm(question, err=True):
+        raise typer.Exit(1)
+
+
+async def _plan(place: Place, at_ms: int, pattern: str, target: str) -> tuple[Plan, dict[str, str]]:
+    """Return the plan of the restore, and the new names of the chosen topics.
+
+    Raises:
+        BackupError: There is no such moment, or no such topic.
+        BrokerError, OSError: The backup is damaged or cannot be read.
+    """
+    planner = Planner(at_ms)
+    async with aclosing(history(place)) as found:
+        async for manifest, counts in found:
+            if not planner.take(manifest, counts=counts):
+                break
+    try:
+        if not pattern:
+            return planner.plan(), {}
+        names = choose(pattern, target, planner.topic_names())
+        return planner.plan(names), names
+    except NoMomentError as error:
+        remedy = "wait for the first one: `streambus backup status`"
+        if error.first_ms >= 0:
+            to = f"to {when(error.last_ms)}" if error.last_ms >= 0 else "on"
+            remedy = f"choose one from {when(error.first_ms)} {to}"
+        raise BackupError(place.url, f"cannot be restored to that: {error}", remedy) from error
+    except ValueError as error:
+        remedy = "`--dry-run` without --topic counts the saved topics"
+        raise BackupError(place.url, f"cannot be restored so: {error}", remedy) from error
+
+
+async def _restore(place: Place, plan: Plan, names: dict[str, str], brokers: str) -> None:
+    """Carry a plan out, and tell every second how far that is."""
+    done_bytes, told_s = 0, time.monotonic()
+
+    def told(size_bytes: int) -> None:
+        nonlocal done_bytes, told_s
+        done_bytes += size_bytes
+        if time.monotonic() - told_s >= _TELL_S:
+            told_s = time.monotonic()
+            share = 100 * done_bytes // max(1, plan.size_bytes)
+            typer.echo(f"{done_bytes / 1024**2:.0f} MiB, {share} %", err=True)
+
+    # After freeing one large block, glibc reuses smaller ones instead of returning them to the
+    # kernel (mallopt(3), dynamic mmap threshold). Page faults took half of a restore's time.
+    bytes(_HEAP_BYTES)
+    security = Security.chosen()
+    async with (
+        AsyncAdmin(brokers, security=security, request_timeout_ms=_TIMEOUT_MS) as admin,
+        AsyncImporter(brokers, security=security, request_timeout_ms=_TIMEOUT_MS) as importer,
+    ):
+        if names:
+            await restore_topics(place, plan, admin, importer, names, told)
+        else:
+            await restore_cluster(place, plan, admin, importer, told)

@@ -1,0 +1,195 @@
+"""The backup setting of a cluster, and the restore of saved metadata into an empty one. Pure.
+
+Partitions keep their ids after a restore, because the coordination log speaks of them by id. So a
+cluster that has had partitions of its own cannot be restored into. Leader epochs and ids of
+producers begin above all that the saved cluster can have given out before it was lost.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+from dataclasses import replace
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_broker.controller import placement
+from streambus_broker.controller.changes import Changes
+from streambus_broker.controller.records import PartitionRecord, TopicRecord
+from streambus_broker.controller.users import Users
+from streambus_broker.errors import RefusedError
+from streambus_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from streambus_broker.controller import commands as c
+    from streambus_broker.controller.state import ClusterState
+
+EPOCHS_AHEAD = 100_000
+"""Commands that the saved cluster can have carried out after the moment that is restored."""
+PRODUCERS_AHEAD = 1_000_000
+"""Producer ids that the saved cluster can have given out since that moment."""
+
+
+_SOURCE = "backup "
+
+
+class BackupRecord(NamedTuple):
+    """The backup of a cluster.
+
+    Attributes:
+        url: The backup's folder or bucket.
+        keep_ms: How far back one can restore; -1 for to the beginning.
+        throttle_bytes_per_s: Each broker's upload limit; -1 for no limit.
+    """
+
+    url: str
+    keep_ms: int
+    throttle_bytes_per_s: int = -1
+
+
+def set_backup(state: ClusterState, command: c.SetBackup) -> Changes:
+    """Begin a backup, change how it is made, or end it."""
+    del state
+    if not command.url:
+        return Changes(backup=())
+    return Changes(
+        backup=(BackupRecord(command.url, command.keep_ms, command.throttle_bytes_per_s),)
+    )
+
+
+def source_of(time_ms: int) -> str:
+    """The `imported_from` of topics that are restored as they were at a moment."""
+    return f"{_SOURCE}{time_ms}"
+
+
+def other_moment(source: str, wanted: str) -> str | None:
+    """Return the moment of the restore in progress, in `--at` format; None if it is the wanted one.
+
+    Args:
+        source: The `imported_from` of a topic that still waits for records.
+        wanted: The `imported_from` of the restore that is asked for.
+    """
+    time_ms = source.removeprefix(_SOURCE)
+    if source == wanted or time_ms == source or not time_ms.isdecimal():
+        return None
+    moment = dt.datetime.fromtimestamp(int(time_ms) / 1000, dt.UTC).replace(tzinfo=None)
+    return moment.isoformat(" ", "milliseconds") + "Z"
+
+
+def marked(state: ClusterState, time_ms: int) -> bytes:
+    """Encode saved metadata, with each topic tagged by the moment: two restores must not mix."""
+    marked = type(state)()
+    marked.load(state.encode())
+    for name, topic in state.topics.items():
+        if str(topic.overrides.get("imported_from", _SOURCE)).startswith(_SOURCE):
+            overrides = {**topic.overrides, "imported_from": source_of(time_ms)}
+            marked.topics[name] = replace(topic, overrides=overrides)
+    return marked.encode()
+
+
+def restore(state: ClusterState, command: c.Restore) -> Changes:
+    """Take over saved metadata; topics take restored records alone, until they are opened.
+
+    Raises:
+        RefusedError: This cluster has had topics of its own, a restore to another moment was begun,
+            or the metadata cannot be read.
+    """
+    if not command.metadata:
+        return _open(state, command.topics)
+    saved = type(state)()
+    try:
+        saved.load(command.metadata)
+    except ValueError as exc:
+        raise RefusedError(ErrorCode.INVALID_REQUEST, f"the saved metadata: {exc}") from exc
+    if _is_begun(state, saved):
+        return Changes()  # begun before, and interrupted
+    if state.cluster.next_partition_id > 1:
+        raise RefusedError(
+            ErrorCode.INVALID_REQUEST,
+            "this cluster has had topics: a whole backup is restored into a new cluster, begun with"
+            " empty data directories; `--topic` restores single topics into any",
+        )
+    if saved.cluster.level > state.cluster.level:
+        raise RefusedError(
+            ErrorCode.UNSUPPORTED_VERSION,
+            f"the saved cluster was at level {saved.cluster.level}, this one is at"
+            f" {state.cluster.level}: install the newer release on every broker first",
+        )
+    loads = [each for each in state.loads() if each.able]
+    if not loads:
+        raise RefusedError(ErrorCode.NOT_ENOUGH_REPLICAS, "no broker can take partitions now")
+    epoch = saved.index + saved.cluster.epochs_from + EPOCHS_AHEAD
+    topics = tuple(_restored(topic, epoch, loads) for topic in saved.topics.values())
+    # Everything else of the saved state comes along, whatever later releases add to it.
+    saved.topics = {topic.name: topic for topic in topics}
+    saved.cluster = state.cluster._replace(
+        next_partition_id=saved.cluster.next_partition_id, epochs_from=epoch
+    )
+    saved.index, saved.brokers, saved.removed = state.index, state.brokers, state.removed
+    saved.audited, saved.join_tokens, saved.backup = state.audited, state.join_tokens, state.backup
+    saved.links = {}  # a link would write into logs that the restore still fills
+    saved.next_producer_id = max(saved.next_producer_id + PRODUCERS_AHEAD, state.next_producer_id)
+    saved.settings = {**saved.settings, **state.settings}
+    saved.grants = {**saved.grants, **state.grants}
+    saved.quotas = {**saved.quotas, **state.quotas}
+    saved.revoked = {**saved.revoked, **state.revoked}
+    saved.users = Users(
+        state.users.secret or saved.users.secret,
+        {**saved.users.passwords, **state.users.passwords},  # the restoring user stays logged in
+    )
+    return Changes(
+        topics,
+        settings=saved.settings,
+        grants=saved.grants,
+        quotas=saved.quotas,
+        revoked=saved.revoked,
+        users=saved.users,
+        restored=saved,
+    )
+
+
+def _is_begun(state: ClusterState, saved: ClusterState) -> bool:
+    """Whether the topics match the saved topics and still wait for their records.
+
+    Raises:
+        RefusedError: They wait for a restore to a different moment.
+    """
+    for name, topic in saved.topics.items():
+        here = state.topics.get(name)
+        if here is None or here.topic_id != topic.topic_id or not here.overrides.get("importing"):
+            return False
+        sources = (str(each.overrides.get("imported_from", "")) for each in (here, topic))
+        if other := other_moment(*sources):
+            raise RefusedError(
+                ErrorCode.INVALID_REQUEST,
+                f"a restore to another moment was begun here: go on with `--at '{other}'`, or begin"
+                " again with empty data directories",
+            )
+    return bool(saved.topics)
+
+
+def _restored(topic: TopicRecord, epoch: int, loads: list[placement.Load]) -> TopicRecord:
+    """Place a saved topic on the brokers of this cluster."""
+    factor = min(len(topic.partitions[0].replicas), len(loads))
+    places = placement.place(len(topic.partitions), factor, loads, topic.partitions[0].partition_id)
+    overrides = {**topic.overrides, "importing": True}
+    if int(overrides.get("min_insync_replicas", -1)) > factor:
+        del overrides["min_insync_replicas"]  # nothing could be written here
+    return replace(
+        topic,
+        partitions=tuple(
+            PartitionRecord(record.partition_id, replicas, replicas[0], epoch, replicas)
+            for record, replicas in zip(topic.partitions, places, strict=True)
+        ),
+        overrides=overrides,
+        copy=None,
+    )
+
+
+def _open(state: ClusterState, names: tuple[str, ...]) -> Changes:
+    """Open restored topics for everybody."""
+    opened = []
+    for name in names:
+        topic = state.topics.get(name)
+        if topic is not None and topic.overrides.get("importing"):
+            overrides = {key: each for key, each in topic.overrides.items() if key != "importing"}
+            opened.append(replace(topic, overrides=overrides))
+    return Changes(tuple(opened))

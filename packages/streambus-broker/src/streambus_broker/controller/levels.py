@@ -1,0 +1,79 @@
+"""The level of a cluster: which commands and formats its brokers may use. Pure.
+
+An upgrade has two steps. First every broker gets the new release, one after the other, and the
+cluster stays at its level: so each may go back. Then the level is raised, once every broker has it.
+From then on releases that lack it are refused.
+
+Source: CockroachDB's cluster version, and etcd-io/etcd#11689 (members of mixed versions that
+differed in silence).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.changes import Changes
+from streambus_broker.errors import RefusedError
+from streambus_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from streambus_broker.controller import commands as c
+    from streambus_broker.controller.state import ClusterState
+
+
+def highest(state: ClusterState) -> int:
+    """The highest level that every broker supports, including offline ones."""
+    levels = [each.level_max for each in state.brokers.values()]
+    return max(min(levels, default=state.cluster.level), state.cluster.level)
+
+
+def check_rise(state: ClusterState, level: int) -> None:
+    """Check that the cluster may go to a level.
+
+    Raises:
+        RefusedError: It is lower than the present one, or a broker lacks it.
+    """
+    present = state.cluster.level
+    if level < present:
+        raise RefusedError(
+            ErrorCode.INVALID_REQUEST,
+            f"the cluster is at level {present}, which is never lowered: an earlier release could"
+            " not read what was written since; restore a backup instead",
+        )
+    lacking = sorted(each.broker_id for each in state.brokers.values() if each.level_max < level)
+    if lacking and level > present:
+        raise RefusedError(
+            ErrorCode.UNSUPPORTED_VERSION,
+            f"level {level} needs a newer release on broker {', '.join(map(str, lacking))};"
+            " install it there and restart, or remove brokers that do not come back",
+        )
+
+
+def set_level(state: ClusterState, command: c.SetLevel) -> Changes:
+    """Raise the level; raises as `check_rise`."""
+    check_rise(state, command.level)
+    if command.level == state.cluster.level:
+        return Changes()
+    return Changes(cluster=state.cluster._replace(level=command.level))
+
+
+def check_broker(state: ClusterState, command: c.RegisterBroker) -> None:
+    """Check that a broker supports the level of the cluster.
+
+    Raises:
+        RefusedError: Its release is too old, or too new.
+    """
+    level = state.cluster.level
+    if command.level_min <= level <= command.level_max:
+        return
+    remedy = (
+        "install a newer release there"
+        if command.level_max < level
+        else "upgrade one release at a time, and end each with `streambus cluster upgrade"
+        " --finalize`"
+    )
+    raise RefusedError(
+        ErrorCode.UNSUPPORTED_VERSION,
+        f"broker {command.broker_id} speaks metadata of level {command.level_min} to"
+        f" {command.level_max}, and the cluster is at level {level}: {remedy}",
+    )

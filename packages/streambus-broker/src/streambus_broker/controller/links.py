@@ -1,0 +1,194 @@
+"""The effects of link commands on the metadata. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from streambus_broker.config.topics import MOVED_TO
+from streambus_broker.controller import election, topics
+from streambus_broker.controller.changes import Changes, with_partitions
+from streambus_broker.controller.commands import AlterTopic, CreateTopic
+from streambus_broker.controller.link_records import (
+    FOLLOWING,
+    OWN_SETTINGS,
+    PROMOTED,
+    REWINDING,
+    CopyRecord,
+    Cut,
+    LinkRecord,
+)
+from streambus_broker.errors import RefusedError
+from streambus_protocol import ErrorCode, LogEnd
+
+if TYPE_CHECKING:
+    from streambus_broker.controller import link_commands as c
+    from streambus_broker.controller.records import TopicRecord
+    from streambus_broker.controller.state import ClusterState
+
+_LINKS_LEVEL = 2
+"""Brokers of a lower level know no links, and every broker must refuse the same commands."""
+
+
+def set_link(state: ClusterState, command: c.SetLink) -> Changes:
+    """Create, change or delete a link. The copies of a deleted link stay read-only.
+
+    Raises:
+        RefusedError: The link has changed since the command was decided.
+    """
+    _check_revision(state, command)
+    links = {name: each for name, each in state.links.items() if name != command.link}
+    if command.record is not None:
+        revision = max(command.revision + 1, state.index)
+        links[command.link] = LinkRecord.from_row(command.record)._replace(revision=revision)
+    return Changes(links=links)
+
+
+def copy_topic(state: ClusterState, command: c.CopyTopic) -> Changes:
+    """Create a copy, bring one up to date, or begin to rewind a former source.
+
+    Raises:
+        RefusedError: The link or the topic has changed, or the partitions cannot be placed.
+    """
+    _check_revision(state, command)
+    name, count, limit = command.topic, command.partitions, command.partitions_max
+    settings = {**command.settings, "importing": True}
+    forks = tuple(map(LogEnd._make, command.forks))
+    copy = CopyRecord(
+        command.link, command.source_id, command.generation, FOLLOWING, "", (), {}, {}
+    )
+    known = state.topics.get(name)
+    if known is None:
+        if not command.replication_factor:
+            raise _outdated(command)
+        factor = command.replication_factor
+        changes = topics.create(
+            state, CreateTopic(name, command.topic_id, count, factor, settings, limit)
+        )
+    else:
+        present = known.read_only_copy
+        if present is not None and present.source_id == command.source_id:
+            copy = present._replace(link=command.link)
+        elif present is None and forks and known.topic_id == command.topic_id:
+            copy = copy._replace(state=REWINDING, forks=forks)
+        else:
+            raise _outdated(command)
+        changes = topics.alter(state, AlterTopic(name, count, settings, ("imported_from",), limit))
+    return changes._replace(topics=(replace(changes.topics[0], copy=copy),))
+
+
+def change_copy(state: ClusterState, command: c.ChangeCopy) -> Changes:
+    """Move a copy to another state; a promoted one is opened to producers.
+
+    Raises:
+        RefusedError: The link or the copy has changed since the command was decided.
+    """
+    topic, copy = _copy_of(state, command, command.before)
+    if command.after == PROMOTED:
+        forks = tuple(map(LogEnd._make, command.forks))
+        return Changes((_promoted(topic, copy, forks),))
+    cleaned = {**dict(command.cleaned), **copy.cleaned}
+    copy = copy._replace(state=command.after, problem=command.problem, cleaned=cleaned)
+    warning = f"link {command.link!r} has stopped copying {topic.name!r}: {command.problem}"
+    return Changes((replace(topic, copy=copy),), warnings=(warning,) if command.problem else ())
+
+
+def cut_copy(state: ClusterState, command: c.CutCopy) -> Changes:
+    """Void the tail of a partition, and begin a leader epoch for the records that replace it.
+
+    Raises:
+        RefusedError: The partition is cut already, or has had another leader since it was saved.
+    """
+    topic, copy = _copy_of(state, command, REWINDING)
+    number, cut = command.partition, Cut._make(command.cut)
+    record = election.with_leader(topic.partitions[number], topic.partitions[number].leader)
+    if number in copy.cuts or cut.first_epoch != record.leader_epoch:
+        raise _outdated(command)
+    copy = copy._replace(cuts={**copy.cuts, number: cut})
+    return Changes((replace(with_partitions(topic, {number: record}), copy=copy),))
+
+
+def alter_topic(state: ClusterState, command: AlterTopic) -> Changes:
+    """Alter a topic for a client. Only its link shapes a copy; without one it may be opened.
+
+    Raises:
+        RefusedError: A link copies the topic, another cluster's link has closed it first, or as
+            `topics.alter`.
+    """
+    changes, before = topics.alter(state, command), state.topic(command.name)
+    copy, [after] = before.read_only_copy, changes.topics
+    first, second = _moved_to(before), _moved_to(after)
+    if first and second not in ("", first) and state.cluster.level >= _LINKS_LEVEL:
+        detail = f"topic {command.name!r} has moved to {first}: only one copy may be promoted"
+        raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+    if copy is None:
+        return changes
+    if copy.link not in state.links:
+        opened = not after.overrides.get("importing")
+        return changes._replace(topics=(_promoted(after, copy, ()),)) if opened else changes
+    grows = len(after.partitions) != len(before.partitions)
+    if grows or not OWN_SETTINGS.issuperset((*command.overrides, *command.reset)):
+        refuse_copy(state, command.name)
+    return changes
+
+
+def _moved_to(topic: TopicRecord) -> str:
+    """The cluster for whose promotion a topic is closed; empty for none."""
+    origin = topic.overrides.get("imported_from", "") if topic.overrides.get("importing") else ""
+    return str(origin).partition(MOVED_TO)[2]
+
+
+def refuse_copy(state: ClusterState, name: str) -> None:
+    """Keep clients from changing a copy.
+
+    Raises:
+        RefusedError: The topic is a copy, and has not been promoted.
+    """
+    topic = state.topics.get(name)
+    copy = None if topic is None else topic.read_only_copy
+    if copy is not None:
+        remedy = f"link promote {copy.link}"
+        if copy.link not in state.links:
+            remedy = f"topic alter {name} --unset importing"
+        raise RefusedError(
+            ErrorCode.TOPIC_IS_IMPORTING,
+            f"topic {name!r} is a read-only copy of another cluster's topic: use that cluster, or"
+            f" open the copy with `streambus {remedy}`",
+        )
+
+
+def _promoted(topic: TopicRecord, copy: CopyRecord, forks: tuple[LogEnd, ...]) -> TopicRecord:
+    lacking = [
+        cut.common_file
+        for number, cut in copy.cuts.items()
+        if cut.common_file and forks and forks[number].offset < cut.common_offset
+    ]
+    problem = (
+        f"it lacks records that a reversal had cut; see {', '.join(lacking)}" if lacking else ""
+    )
+    if copy.state == REWINDING:  # it has copied nothing: the other cluster must not rewind to it
+        copy, forks = copy._replace(generation=0), ()
+    overrides = {key: each for key, each in topic.overrides.items() if key != "importing"}
+    copy = copy._replace(state=PROMOTED, problem=problem, forks=forks)
+    return replace(topic, overrides=overrides, copy=copy)
+
+
+def _copy_of(
+    state: ClusterState, command: c.ChangeCopy | c.CutCopy, expected: str
+) -> tuple[TopicRecord, CopyRecord]:
+    _check_revision(state, command)
+    topic = state.topic(command.topic)
+    if topic.topic_id != command.topic_id or topic.copy is None or topic.copy.state != expected:
+        raise _outdated(command)
+    return topic, topic.copy
+
+
+def _check_revision(state: ClusterState, command: c.LinkCommand) -> None:
+    link = state.links.get(command.link)
+    if command.revision != (0 if link is None else link.revision):
+        raise _outdated(command)
+
+
+def _outdated(command: c.LinkCommand) -> RefusedError:
+    detail = f"link {command.link!r} or one of its topics has changed meanwhile; try again"
+    return RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, detail)

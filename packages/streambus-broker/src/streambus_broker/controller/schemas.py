@@ -1,0 +1,209 @@
+"""The schemas that records name, as the cluster keeps them. Pure.
+
+Rules:
+
+- An id stands for one schema for ever. It is never given to another one, whatever is deleted:
+  records carry ids, and are read years later.
+- The brokers' registry (`streambus_broker.schemas`) interprets a request and proposes the change.
+  The change names the revision that it was decided on. Where another change came first, nothing is
+  done, and the registry decides again.
+- So every broker applies the same changes, whichever release decided them.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from streambus_broker.controller.changes import Changes
+from streambus_broker.errors import RefusedError
+from streambus_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streambus_broker.controller.commands import ChangeSchemas
+    from streambus_broker.controller.state import ClusterState
+
+BACKWARD = "BACKWARD"
+READWRITE = "READWRITE"
+ID_MAX = 2**31 - 1
+"""Records carry an id in four signed bytes."""
+
+
+class Reference(NamedTuple):
+    """A schema's reference to another schema.
+
+    Attributes:
+        name: The name used in the schema: a type, a file to import or an address.
+        subject: Where it is registered.
+        version: Which of the subject's versions it is.
+    """
+
+    name: str
+    subject: str
+    version: int
+
+
+class SchemaRecord(NamedTuple):
+    """The schema that an id stands for.
+
+    Attributes:
+        schema_id: The id.
+        kind: ``AVRO``, ``JSON`` or ``PROTOBUF``.
+        digest: Hash of its normal form: equal schemas have the same, however they are written.
+        text: The schema as it was registered; empty once it is deleted for good.
+        references: Other schemas that it uses.
+        more: Fields that are kept for clients and mean nothing to the broker: a JSON object, or
+            nothing.
+    """
+
+    schema_id: int
+    kind: str
+    digest: bytes
+    text: str
+    references: tuple[Reference, ...] = ()
+    more: str = ""
+
+
+class VersionRecord(NamedTuple):
+    """One version of a subject.
+
+    Attributes:
+        number: Its number, from 1.
+        schema_id: The schema's id.
+        deleted: Whether it is hidden; a record that names the id is still read.
+    """
+
+    number: int
+    schema_id: int
+    deleted: bool = False
+
+
+class SubjectRecord(NamedTuple):
+    """One subject: the schema versions of a topic's values or keys.
+
+    Attributes:
+        versions: Its versions, by number.
+        next_version: The number of the next one; those of deleted versions do not come again.
+        compatibility: The compatibility rule for new versions; empty where the registry's rule
+            counts.
+        mode: The subject's write mode; empty to use the registry's mode.
+    """
+
+    versions: tuple[VersionRecord, ...] = ()
+    next_version: int = 1
+    compatibility: str = ""
+    mode: str = ""
+
+    @property
+    def living(self) -> tuple[VersionRecord, ...]:
+        """Those versions that are not deleted."""
+        return tuple(each for each in self.versions if not each.deleted)
+
+
+class Schemas:
+    """All schemas.
+
+    Attributes:
+        revision: Rises with every change.
+        next_id: The id of the next new schema.
+        compatibility: The compatibility rule of subjects that have none of their own.
+        mode: The mode of subjects that have none of their own.
+        subjects: Every subject, by name.
+        records: Every schema, by id.
+        ids: The id of each schema, by its digest; the first one, where an import has brought
+            several for schemas that are equal.
+        uses: For each id the subjects with a version of it, deleted ones included.
+        size_bytes: The total size of all schema texts.
+    """
+
+    def __init__(self) -> None:
+        self.revision = 0
+        self.next_id = 1
+        self.compatibility = BACKWARD
+        self.mode = READWRITE
+        self.subjects: dict[str, SubjectRecord] = {}
+        self.records: dict[int, SchemaRecord] = {}
+        self.ids: dict[bytes, int] = {}
+        self.uses: dict[int, set[str]] = {}
+        self.size_bytes = 0
+
+    def put(self, record: SchemaRecord) -> None:
+        """Add a schema, or change its record."""
+        before = self.records.get(record.schema_id)
+        if before is not None:
+            self.size_bytes -= len(before.text)
+        self.size_bytes += len(record.text)
+        self.records[record.schema_id] = record
+        self.ids.setdefault(record.digest, record.schema_id)
+
+    def put_subject(self, name: str, subject: SubjectRecord | None) -> None:
+        """Add, change or, with None, forget a subject."""
+        before = self.subjects.pop(name, None)
+        for each in before.versions if before else ():
+            self.uses.get(each.schema_id, set()).discard(name)
+        if subject is not None:
+            self.subjects[name] = subject
+            for each in subject.versions:
+                self.uses.setdefault(each.schema_id, set()).add(name)
+
+    def adopt(self, change: ChangeSchemas) -> None:
+        """Apply a validated change."""
+        self.revision += 1
+        self.next_id = max(self.next_id, change.next_id)
+        self.compatibility = change.compatibility or self.compatibility
+        self.mode = change.mode or self.mode
+        for row in change.records:
+            self.put(record_from(row))
+        for name, subject in change.subjects.items():
+            self.put_subject(name, None if subject is None else subject_from(subject))
+
+    def row(self) -> list[object]:
+        """The stored form, as a list for msgpack."""
+        rules = [self.revision, self.next_id, self.compatibility, self.mode]
+        return [*rules, list(self.records.values()), self.subjects]
+
+    @classmethod
+    def from_row(cls, row: Sequence[Any]) -> Schemas:
+        """Read the output of `row`."""
+        made = cls()
+        made.revision, made.next_id, made.compatibility, made.mode, records, subjects = row[:6]
+        for each in records:
+            made.put(record_from(each))
+        for name, subject in subjects.items():
+            made.put_subject(name, subject_from(subject))
+        return made
+
+
+def record_from(row: Sequence[Any]) -> SchemaRecord:
+    """Read a schema's record; fields that a later release has added are left out."""
+    schema_id, kind, digest, text, references, more = row[:6]
+    return SchemaRecord(
+        schema_id, kind, digest, text, tuple(map(Reference._make, references)), more
+    )
+
+
+def subject_from(row: Sequence[Any]) -> SubjectRecord:
+    """Read a subject's record; fields that a later release has added are left out."""
+    versions, next_version, compatibility, mode = row[:4]
+    return SubjectRecord(
+        tuple(map(VersionRecord._make, versions)), next_version, compatibility, mode
+    )
+
+
+def change(state: ClusterState, command: ChangeSchemas) -> Changes:
+    """Judge a change of the schemas; the answer tells whether it was made.
+
+    Raises:
+        RefusedError: An id would mean another schema than before.
+    """
+    schemas = state.schemas
+    if command.revision != schemas.revision:
+        return Changes(answer=False)
+    for row in command.records:
+        record = record_from(row)
+        known = schemas.records.get(record.schema_id)
+        if known is not None and known.digest != record.digest:
+            detail = f"schema id {record.schema_id} is taken, and never given twice"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+    return Changes(schemas=command, answer=True)

@@ -1,0 +1,114 @@
+"""Producers with a name, Kafka's ``transactional.id``: their epochs, and who is fenced. Pure.
+
+Rules:
+    1. A name has one valid identity: an id and an epoch. The coordinator fences every other one.
+    2. The epoch rises when a producer initializes, and when the coordinator aborts a transaction.
+    3. With transactions v2 it also rises at the end of each transaction. A late batch or marker
+       therefore cannot join the next transaction.
+    4. A producer that missed the last rise may repeat its request, and learns the new identity. A
+       producer that was replaced may not.
+    5. A name whose epochs are used up gets a new id.
+
+The functions return the entries to be stored, and leave the state unchanged.
+
+Source: KIP-98 (transactions), KIP-360 (safe epoch bumps), KIP-890 (an epoch per transaction).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.coordinators import transactions
+from streambus_broker.coordinators.entries import Entry, Key, Kind, ProducerValue, State
+
+if TYPE_CHECKING:
+    from streambus_broker.coordinators.transactions import Transactions
+
+EPOCHS_END = 2**15 - 1
+"""No producer gets this epoch: it is kept for fencing the one before it."""
+
+
+def initialize(
+    known: Transactions,
+    name: str,
+    claimed: tuple[int, int] | None,
+    spare_id: int,
+    timeout_ms: int,
+    now_ms: int,
+) -> list[Entry]:
+    """Give a name its next identity, and abort its open transaction.
+
+    Args:
+        known: The state.
+        name: The ``transactional.id``.
+        claimed: Id and epoch of a producer that recovers from an error; None for a new producer.
+        spare_id: An unused id, for a name that is new or has no epoch left.
+        timeout_ms: How long the producer's transactions may stay open.
+        now_ms: The time.
+
+    Raises:
+        RefusedError: The claimed identity is fenced.
+    """
+    producer = known.producers.get(name)
+    if producer is None:
+        return [_entry(name, ProducerValue(spare_id, 0, timeout_ms, now_ms, claimed), spare_id)]
+    if claimed is not None:
+        if claimed == producer.previous:
+            return [_entry(name, producer, spare_id)]
+        transactions.check_producer(known, *claimed, name)
+    raised = ProducerValue(producer.transaction_id, producer.epoch + 1, timeout_ms, now_ms, claimed)
+    aborted = _end_open(known, producer, now_ms, commit=False)
+    return [*aborted, _entry(name, raised, spare_id)]
+
+
+def end(
+    known: Transactions,
+    name: str,
+    claimed: tuple[int, int],
+    spare_id: int,
+    now_ms: int,
+    *,
+    commit: bool,
+    bump: bool,
+) -> list[Entry]:
+    """End the transaction of a name. A transaction may be empty.
+
+    Args:
+        known: The state.
+        name: The ``transactional.id``.
+        claimed: Id and epoch of the producer that asks.
+        spare_id: An unused id; needed only where the claimed epoch is the last one.
+        now_ms: The time.
+        commit: The outcome that the producer wants.
+        bump: Whether the producer speaks transactions v2, and expects a new epoch.
+
+    Raises:
+        RefusedError: The producer is fenced, or the transaction has ended the other way.
+    """
+    producer = known.producers.get(name)
+    if producer is not None and (claimed, commit) == (producer.previous, producer.committed):
+        if bump:
+            return [_entry(name, producer, spare_id)]
+        if commit:  # Flink repeats a commit from a new connection, which has not learnt of v2 yet
+            return []
+    transactions.check_producer(known, *claimed, name)
+    producer = known.producers[name]
+    entries = _end_open(known, producer, now_ms, commit=commit)
+    if bump:
+        entries.append(_entry(name, producer.bumped(now_ms, committed=commit), spare_id))
+    return entries
+
+
+def _end_open(
+    known: Transactions, producer: ProducerValue, now_ms: int, *, commit: bool
+) -> list[Entry]:
+    value = known.by_id.get(producer.transaction_id)
+    if value is None or value.state is not State.OPEN:
+        return []
+    return transactions.end(known, producer.transaction_id, now_ms, commit=commit, wrote=True)
+
+
+def _entry(name: str, producer: ProducerValue, spare_id: int) -> Entry:
+    if producer.epoch >= EPOCHS_END:
+        producer = producer._replace(transaction_id=spare_id, epoch=0)
+    return Entry(Key(Kind.PRODUCER, name, ""), producer)

@@ -1,0 +1,50 @@
+"""Metrics of the backup: each broker has what it saved, the controller how far the backup is."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_broker.http.view import BrokerView
+
+
+def backup_metrics(broker: BrokerView) -> Iterator[Metric]:
+    """Nothing but the bytes where this broker is not the controller of a cluster with a backup."""
+    conductor, now_ms = broker.conductor, broker.node.own_time_ms()
+    yield CounterMetricFamily(
+        "streambus_backup_saved_bytes",
+        "Bytes of batches that this broker has saved.",
+        value=conductor.saving.saved_bytes,
+    )
+    if broker.node.state.backup is None or not broker.quorum.is_controller:
+        return
+    yield GaugeMetricFamily(
+        "streambus_backup_failing",
+        "1 while the backup cannot go on, or its last check has failed.",
+        value=float(conductor.problem is not None),
+    )
+    for name, text, time_ms in (
+        (
+            "streambus_backup_age_seconds",
+            "Age of the newest moment that can be restored.",
+            conductor.last_ms,
+        ),
+        (
+            "streambus_backup_verified_age_seconds",
+            "Age of the newest moment of which a part was read back and compared.",
+            conductor.verified_ms,
+        ),
+    ):
+        if time_ms >= 0:
+            yield GaugeMetricFamily(name, text, value=max(0, now_ms - time_ms) / 1000)
+    if conductor.ledger is not None:
+        missing = conductor.ledger.missing().values()
+        yield GaugeMetricFamily(
+            "streambus_backup_behind_records",
+            "Committed records that are not saved yet.",
+            value=sum(end - start for start, end in missing),
+        )

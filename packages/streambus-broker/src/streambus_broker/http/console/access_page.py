@@ -1,0 +1,37 @@
+"""The page of rights: users, roles, and what each was granted."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.grants import ROLE, held_by, is_admin
+from streambus_protocol import AlterGrantsRequest, AlterGrantsResponse
+
+if TYPE_CHECKING:
+    from streambus_broker.http.console.visit import Context, Visit
+
+
+async def access_page(visit: Visit) -> Context:
+    """Gather the page's data; all users see their own rights."""
+    node = visit.broker.node
+    state, caller = node.state, visit.caller
+    secured = node.server.credentials is not None
+    sees_all = visit.may("manage", "grants")
+    grants: dict[str, tuple[str, ...]] = {}
+    if secured and sees_all:
+        answer = await visit.visitor.ask(AlterGrantsRequest("admin", (), ()), AlterGrantsResponse)
+        grants = dict(answer.grants)
+        for name in state.users.passwords:
+            grants.setdefault(name, ())
+    elif secured and caller is not None:
+        grants = {caller.name: tuple(map(str, held_by(state.grants, caller.name)))}
+    return {
+        "title": "Access",
+        "secured": secured,
+        "sees_all": sees_all,
+        "users": sorted((e for e in grants.items() if not e[0].startswith(ROLE)), key=str),
+        "roles": sorted((e for e in grants.items() if e[0].startswith(ROLE)), key=str),
+        "is_admin": lambda name: is_admin(state.grants, name),
+        "passwords": state.users.passwords if sees_all else {},
+        "command": "streambus grant",
+    }

@@ -1,0 +1,340 @@
+"""The changes that the console can make, once ``console_writes`` allows it.
+
+An action has a dry run first (`Act` with ``sure`` false): it describes its effect and changes
+nothing. Every request passes the pipeline in the caller's name, so that rights and the audit log
+hold here as on the data port.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+from urllib.parse import urlencode
+
+from streambus_broker.errors import RefusedError
+from streambus_broker.http.console.query import read_time
+from streambus_broker.http.console.wording import counted, shell_word
+from streambus_protocol import (
+    ACKS_ALL,
+    COORDINATION_TOPIC,
+    AlterGrantsRequest,
+    AlterGrantsResponse,
+    AlterGroupRequest,
+    AlterGroupResponse,
+    AlterTopicsRequest,
+    AlterTopicsResponse,
+    CreateTopicsRequest,
+    CreateTopicsResponse,
+    DeleteTopicsRequest,
+    DeleteTopicsResponse,
+    ErrorCode,
+    GroupOffset,
+    NewTopic,
+    ProducePartition,
+    ProduceRequest,
+    ProduceResponse,
+    TopicAlteration,
+    coordination_partition,
+    encode_batch,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping
+
+    from streambus_broker.http.console.visit import Visit
+
+_TIMEOUT_MS = 10_000
+
+
+class Field(NamedTuple):
+    """Something that is asked for.
+
+    Attributes:
+        name: Its name in the form.
+        label: The label in the form.
+        help: A hint on valid input; empty if none is needed.
+        is_long: Whether it may have several lines.
+    """
+
+    name: str
+    label: str
+    help: str = ""
+    is_long: bool = False
+
+
+class Outcome(NamedTuple):
+    """The planned or actual effect of an action.
+
+    Attributes:
+        says: One sentence.
+        command: The command that does the same.
+        leads: The page to go to afterwards.
+    """
+
+    says: str
+    command: str
+    leads: str
+
+
+class Action(NamedTuple):
+    """One kind of change.
+
+    Attributes:
+        title: The action's name on the page.
+        fields: The form's fields, beside the ``name`` of the action's target.
+        act: Performs the action if ``sure``, and otherwise describes its effect.
+        is_final: Whether the action is irreversible; the user must then type the name.
+    """
+
+    title: str
+    fields: tuple[Field, ...]
+    act: Callable[[Visit, Mapping[str, str], bool], Awaitable[Outcome]]
+    is_final: bool = False
+
+
+def _wrong(detail: str) -> RefusedError:
+    return RefusedError(ErrorCode.INVALID_REQUEST, detail)
+
+
+def _whole(text: str, what: str, missing: int = -1) -> int:
+    """Read a whole number.
+
+    Raises:
+        RefusedError: It is none.
+    """
+    if not text.strip():
+        return missing
+    if not text.strip().isdecimal() or len(text) > 18:
+        raise _wrong(f"{what} is a whole number, not {text!r:.60}")
+    return int(text)
+
+
+def _settings(text: str) -> dict[str, str]:
+    """Read lines ``NAME=VALUE``.
+
+    Raises:
+        RefusedError: A line is none.
+    """
+    found = {}
+    for line in filter(None, map(str.strip, text.splitlines())):
+        name, equals, value = line.partition("=")
+        if not equals:
+            raise _wrong(f"{line!r:.100} is not NAME=VALUE")
+        found[name.strip()] = value.strip()
+    return found
+
+
+def _check(results: tuple[object, ...]) -> None:
+    """Raise the error of a request's only change, if it failed."""
+    [result] = results
+    error = getattr(result, "error", 0)
+    if error:
+        raise RefusedError(ErrorCode(error), str(getattr(result, "detail", "") or "it was refused"))
+
+
+# --- topics --------------------------------------------------------------------------------------
+
+
+async def _create_topic(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
+    name = given["name"].strip()
+    partitions = _whole(given["partitions"], "the number of partitions")
+    factor = _whole(given["replicas"], "the number of replicas")
+    settings = _settings(given["settings"])
+    request = CreateTopicsRequest(
+        (NewTopic(name, partitions, factor, settings),), _TIMEOUT_MS, validate_only=not sure
+    )
+    _check((await visit.visitor.ask(request, CreateTopicsResponse)).topics)
+    words = [f"streambus topic create {shell_word(name)}"]
+    words += [f"--partitions {partitions}"] if partitions > 0 else []
+    words += [f"--replication-factor {factor}"] if factor > 0 else []
+    words += [f"--config {shell_word(f'{key}={value}')}" for key, value in settings.items()]
+    many = (
+        "as many partitions as topics have here"
+        if partitions < 0
+        else counted(partitions, "partition")
+    )
+    says = f"Creates the topic {name} with {many}."
+    return Outcome(says, " ".join(words), f"topic?{urlencode({'name': name})}")
+
+
+async def _alter_topic(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
+    name = given["name"]
+    partitions = _whole(given["partitions"], "the number of partitions")
+    settings: dict[str, str | None] = {
+        key: value or None for key, value in _settings(given["settings"]).items()
+    }
+    if partitions < 0 and not settings:
+        raise _wrong("say what is to change: partitions, or settings")
+    request = AlterTopicsRequest(
+        (TopicAlteration(name, partitions, settings),), _TIMEOUT_MS, validate_only=not sure
+    )
+    _check((await visit.visitor.ask(request, AlterTopicsResponse)).topics)
+    parts, words = [], [f"streambus topic alter {shell_word(name)}"]
+    if partitions > 0:
+        before = len(visit.topic_of(name).partitions)
+        parts.append(f"from {before} to {counted(partitions, 'partition')}")
+        words.append(f"--partitions {partitions}")
+    for key, value in settings.items():
+        parts.append(f"{key} to {value}" if value else f"{key} back to the default")
+        option = (
+            f"--config {shell_word(f'{key}={value}')}" if value else f"--unset {shell_word(key)}"
+        )
+        words.append(option)
+    says = f"Changes {name}: {', '.join(parts)}."
+    return Outcome(says, " ".join(words), f"topic?{urlencode({'name': name})}")
+
+
+async def _delete_topic(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
+    name = given["name"]
+    topic = visit.topic_of(name)
+    request = DeleteTopicsRequest((name,), _TIMEOUT_MS, not sure, (topic.topic_id,))
+    _check((await visit.visitor.ask(request, DeleteTopicsResponse)).topics)
+    says = f"Deletes the topic {name} with all its records, for good."
+    return Outcome(says, f"streambus topic delete {shell_word(name)}", "./")
+
+
+async def _write(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
+    name = given["name"]
+    topic = visit.topic_of(name)
+    partition = _whole(given["partition"], "the partition", 0)
+    if partition >= len(topic.partitions):
+        raise _wrong(f"the topic has the partitions 0 to {len(topic.partitions) - 1}")
+    key = given["key"].encode() if given["key"] else None
+    value = given["value"].replace("\r\n", "\n").encode()
+    batch = encode_batch([value], None if key is None else [key], base_timestamp_ms=visit.now_ms)
+    request = ProduceRequest(ACKS_ALL, _TIMEOUT_MS, (ProducePartition(name, partition, batch),))
+    where = f"{name}[{partition}]"
+    if sure:
+        visit.note(f"writes a record to {where}")
+        leader = topic.partitions[partition].leader
+        answer = await visit.ask_at(leader, request, ProduceResponse)
+        _check(answer.partitions)
+    else:
+        visit.visitor.admit(request)
+    says = f"Writes a record of {counted(len(value), 'byte')} to {where}, for all who read it."
+    flags = f"-p {partition}" + (f" --key {shell_word(given['key'])}" if key else "")
+    command = (
+        f"printf %s {shell_word(given['value'])} | streambus produce {shell_word(name)} {flags}"
+    )
+    return Outcome(says, command, f"topic?{urlencode({'name': name})}")
+
+
+# --- groups --------------------------------------------------------------------------------------
+
+
+async def _reset_group(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
+    name, to = given["name"], given["to"].strip()
+    topic = visit.topic_of(given["topic"].strip())
+    extents = await visit.reader.extents(topic)
+    broken = next((each for each in extents if each.problem), None)
+    if broken is not None:
+        raise _wrong(f"{topic.name}[{broken.partition}] cannot be asked: {broken.problem}")
+    if to in ("start", "end"):
+        places = {e.partition: e.start if to == "start" else e.stop for e in extents}
+    else:
+        at_ms = read_time(to, visit.now_ms)
+        if at_ms is None:
+            raise _wrong(f"{to!r:.60} is neither start, end nor a time such as 14:00 or -2h")
+        places = dict(await visit.reader.offsets_at(topic, extents, at_ms))
+        to = f"@{at_ms}"
+    offsets = tuple(GroupOffset(topic.name, *each) for each in sorted(places.items()))
+    await _alter_group(
+        visit, AlterGroupRequest(name, offsets, delete=False, validate_only=not sure)
+    )
+    many = counted(len(offsets), "partition")
+    says = f"Has the group {name} go on at {given['to'].strip()} in {many} of {topic.name}."
+    words = ["streambus group reset", shell_word(name), "--to", shell_word(to)]
+    command = " ".join((*words, "-t", shell_word(topic.name)))
+    return Outcome(says, command, f"group?{urlencode({'name': name})}")
+
+
+async def _delete_group(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
+    name = given["name"]
+    await _alter_group(visit, AlterGroupRequest(name, (), delete=True, validate_only=not sure))
+    says = f"Forgets the group {name} and how far it was, for good."
+    return Outcome(says, f"streambus group delete {shell_word(name)}", "./")
+
+
+async def _alter_group(visit: Visit, request: AlterGroupRequest) -> None:
+    shards = visit.broker.node.state.topics.get(COORDINATION_TOPIC)
+    if shards is None:
+        raise RefusedError(ErrorCode.UNKNOWN_GROUP, "there is no group yet")
+    leader = shards.partitions[coordination_partition(request.group)].leader
+    _check((await visit.ask_at(leader, request, AlterGroupResponse),))
+
+
+# --- rights --------------------------------------------------------------------------------------
+
+
+async def _grant(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
+    return await _alter_grants(visit, given, sure, takes=False)
+
+
+async def _revoke(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
+    return await _alter_grants(visit, given, sure, takes=True)
+
+
+async def _alter_grants(
+    visit: Visit, given: Mapping[str, str], sure: bool, *, takes: bool
+) -> Outcome:
+    user, right = given["name"].strip(), given["right"].strip()
+    both = ((), (right,)) if takes else ((right,), ())
+    request = AlterGrantsRequest(user, *both)
+    if sure:
+        _check((await visit.visitor.ask(request, AlterGrantsResponse),))
+    else:
+        await visit.visitor.ask(AlterGrantsRequest(user, (), ()), AlterGrantsResponse)
+    says = f"Takes “{right}” from {user}." if takes else f"Lets {user} {right}."
+    option = " --remove" if takes else ""
+    return Outcome(says, f"streambus grant {shell_word(user)} {right}{option}", "access")
+
+
+_LINES = "one NAME=VALUE a line, such as retention_ms=7d"
+ACTIONS: dict[str, Action] = {
+    "create-topic": Action(
+        "New topic",
+        (
+            Field("name", "Name"),
+            Field("partitions", "Partitions", "empty: as topics have here"),
+            Field("replicas", "Replicas", "empty: as topics have here"),
+            Field("settings", "Settings", _LINES, is_long=True),
+        ),
+        _create_topic,
+    ),
+    "alter-topic": Action(
+        "Change topic",
+        (
+            Field("partitions", "Partitions", "empty: as it is; there can only be more"),
+            Field(
+                "settings", "Settings", f"{_LINES}; nothing behind = is the default", is_long=True
+            ),
+        ),
+        _alter_topic,
+    ),
+    "delete-topic": Action("Delete topic", (), _delete_topic, is_final=True),
+    "write": Action(
+        "Write a record",
+        (
+            Field("partition", "Partition", "empty: 0"),
+            Field("key", "Key", "empty: none"),
+            Field("value", "Value", is_long=True),
+        ),
+        _write,
+    ),
+    "reset-group": Action(
+        "Move group",
+        (
+            Field("topic", "Topic"),
+            Field("to", "Go on at", "start, end, or a time: 14:00, -2h, 2026-12-17 14:00 (UTC)"),
+        ),
+        _reset_group,
+    ),
+    "delete-group": Action("Delete group", (), _delete_group, is_final=True),
+    "grant": Action(
+        "Grant", (Field("name", "User"), Field("right", "Right", "such as read orders")), _grant
+    ),
+    "revoke": Action(
+        "Take a right",
+        (Field("name", "User"), Field("right", "Right", "as it is listed")),
+        _revoke,
+    ),
+}

@@ -1,0 +1,76 @@
+"""The page of the audit log: who did what, on all brokers, the newest first."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.errors import RefusedError
+from streambus_broker.network.peers import PeerError
+from streambus_protocol import ReadAuditRequest, ReadAuditResponse
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_broker.http.console.visit import Context, Visit
+
+_ENTRIES = 200
+_BYTES_MAX = 256 * 1024
+_COLUMNS = dict.fromkeys(("broker", "time", "event", "who", "from", "what"), "")
+_SHOWN_BESIDE = frozenset({*_COLUMNS, "number", "follows", "hash"})
+
+
+async def audit_page(visit: Visit) -> Context:
+    """Gather the page's data.
+
+    Raises:
+        RefusedError: The caller may not read the audit log.
+    """
+    node = visit.broker.node
+    request = ReadAuditRequest(-_ENTRIES, _BYTES_MAX)
+    visit.visitor.admit(request)
+    brokers = sorted(each.broker_id for each in node.state.brokers.values() if not each.fenced)
+
+    async def ask(broker_id: int) -> ReadAuditResponse:
+        return await visit.ask_at(broker_id, request, ReadAuditResponse)
+
+    entries: list[dict[str, Any]] = []
+    problems: list[str] = []
+    answers = await asyncio.gather(*map(ask, brokers), return_exceptions=True)
+    for broker_id, answer in zip(brokers, answers, strict=True):
+        if isinstance(answer, PeerError | RefusedError):
+            problems.append(f"Broker {broker_id} does not tell: {answer}")
+        elif isinstance(answer, BaseException):
+            raise answer
+        elif answer.error:
+            problems.append(str(answer.detail))
+        else:
+            entries += _entries(answer.lines)
+    wanted = visit.text("find").strip().lower()
+    entries = [each for each in entries if wanted in json.dumps(each).lower()]
+    entries.sort(key=lambda each: (str(each.get("time")), each.get("number", 0)), reverse=True)
+    return {
+        "title": "Audit",
+        "secured": node.server.audit is not None,
+        "entries": [_row(each) for each in entries[:_ENTRIES]],
+        "problems": problems if node.server.audit is not None else [],
+        "find": visit.text("find"),
+        "command": "streambus audit list",
+    }
+
+
+def _entries(lines: bytes) -> Iterator[dict[str, Any]]:
+    """Parse whole lines. Checking their seals is left to ``streambus audit verify``."""
+    for line in lines.splitlines():
+        try:
+            entry = json.loads(line)
+        except ValueError:
+            continue
+        if isinstance(entry, dict):
+            yield entry
+
+
+def _row(entry: dict[str, Any]) -> dict[str, Any]:
+    rest = {name: value for name, value in entry.items() if name not in _SHOWN_BESIDE}
+    return {**_COLUMNS, **entry, "rest": json.dumps(rest, ensure_ascii=False) if rest else ""}

@@ -1,0 +1,74 @@
+"""A broker's page: its health, its replicas, and its effective settings."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.config.broker import BrokerConfig
+from streambus_broker.config.table import setting_text, settings_of
+from streambus_broker.controller.describe import member_state
+from streambus_broker.http.console.visit import NotThereError
+from streambus_broker.network.peers import PeerError
+from streambus_protocol import (
+    DescribeClusterRequest,
+    DescribeClusterResponse,
+    HealthRequest,
+    HealthResponse,
+)
+
+if TYPE_CHECKING:
+    from streambus_broker.http.console.visit import Context, Visit
+
+_PARTITIONS_SHOWN, _PARTITIONS_MAX = 200, 1000
+_SECRET = ("token", "oauth_keys")
+
+
+async def broker_page(visit: Visit) -> Context:
+    """Gather the page's data."""
+    visit.visitor.admit(DescribeClusterRequest())
+    state, mine = visit.broker.node.state, visit.broker.node.config.node_id
+    number = visit.text("id")
+    record = state.brokers.get(int(number)) if number.isdecimal() and len(number) < 12 else None
+    if record is None:
+        raise NotThereError(f"There is no broker {number!r:.60}.")
+    is_here = record.broker_id == mine
+    health, problem = None, ""
+    try:
+        if is_here:
+            health = await visit.visitor.ask(HealthRequest(), HealthResponse)
+        else:
+            health = await visit.reader.ask(record.broker_id, HealthRequest(), HealthResponse)
+    except PeerError as error:
+        problem = str(error)
+    cluster = await visit.visitor.ask(DescribeClusterRequest(), DescribeClusterResponse)
+    held = [
+        (topic.name, partition, each)
+        for topic in state.topics.values()
+        for partition, each in enumerate(topic.partitions)
+        if record.broker_id in each.replicas
+    ]
+    return {
+        "title": f"Broker {record.broker_id}",
+        "broker": record,
+        "state": member_state(record),
+        "is_here": is_here,
+        "is_controller": visit.broker.quorum.controller == record.broker_id,
+        "member": next((e for e in cluster.members if e.broker_id == record.broker_id), None),
+        "health": health,
+        "ailing": [each for each in health.components if each.status != "ok"] if health else [],
+        "problem": problem,
+        "held_count": len(held),
+        "led_count": sum(each.leader == record.broker_id for _, _, each in held),
+        "held": held[: _PARTITIONS_MAX if visit.text("all") else _PARTITIONS_SHOWN],
+        "settings": _settings(visit.broker.node.config) if is_here else [],
+        "command": "streambus cluster members",
+    }
+
+
+def _settings(config: BrokerConfig) -> list[tuple[str, str, str]]:
+    """Settings that differ from their defaults: name, value, meaning."""
+    return [
+        (key, "(set)" if key in _SECRET else setting_text(getattr(config, key)), facts.help)
+        for key, (_, default, facts) in settings_of(BrokerConfig).items()
+        if getattr(config, key) != default
+    ]

@@ -1,0 +1,296 @@
+"""Finds records of a topic, the newest first, within a budget of bytes and time.
+
+Partitions are read backwards in pieces. The next piece comes from the partition whose next record
+may be the newest. So a page of fifty records reads a few pieces, however large the topic is. A
+search that runs out of its budget knows where to resume.
+
+Cost: the broker's clients come first. A search gives the event loop back after every few
+milliseconds, and rests as long as it has worked.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from time import perf_counter
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_broker.errors import RefusedError
+from streambus_broker.http.console.matching import Subject, is_encoded, may_fit, needles_of, test_of
+from streambus_broker.http.console.positions import Positions
+from streambus_broker.http.console.query import All
+from streambus_protocol import ErrorCode, ProtocolError, decode_columns, iterate_batches
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping, Sequence
+
+    from streambus_broker.http.console.query import Node
+    from streambus_broker.http.console.reading import Extent, Meanings, Reader
+    from streambus_protocol import Columns
+
+_PIECE_BYTES = 512 * 1024
+_STEP_FIRST, _STEP_MAX = 50, 1 << 40
+_SLICE_S = 0.003
+_LOOK_EACH = 32
+"""Records between two looks at the clock."""
+_NOT_KNOWN_MS = 1 << 62
+
+
+class Budget:
+    """The limits of one search.
+
+    Args:
+        bytes_max: Bytes of batches to be read.
+        time_max_s: Time that it may take.
+
+    Attributes:
+        read_bytes: Bytes read so far.
+    """
+
+    def __init__(self, bytes_max: int, time_max_s: float) -> None:
+        self.read_bytes = 0
+        self._bytes_max = bytes_max
+        self._began_s = self._slice_s = perf_counter()
+        self._end_s = self._began_s + time_max_s
+
+    @property
+    def is_over(self) -> bool:
+        """Whether to stop."""
+        return self.read_bytes >= self._bytes_max or perf_counter() >= self._end_s
+
+    @property
+    def took_ms(self) -> int:
+        """Time since the beginning."""
+        return round((perf_counter() - self._began_s) * 1000)
+
+    async def breathe(self) -> None:
+        """Let others run, where this has worked for long enough."""
+        worked_s = perf_counter() - self._slice_s
+        if worked_s >= _SLICE_S:
+            await asyncio.sleep(worked_s)
+            self._slice_s = perf_counter()
+
+
+class Found(NamedTuple):
+    """A page of records.
+
+    Attributes:
+        records: The newest first.
+        rest: The position at which to resume; None if the search is complete.
+        is_stopped: Whether the budget ended it, and not the page.
+        problems: Why partitions could not be read, by their number.
+    """
+
+    records: list[Subject]
+    rest: Positions | None
+    is_stopped: bool
+    problems: dict[int, str]
+
+
+class _Search(NamedTuple):
+    """A compiled search.
+
+    Attributes:
+        fits: Tests a record.
+        needles: Texts that a batch has to hold.
+        looks_inside: Whether anything is asked about records at all.
+    """
+
+    fits: Callable[[Subject], bool]
+    needles: tuple[bytes, ...]
+    looks_inside: bool
+
+
+class _Trail:
+    """One partition, read backwards.
+
+    Attributes:
+        extent: The partition.
+        head: The next record that fits; None while none is known.
+        bound_ms: No record that is still to come is newer.
+        below: Everything from here on was looked at.
+        is_touched: Whether anything was read.
+    """
+
+    def __init__(self, extent: Extent, low: int, high: int, skip_ms: int | None) -> None:
+        self.extent = extent
+        self.head: Subject | None = None
+        newest_ms = _NOT_KNOWN_MS if extent.newest_ms is None else extent.newest_ms
+        self.bound_ms = newest_ms if skip_ms is None else min(newest_ms, skip_ms)
+        self.below = high
+        self.is_touched = False
+        self._low = low
+        self._skip_ms = skip_ms
+        self._step = _STEP_FIRST
+        self._piece_low = high
+        self._piece_ms = self.bound_ms
+        self._rows: Iterator[Subject] = iter(())
+
+    @property
+    def is_done(self) -> bool:
+        """Whether nothing is left."""
+        return self.head is None and self.below <= self._low
+
+    @property
+    def position(self) -> int:
+        """The position at which to resume."""
+        return self.below if self.head is None else self.head.offset + 1
+
+    @property
+    def rank(self) -> tuple[int, int]:
+        """The trail with the lowest one comes next."""
+        newest_ms = self.bound_ms if self.head is None else self.head.timestamp_ms
+        return (-newest_ms, self.extent.partition)
+
+    async def advance(self, reader: Reader, topic: str, search: _Search, budget: Budget) -> None:
+        """Look for the next record that fits, through one piece at most.
+
+        Raises:
+            RefusedError: The partition cannot be read.
+            ProtocolError: A batch of it is damaged.
+        """
+        self.is_touched = True
+        if not await self._look(search, budget) and self.below > self._low:
+            await self._load(reader, topic, search, budget)
+            await self._look(search, budget)
+
+    async def _look(self, search: _Search, budget: Budget) -> bool:
+        """Test the loaded records; return whether one matches."""
+        for count, subject in enumerate(self._rows):
+            if not count % _LOOK_EACH:
+                await budget.breathe()
+            self.below = subject.offset
+            self.bound_ms = subject.timestamp_ms
+            if (self._skip_ms is None or subject.timestamp_ms <= self._skip_ms) and search.fits(
+                subject
+            ):
+                self.head = subject
+                return True
+        self.below = min(self.below, self._piece_low)
+        self.bound_ms = min(self.bound_ms, self._piece_ms)
+        return False
+
+    async def _load(self, reader: Reader, topic: str, search: _Search, budget: Budget) -> None:
+        """Load the piece of the log before the records that were already tested."""
+        high = self.below
+        while True:
+            low = max(self._low, high - self._step)
+            found = await reader.fetch(topic, self.extent, low, _PIECE_BYTES)
+            size_bytes = len(found.batches)
+            budget.read_bytes += size_bytes
+            pieces = [decode_columns(batch) for _, batch in iterate_batches(found.batches)]
+            await budget.breathe()
+            end = max(found.next_offset, pieces[-1].header.next_offset if pieces else high)
+            if end >= high or self._step == 1:
+                break
+            self._step = max(1, (end - low) * 3 // 4)  # so many fit into one piece
+        if size_bytes < _PIECE_BYTES // 2:
+            self._step = min(_STEP_MAX, self._step * 4)
+        self._piece_low = low
+        if pieces:
+            self._piece_low = min(low, pieces[0].header.base_offset)
+            self._piece_ms = pieces[0].header.base_timestamp_ms
+        fitting = [each for each in pieces if may_fit(each, search.needles)]
+        await budget.breathe()
+        meanings = {}
+        if search.looks_inside:
+            encoded = [each for each in fitting if is_encoded(each)]
+            meanings = {id(each): await reader.meanings(each) for each in encoded}
+        self._rows = _backwards(self.extent.partition, fitting, meanings, self._low, high)
+
+
+async def find(
+    reader: Reader,
+    topic: str,
+    extents: Sequence[Extent],
+    node: Node,
+    *,
+    count: int,
+    budget: Budget,
+    start: Positions,
+    bounds: Mapping[int, tuple[int, int]],
+) -> Found:
+    """Find the newest records that fit.
+
+    Args:
+        reader: Reads the partitions.
+        topic: The topic's name.
+        extents: Its partitions.
+        node: The parsed query.
+        count: How many are wanted.
+        budget: The limits of this search.
+        start: Where the page before has ended.
+        bounds: Partition → the first offset, and the one behind the last, that can fit.
+
+    Raises:
+        RefusedError: The caller may not read the topic.
+    """
+    heap: list[tuple[tuple[int, int], _Trail]] = []
+    trails = []
+    problems = {each.partition: each.problem for each in extents if each.problem}
+    for each in extents:
+        low, high = bounds.get(each.partition, (each.start, each.stop))
+        known = start.offsets.get(each.partition)
+        skip_ms = start.found_ms if known is None else None
+        trail = _Trail(each, low, high if known is None else min(high, known), skip_ms)
+        trails.append(trail)
+        if not trail.is_done:
+            heapq.heappush(heap, (trail.rank, trail))
+    search = _Search(test_of(node), needles_of(node), node != All(()))
+    records: list[Subject] = []
+    has_moved = False  # or a small budget would end each page at the same place
+    while heap and len(records) < count:
+        _, trail = heapq.heappop(heap)
+        if trail.head is not None:
+            records.append(trail.head)
+            trail.head = None
+        elif budget.is_over and (has_moved or records):
+            heapq.heappush(heap, (trail.rank, trail))
+            break
+        else:
+            before = trail.position
+            try:
+                await trail.advance(reader, topic, search, budget)
+            except (RefusedError, ProtocolError) as error:
+                if isinstance(error, RefusedError) and error.code is ErrorCode.NOT_ALLOWED:
+                    raise
+                problems[trail.extent.partition] = str(error)
+                continue
+            has_moved = has_moved or trail.position < before
+        if not trail.is_done:
+            heapq.heappush(heap, (trail.rank, trail))
+    if not heap:
+        return Found(records, None, is_stopped=False, problems=problems)
+    offsets = dict(start.offsets)
+    offsets |= {each.extent.partition: each.position for each in trails if each.is_touched}
+    rest = Positions(
+        records[-1].timestamp_ms if records else start.found_ms,
+        start.searched_bytes + budget.read_bytes,
+        start.took_ms + budget.took_ms,
+        offsets,
+    )
+    return Found(records, rest, len(records) < count, problems)
+
+
+def _backwards(
+    partition: int, pieces: list[Columns], meanings: Mapping[int, Meanings], low: int, high: int
+) -> Iterator[Subject]:
+    """Give the records of batches between two offsets, the last one first."""
+    for columns in reversed(pieces):
+        offsets, times_ms = columns.offsets, columns.timestamps_ms
+        keys, flat = columns.keys, columns.flat_headers
+        known = meanings.get(id(columns))
+        for at in range(len(offsets) - 1, -1, -1):
+            offset = offsets[at]
+            if low <= offset < high:
+                subject = Subject(
+                    partition,
+                    offset,
+                    times_ms[at],
+                    None if keys is None else keys[at],
+                    columns.values[at],
+                    () if flat is None else flat[at] or (),
+                )
+                if known is not None:
+                    subject.decoded, subject.decoded_key = known[0][at], known[1][at]
+                yield subject

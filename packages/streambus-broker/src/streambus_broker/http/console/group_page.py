@@ -1,0 +1,143 @@
+"""The page of a group: how far behind it is, which member holds it up, and at which record."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+from urllib.parse import urlencode
+
+from streambus_broker.errors import RefusedError
+from streambus_broker.http.console.groups import described, with_progress
+from streambus_broker.http.console.showing import preview
+from streambus_broker.http.console.topic_page import read_one
+from streambus_broker.http.console.visit import NotThereError
+from streambus_broker.http.console.wording import counted, lasting, number, shell_word
+
+if TYPE_CHECKING:
+    from streambus_broker.http.console.groups import Group
+    from streambus_broker.http.console.showing import Preview
+    from streambus_broker.http.console.visit import Context, Visit
+    from streambus_protocol import GroupMember
+
+_ROWS_SHOWN, _ROWS_MAX = 200, 1000
+_HELD_UP_MAX = 8
+
+
+class HeldUp(NamedTuple):
+    """A record that the group has not finished.
+
+    Attributes:
+        place: Its topic and partition, as ``orders[2]``.
+        offset: Its offset.
+        age_ms: Time since its timestamp; None where it cannot be read.
+        value: The beginning of its value; None where it cannot be read.
+        link: The query of its page.
+    """
+
+    place: str
+    offset: int
+    age_ms: int | None
+    value: Preview | None
+    link: str
+
+
+def _named(member: GroupMember) -> str:
+    return f"The consumer “{member.member_name or member.client_id}” on {member.host}"
+
+
+def _hanging(member: GroupMember) -> str:
+    """Say at which records a member hangs, as exactly as it has reported them."""
+    count, where = sum(each.stop - each.start for each in member.busy_at), "one record"
+    if count == 1:
+        topic, partition, offset, _ = member.busy_at[0]
+        where = f"offset {number(offset)} of {topic}[{partition}]"
+    elif count:
+        where = f"one of {number(count)} records that it took together"
+    return f"{_named(member)} hangs: it has been at {where} for {lasting(member.busy_ms)}."
+
+
+def verdict(group: Group) -> str:
+    """Say in one sentence why a group is behind, or that it is not."""
+    waiting = counted(group.lag, "record waits", "records wait")
+    if not group.known.member_count:
+        if group.lag:
+            return f"Nobody reads: the group has no members, and {waiting}."
+        return "The group has no members, and nothing waits for it."
+    if group.stalled:
+        return _hanging(max(group.stalled, key=lambda each: each.busy_ms))
+    if stuck := [each for each in group.partitions if each.is_stalled]:
+        oldest = max(stuck, key=lambda each: each.lag_ms or 0)
+        assert oldest.holder is not None
+        return (
+            f"{_named(oldest.holder)} is connected, but has not committed offset"
+            f" {number(oldest.first)} of {oldest.known.topic}[{oldest.known.partition}]"
+            f" for {lasting(oldest.still_ms)}."
+        )
+    nobody = [each for each in group.partitions if each.lag and each.holder is None]
+    if nobody:
+        return f"Records wait in {counted(len(nobody), 'partition')} without a reader."
+    if not group.lag:
+        return "The group has read everything."
+    age = f", the oldest for {lasting(group.lag_ms)}" if group.lag_ms else ""
+    return f"The group reads; {waiting}{age}."
+
+
+async def group_page(visit: Visit) -> Context:
+    """Gather the page's data."""
+    name = visit.text("name")
+    known, problems = await described(visit, name)
+    if not known or known[0].error:
+        raise NotThereError(
+            problems[0] if problems else f"There is no group {name!r:.300} that you may see."
+        )
+    [group] = await with_progress(visit, known)
+    in_hand = [
+        (topic, partition, offset)
+        for member in sorted(group.stalled, key=lambda each: -each.busy_ms)
+        for topic, partition, start, stop in member.busy_at
+        for offset in range(start, stop)[:_HELD_UP_MAX]
+    ]
+    return {
+        "title": name,
+        "group": group,
+        "verdict": verdict(group),
+        "in_hand": len(in_hand),
+        "held_up": await _held_up(visit, in_hand or _first_waiting(group)),
+        "rows": group.partitions[: _ROWS_MAX if visit.text("all") else _ROWS_SHOWN],
+        "command": f"streambus group describe {shell_word(name)}",
+    }
+
+
+def _first_waiting(group: Group) -> list[tuple[str, int, int]]:
+    """Give the first waiting record of each partition: stalled ones first, then the oldest."""
+    partitions = sorted(group.partitions, key=lambda one: (not one.is_stalled, -(one.lag_ms or 0)))
+    return [
+        (each.known.topic, each.known.partition, each.first)
+        for each in partitions
+        if each.first is not None
+    ]
+
+
+async def _held_up(visit: Visit, records: list[tuple[str, int, int]]) -> list[HeldUp]:
+    """Read the first few of some records, each given by topic, partition and offset."""
+    found = []
+    for name, partition, offset in records[:_HELD_UP_MAX]:
+        topic = visit.broker.node.state.topics.get(name)
+        if topic is None or not 0 <= partition < len(topic.partitions):
+            continue
+        try:
+            [extent] = await visit.reader.extents(topic, (partition,))
+            subject = await read_one(visit, name, extent, offset)
+        except RefusedError:  # the right to see a group does not include reading its topics
+            subject = None
+        link = {
+            "name": name,
+            "q": f"partition = {partition} and offset <= {offset + 5}",
+            "at": f"{partition}-{offset}",
+        }
+        value = age_ms = None
+        if subject is not None:
+            [known] = await visit.broker.schemas.decode([subject.value])
+            value = preview(subject.value, (known and known.text) or None)
+            age_ms = max(0, visit.now_ms - subject.timestamp_ms)
+        found.append(HeldUp(f"{name}[{partition}]", offset, age_ms, value, urlencode(link)))
+    return found

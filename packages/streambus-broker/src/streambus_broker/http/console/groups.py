@@ -1,0 +1,256 @@
+"""Groups as pages show them: how far behind, in records and in time, and whose fault it is."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_broker.errors import RefusedError
+from streambus_broker.network.peers import PeerError
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    OFFSET_EXPIRED,
+    BatchFlags,
+    DescribeGroupsRequest,
+    DescribeGroupsResponse,
+    ProtocolError,
+    coordination_partition,
+    decode_columns,
+    iterate_batches,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_broker.http.console.reading import Extent
+    from streambus_broker.http.console.visit import Visit
+    from streambus_protocol import GroupDescription, GroupMember, GroupPartition
+
+STALLED_MS = 60_000
+"""A member that has been at one record for so long is said to hang on it."""
+_SKIPPED_MAX = 8
+"""Fetches that may bring only markers and aborted records before the first waiting record."""
+_AGES_MAX = 64
+"""Partitions whose first waiting record is read for one page."""
+
+
+class Progress(NamedTuple):
+    """How far a group is in one partition.
+
+    Attributes:
+        known: The state that the coordinator reports.
+        end: Behind the last record; None where the partition's leader does not say.
+        lag: Records that are not done; None for unknown.
+        lag_ms: The age of the first of them; 0 for none, None for unknown.
+        holder: The member that reads it; None for nobody.
+        first: The offset of the first waiting record; None where it was not read.
+        still_ms: How long that record has waited without any commit in its partition.
+    """
+
+    known: GroupPartition
+    end: int | None
+    lag: int | None
+    lag_ms: int | None
+    holder: GroupMember | None
+    first: int | None = None
+    still_ms: int = 0
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether records wait while its member hangs, or has long committed nothing."""
+        if not self.lag or self.holder is None:
+            return False
+        return max(self.holder.busy_ms, self.still_ms) >= STALLED_MS
+
+    @property
+    def is_expired(self) -> bool:
+        """Whether its offset was forgotten."""
+        return self.known.offset == OFFSET_EXPIRED
+
+
+class Group(NamedTuple):
+    """A group.
+
+    Attributes:
+        known: The state that the coordinator reports.
+        partitions: Its partitions, the furthest behind first.
+    """
+
+    known: GroupDescription
+    partitions: tuple[Progress, ...]
+
+    @property
+    def lag(self) -> int:
+        """Records that are not done, as far as that is known."""
+        return sum(each.lag or 0 for each in self.partitions)
+
+    @property
+    def lag_ms(self) -> int | None:
+        """The age of the oldest of them; None where it is not known."""
+        ages = [each.lag_ms for each in self.partitions if each.lag]
+        return max((each for each in ages if each is not None), default=None if ages else 0)
+
+    @property
+    def stalled(self) -> tuple[GroupMember, ...]:
+        """Members that have been at one record for long."""
+        return tuple(each for each in self.known.members if each.busy_ms >= STALLED_MS)
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether a member holds up records."""
+        return bool(self.stalled and self.lag) or any(each.is_stalled for each in self.partitions)
+
+    @property
+    def state(self) -> str:
+        """One word for how it is."""
+        if not self.known.member_count:
+            return "no members"
+        return "stalled" if self.is_stalled else "reading"
+
+
+async def described(
+    visit: Visit, name: str | None = None
+) -> tuple[list[GroupDescription], list[str]]:
+    """Ask the coordinators for one group, or for all that the caller may see.
+
+    Returns:
+        The groups, and why some coordinators could not be asked.
+
+    Raises:
+        RefusedError: The caller may not see the group, or there is none.
+    """
+    node = visit.broker.node
+    shards = node.state.topics.get(COORDINATION_TOPIC)
+    if shards is None:
+        return [], []
+    request = DescribeGroupsRequest(None if name is None else (name,), details=True)
+    if name is None:
+        leaders = {each.leader for each in shards.partitions}
+    else:
+        leaders = {shards.partitions[coordination_partition(name)].leader}
+
+    async def ask(leader: int) -> DescribeGroupsResponse:
+        return await visit.ask_at(leader, request, DescribeGroupsResponse)
+
+    problems: list[str] = []
+    found: list[GroupDescription] = []
+    asked = await asyncio.gather(*map(ask, sorted(leaders)), return_exceptions=True)
+    for leader, answer in zip(sorted(leaders), asked, strict=True):
+        if isinstance(answer, PeerError) or (name is None and isinstance(answer, RefusedError)):
+            problem = "Some groups have no coordinator: their partition has no leader."
+            if leader >= 0:
+                problem = f"Groups of broker {leader} are missing: {answer}"
+            problems.append(problem)
+        elif isinstance(answer, BaseException):
+            raise answer
+        else:
+            found += [each for each in answer.groups if visit.may("describe", "group", each.group)]
+    return sorted(found, key=lambda each: each.group), problems
+
+
+async def with_progress(
+    visit: Visit, groups: Iterable[GroupDescription], topic: str | None = None
+) -> list[Group]:
+    """Add how far behind groups are, in records and in time.
+
+    Args:
+        visit: The request.
+        groups: The groups.
+        topic: Only what they read of this topic; groups that do not read it are left out.
+    """
+    chosen = [
+        (group, [each for each in group.partitions if topic in (None, each.topic)])
+        for group in groups
+    ]
+    wanted: dict[str, set[int]] = {}
+    for _, partitions in chosen:
+        for each in partitions:
+            wanted.setdefault(each.topic, set()).add(each.partition)
+    ends: dict[tuple[str, int], Extent] = {}
+    for name, numbers in wanted.items():
+        record = visit.broker.node.state.topics.get(name)
+        if record is not None and visit.may("describe", "topic", name):
+            for one in await visit.reader.extents(record, numbers):
+                ends[name, one.partition] = one
+    found = []
+    for group, partitions in chosen:
+        if topic is None or partitions:
+            members = {each.member_id: each for each in group.members}
+            rows = [_progress(each, ends, members) for each in partitions]
+            rows.sort(key=lambda row: (-(row.lag or 0), row.known.topic, row.known.partition))
+            found.append(Group(group, tuple(rows)))
+    return await _with_ages(visit, found, ends)
+
+
+def _progress(
+    known: GroupPartition,
+    ends: dict[tuple[str, int], Extent],
+    members: dict[str, GroupMember],
+) -> Progress:
+    extent = ends.get((known.topic, known.partition))
+    end = None if extent is None or extent.problem else extent.stop
+    lag = None
+    if end is not None:
+        assert extent is not None
+        done = max(known.offset, extent.start) + known.finished_count
+        lag = max(0, end - done)
+    return Progress(
+        known, end, lag, None if lag is None or lag else 0, members.get(known.member_id)
+    )
+
+
+async def _with_ages(
+    visit: Visit, groups: list[Group], ends: dict[tuple[str, int], Extent]
+) -> list[Group]:
+    """Read the first waiting record of the partitions that are furthest behind."""
+    behind = [each for group in groups for each in group.partitions if each.lag]
+    behind.sort(key=lambda each: -(each.lag or 0))
+    firsts: dict[tuple[str, int, int], tuple[int, int] | None] = {}
+    for each in behind:
+        known = each.known
+        if _place(each) not in firsts and len(firsts) < _AGES_MAX:
+            extent = ends[known.topic, known.partition]
+            offset = max(known.offset, extent.start)
+            firsts[_place(each)] = await _first_record(visit, known.topic, extent, offset)
+
+    def aged(each: Progress) -> Progress:
+        first = firsts.get(_place(each))
+        if first is None or not each.lag:
+            return each
+        offset, time_ms = first
+        committed_ms = each.known.committed_ms
+        still_ms = 0 if committed_ms < 0 else visit.now_ms - max(time_ms, committed_ms)
+        return each._replace(lag_ms=max(0, visit.now_ms - time_ms), first=offset, still_ms=still_ms)
+
+    return [each._replace(partitions=tuple(map(aged, each.partitions))) for each in groups]
+
+
+def _place(each: Progress) -> tuple[str, int, int]:
+    """Where the group is: others may be at the same record."""
+    return (each.known.topic, each.known.partition, each.known.offset)
+
+
+async def _first_record(
+    visit: Visit, topic: str, extent: Extent, offset: int
+) -> tuple[int, int] | None:
+    """The offset and time of the first record from an offset on; None if none can be read."""
+    if not visit.may("read", "topic", topic):  # a refused fetch would be audited at each refresh
+        return None
+    try:
+        for _ in range(_SKIPPED_MAX):
+            fetched = await visit.reader.fetch(topic, extent, offset, 1)
+            reached = fetched.next_offset
+            for header, batch in iterate_batches(fetched.batches):
+                reached = max(reached, header.next_offset)
+                if header.flags & BatchFlags.CONTROL:
+                    continue
+                columns = decode_columns(batch)
+                for at, timestamp_ms in zip(columns.offsets, columns.timestamps_ms, strict=True):
+                    if at >= offset:
+                        return at, timestamp_ms
+            if not offset < reached < extent.stop:
+                break
+            offset = reached
+    except (RefusedError, ProtocolError):
+        return None
+    return None

@@ -1,0 +1,366 @@
+"""Whether a record fits a search, and where such records can lie. Pure."""
+
+from __future__ import annotations
+
+import json
+import re
+from itertools import chain
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from streambus_broker.http.console.query import All, Compare, Contains, Not, Some, Within
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from streambus_broker.http.console.query import Node, Scalar
+    from streambus_protocol import Columns
+
+    Test = Callable[["Subject"], bool]
+
+_NOTHING: Any = object()
+_REACHED_MAX = 1000
+
+
+class Subject:
+    """One record that is looked at.
+
+    Attributes:
+        partition: Its partition.
+        offset: Its offset.
+        timestamp_ms: Its time.
+        key: Its key.
+        value: Its value.
+        headers: Name, value, name, value ...
+        decoded: The value as JSON text, if a schema decodes it.
+        decoded_key: The key as JSON text, likewise.
+    """
+
+    __slots__ = (
+        "_json",
+        "decoded",
+        "decoded_key",
+        "headers",
+        "key",
+        "offset",
+        "partition",
+        "timestamp_ms",
+        "value",
+    )
+
+    def __init__(
+        self,
+        partition: int,
+        offset: int,
+        timestamp_ms: int,
+        key: bytes | None,
+        value: bytes | None,
+        headers: Sequence[str | bytes | None] = (),
+    ) -> None:
+        self.partition = partition
+        self.offset = offset
+        self.timestamp_ms = timestamp_ms
+        self.key = key
+        self.value = value
+        self.headers = headers
+        self.decoded: str | None = None
+        self.decoded_key: str | None = None
+        self._json: dict[str, Any] = {}
+
+    def json(self, root: str) -> Any:
+        """Key or value as JSON; `_NOTHING` where it is none."""
+        if root not in self._json:
+            both = (self.decoded_key, self.key) if root == "key" else (self.decoded, self.value)
+            source = both[1] if both[0] is None else both[0]
+            self._json[root] = _read_json(source)
+        return self._json[root]
+
+
+def _read_json(source: str | bytes | None) -> Any:
+    if source is None:
+        return None
+    try:
+        return json.loads(source)
+    except (ValueError, RecursionError):
+        return _NOTHING
+
+
+# --- bounds --------------------------------------------------------------------------------------
+
+
+class Bounds(NamedTuple):
+    """The range that can hold matching records; nothing outside it has to be read.
+
+    Attributes:
+        offset_min: The first offset.
+        offset_stop: Behind the last offset; None for no bound.
+        partitions: These alone; None for all.
+        since_ms: Not before this time.
+        until_ms: Before this time.
+    """
+
+    offset_min: int = 0
+    offset_stop: int | None = None
+    partitions: frozenset[int] | None = None
+    since_ms: int | None = None
+    until_ms: int | None = None
+
+    def narrowed(self, other: Bounds) -> Bounds:
+        """The intersection of both bounds."""
+        partitions = self.partitions
+        if partitions is None or other.partitions is None:
+            partitions = other.partitions if partitions is None else partitions
+        else:
+            partitions &= other.partitions
+        return Bounds(
+            max(self.offset_min, other.offset_min),
+            _least(self.offset_stop, other.offset_stop),
+            partitions,
+            max(
+                (each for each in (self.since_ms, other.since_ms) if each is not None), default=None
+            ),
+            _least(self.until_ms, other.until_ms),
+        )
+
+
+def _least(one: int | None, other: int | None) -> int | None:
+    return min((each for each in (one, other) if each is not None), default=None)
+
+
+def bounds_of(node: Node) -> Bounds:
+    """Find out where records that fit can lie."""
+    if isinstance(node, Within):
+        return Bounds(since_ms=node.since_ms, until_ms=node.until_ms)
+    if isinstance(node, All):
+        found = Bounds()
+        for part in node.parts:
+            found = found.narrowed(bounds_of(part))
+        return found
+    if isinstance(node, Compare) and type(node.literal) is int:
+        number = node.literal
+        if node.field.root == "partition" and node.op == "=":
+            return Bounds(partitions=frozenset({number}))
+        if node.field.root == "offset":
+            return {
+                "=": Bounds(number, number + 1),
+                ">": Bounds(number + 1),
+                ">=": Bounds(number),
+                "<": Bounds(offset_stop=number),
+                "<=": Bounds(offset_stop=number + 1),
+            }.get(node.op, Bounds())
+    return Bounds()
+
+
+# --- whole batches -------------------------------------------------------------------------------
+
+_PLAIN = re.compile(r"[A-Za-z0-9_.:@+ -]{2,}")
+"""JSON writes these as they are, unless somebody has escaped a letter on purpose."""
+
+
+def needles_of(node: Node) -> tuple[bytes, ...]:
+    """Find texts in lower case that a batch has to hold, or nothing in it can fit."""
+    if isinstance(node, All):
+        return tuple(needle for part in node.parts for needle in needles_of(part))
+    is_text = isinstance(node, Contains) or (
+        isinstance(node, Compare)
+        and node.field.root in ("key", "value")
+        and node.op in ("=", "~")
+        and node.literal is not None
+    )
+    if is_text and _PLAIN.fullmatch(node.text):  # type: ignore[union-attr]  # one of these two
+        return (node.text.lower().encode(),)  # type: ignore[union-attr]  # as above
+    return ()
+
+
+def is_encoded(columns: Columns) -> bool:
+    """Whether a batch is encoded with a schema: serializers write a leading zero byte."""
+    firsts = (columns.values[0], columns.keys[0] if columns.keys else None)
+    return any(each is not None and each[:1] == b"\0" for each in firsts)
+
+
+def may_fit(columns: Columns, needles: Sequence[bytes]) -> bool:
+    """Whether a batch can hold a record that fits.
+
+    Cost: a tenth of looking at each record.
+    """
+    if not needles:
+        return True
+    values = columns.values
+    if is_encoded(columns):
+        return True  # numbers look different in these bytes
+    text = b"\n".join(filter(None, chain(values, columns.keys or ()))).lower()
+    return b"\\" in text or all(needle in text for needle in needles)
+
+
+# --- tests ---------------------------------------------------------------------------------------
+
+
+def test_of(node: Node) -> Test:
+    """Make the function that says whether a record fits."""
+    if isinstance(node, All | Some):
+        tests = [test_of(part) for part in node.parts]
+        if isinstance(node, All):
+            return lambda subject: all(test(subject) for test in tests)
+        return lambda subject: any(test(subject) for test in tests)
+    if isinstance(node, Not):
+        inner = test_of(node.part)
+        return lambda subject: not inner(subject)
+    if isinstance(node, Within):
+        since_ms, until_ms = node.since_ms, node.until_ms
+        return lambda subject: (
+            (since_ms is None or subject.timestamp_ms >= since_ms)
+            and (until_ms is None or subject.timestamp_ms < until_ms)
+        )
+    if isinstance(node, Contains):
+        holds = _finder(node.text)
+        return lambda subject: (
+            holds(subject.value)
+            or holds(subject.key)
+            or holds(_meant(subject.decoded, None))
+            or holds(_meant(subject.decoded_key, None))
+        )
+    return _comparison(node)
+
+
+def _meant(decoded: str | None, data: bytes | None) -> bytes | None:
+    """The bytes as their schema decodes them, or else unchanged."""
+    return data if decoded is None else decoded.encode()
+
+
+def _finder(text: str) -> Callable[[bytes | None], bool]:
+    """Look for a text in bytes, whatever the case."""
+    if text.isascii():
+        needle = text.lower().encode()
+        return lambda data: data is not None and needle in data.lower()
+    folded = text.casefold()
+    return lambda data: data is not None and folded in data.decode(errors="replace").casefold()
+
+
+def _comparison(node: Compare) -> Test:
+    (root, path), op = node.field, node.op
+    if op == "!=":
+        same = _comparison(node._replace(op="="))
+        return lambda subject: not same(subject)
+    if root in ("offset", "partition", "size"):
+        assert type(node.literal) is int, "the language asks for a whole number"
+        number, compare = node.literal, _ORDER[op]
+        if root == "size":
+            return lambda subject: compare(len(subject.value or b""), number)
+        return lambda subject: compare(getattr(subject, root), number)
+    if root == "header":
+        fits = _raw_test(node)
+        name = path[0]
+        return lambda subject: any(
+            each == name and fits(subject.headers[at + 1])  # type: ignore[arg-type]  # pairs
+            for at, each in enumerate(subject.headers)
+            if not at % 2
+        )
+    if not path:
+        fits = _raw_test(node)
+        if root == "key":
+            return lambda subject: fits(_meant(subject.decoded_key, subject.key))
+        return lambda subject: fits(_meant(subject.decoded, subject.value))
+    return _json_test(node)
+
+
+def _raw_test(node: Compare) -> Callable[[bytes | None], bool]:
+    """Compare a whole key, value or header."""
+    op, text = node.op, node.text
+    if op == "~":
+        return _finder(text)
+    if node.literal is None and op == "=":
+        return lambda data: data is None
+    if op == "=":
+        wanted = text.encode()
+        return lambda data: data == wanted
+    compare = _ORDER[op]
+
+    def test(data: bytes | None) -> bool:
+        if data is None:
+            return False
+        if isinstance(node.literal, int | float):
+            try:
+                return compare(float(data), node.literal)
+            except ValueError:
+                return False
+        return compare(data, text.encode())
+
+    return test
+
+
+def _json_test(node: Compare) -> Test:
+    """Compare a field of a JSON key or value; of a list, any element."""
+    (root, path), op = node.field, node.op
+    fits = _scalar_test(op, node.literal, node.text)
+
+    def test(subject: Subject) -> bool:
+        found = list(_reach(subject.json(root), path))
+        return any(map(fits, found)) if found else fits(None)
+
+    quick = node.text.encode() if node.text.isascii() and node.text.isalnum() else b""
+    if root != "value" or not quick or op != "=" or type(node.literal) is not str:
+        return test
+
+    def quick_test(subject: Subject) -> bool:
+        value = subject.value
+        # A letter may be written as an escape: then only the parsed text tells.
+        if subject.decoded is None and value is not None and quick not in value:
+            return b"\\" in value and test(subject)
+        return test(subject)
+
+    return quick_test
+
+
+def _reach(thing: Any, path: tuple[str | int, ...]) -> Iterator[Any]:
+    """Everything that a path leads to; a name steps into each element of a list."""
+    found = [thing]
+    for step in path:
+        deeper: list[Any] = []
+        for each in found:
+            if isinstance(step, int):
+                if isinstance(each, list) and step < len(each):
+                    deeper.append(each[step])
+            elif isinstance(each, dict):
+                if step in each:
+                    deeper.append(each[step])
+            elif isinstance(each, list):
+                deeper += [one[step] for one in each if isinstance(one, dict) and step in one]
+        found = deeper[:_REACHED_MAX]
+    for each in found:
+        if isinstance(each, list):
+            yield from each[:_REACHED_MAX]
+        else:
+            yield each
+
+
+def _scalar_test(op: str, literal: Scalar, text: str) -> Callable[[Any], bool]:
+    if op == "~":
+        folded = text.casefold()
+        return lambda found: folded in _written(found).casefold()
+    if op == "=":
+        if literal is None:
+            return lambda found: found is None
+        return lambda found: (
+            found is not None
+            and ((type(found) is type(literal) and found == literal) or _written(found) == text)
+        )
+    compare = _ORDER[op]
+
+    kinds = (int, float) if isinstance(literal, int | float) else (str,)
+
+    def ordered(found: Any) -> bool:
+        return type(found) in kinds and compare(found, literal if kinds != (str,) else text)
+
+    return ordered
+
+
+def _written(found: Any) -> str:
+    return found if isinstance(found, str) else json.dumps(found, ensure_ascii=False)
+
+
+_ORDER: dict[str, Callable[[Any, Any], bool]] = {
+    "=": lambda one, other: one == other,
+    "<": lambda one, other: one < other,
+    "<=": lambda one, other: one <= other,
+    ">": lambda one, other: one > other,
+    ">=": lambda one, other: one >= other,
+}

@@ -1,0 +1,61 @@
+"""The position at which a list of records continues, as a short text for links. Pure.
+
+    FOUND_MS.BYTES.TOOK_MS.PARTITION-OFFSET.PARTITION-OFFSET ...
+
+All numbers have base 36. A partition that is named continues below its offset. All others begin
+with records that are not newer than ``found_ms``: newer ones have come since the list began.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+_DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
+_LENGTH_MAX = 30_000
+
+
+class Positions(NamedTuple):
+    """The positions at which a list of records continues.
+
+    Attributes:
+        found_ms: The time of the last record that was listed; None at the beginning.
+        searched_bytes: Read for the pages before.
+        took_ms: How long that took.
+        offsets: Partition → the offset below which it continues.
+    """
+
+    found_ms: int | None = None
+    searched_bytes: int = 0
+    took_ms: int = 0
+    offsets: dict[int, int] = {}  # noqa: RUF012 - nobody changes it
+
+
+def write_positions(positions: Positions) -> str:
+    """Write positions for a link."""
+    found_ms = 0 if positions.found_ms is None else positions.found_ms + 1
+    head = (found_ms, positions.searched_bytes, positions.took_ms)
+    parts = [_written(each) for each in head]
+    parts += [f"{_written(each)}-{_written(at)}" for each, at in positions.offsets.items()]
+    return ".".join(parts)
+
+
+def read_positions(text: str) -> Positions:
+    """Parse the positions in a link; invalid text means the beginning."""
+    try:
+        found_ms, searched, took, *rest = text[:_LENGTH_MAX].split(".")
+        offsets: dict[int, int] = {}
+        for each in rest:
+            partition, at = each.split("-")
+            offsets[int(partition, 36)] = int(at, 36)
+        return Positions(int(found_ms, 36) - 1 if found_ms != "0" else None,
+                         int(searched, 36), int(took, 36), offsets)  # fmt: skip
+    except ValueError:
+        return Positions()
+
+
+def _written(number: int) -> str:
+    digits = ""
+    while number:
+        number, digit = divmod(number, 36)
+        digits = _DIGITS[digit] + digits
+    return digits or "0"

@@ -1,0 +1,319 @@
+"""Reads partitions wherever they are: here, or from their leader, in the name of one caller.
+
+The caller's rights are judged here in any case: grants are the same on every broker.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, NamedTuple, Self, TypeAlias, TypeVar
+
+from streambus_broker.errors import RefusedError
+from streambus_broker.network.peers import PeerConnection, PeerError, connect
+from streambus_protocol import (
+    EARLIEST,
+    LATEST,
+    DescribeReplicasRequest,
+    DescribeReplicasResponse,
+    ErrorCode,
+    FetchedPartition,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    ListOffsetsRequest,
+    ListOffsetsResponse,
+    OffsetQuery,
+    TopicPartition,
+    iterate_batches,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from types import TracebackType
+
+    from streambus_broker.controller.records import TopicRecord
+    from streambus_broker.http.view import BrokerView
+    from streambus_broker.http.visitor import Visitor
+    from streambus_broker.log.partition import PartitionLog
+    from streambus_protocol import Columns
+
+_TIMEOUT_S = 3.0
+_AGAIN_S = 10.0
+_LAST_BATCH_BYTES = 8 * 1024
+_LOOKS_AT_ONCE = 200
+"""Partitions after which others run: a topic may have thousands, and many pages may follow it."""
+_LAST_BATCHES = 200
+_Answer = TypeVar("_Answer", bound=tuple[object, ...])
+
+Meanings: TypeAlias = tuple[list[str | None], list[str | None]]
+"""Values and keys as JSON text; None if an item names no schema or cannot be decoded."""
+
+
+class Extent(NamedTuple):
+    """The readable range of a partition.
+
+    Attributes:
+        partition: Its number.
+        leader: Its leader; -1 for none.
+        start: The first offset.
+        stop: Behind the last offset; ``start`` where nothing is there, or nothing is known.
+        size_bytes: Bytes of batches; None where that is not known.
+        newest_ms: The largest timestamp; None where that is not known.
+        problem: Why nothing is known; else empty.
+    """
+
+    partition: int
+    leader: int
+    start: int = 0
+    stop: int = 0
+    size_bytes: int | None = None
+    newest_ms: int | None = None
+    problem: str = ""
+
+
+class Reader:
+    """Reads records for pages; an async context manager that closes its connections at the end.
+
+    Args:
+        broker: This broker.
+        visitor: The visitor on whose behalf it reads.
+    """
+
+    def __init__(self, broker: BrokerView, visitor: Visitor) -> None:
+        self._node = broker.node
+        self._schemas = broker.schemas
+        self._visitor = visitor
+        self._links: dict[int, asyncio.Task[PeerConnection]] = {}
+        self._again_s: dict[int, float] = {}  # when to try again where it has failed
+        self._admitted: set[str] = set()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        for task in self._links.values():
+            task.cancel()
+        for link in await asyncio.gather(*self._links.values(), return_exceptions=True):
+            if isinstance(link, PeerConnection):
+                link.close()
+
+    # --- other brokers ---------------------------------------------------------------------------
+
+    async def ask(
+        self, broker_id: int, request: tuple[object, ...], answer: type[_Answer]
+    ) -> _Answer:
+        """Ask another broker, in this broker's name: the caller's rights are the caller's affair.
+
+        Raises:
+            PeerError: It cannot be reached, or has refused.
+        """
+        link = await asyncio.shield(self._link(broker_id))
+        return await link.request(request, answer, _TIMEOUT_S)
+
+    def _link(self, broker_id: int) -> asyncio.Task[PeerConnection]:
+        """The connection to a broker; a page that follows a topic outlives many."""
+        known, now_s = self._links.get(broker_id), self._node.loop.time()
+        if known is not None and known.done():
+            has_failed = known.cancelled() or known.exception() is not None
+            if now_s >= self._again_s[broker_id] if has_failed else known.result().closed.is_set():
+                known = None
+        if known is None:
+            known = self._links[broker_id] = asyncio.create_task(self._connect(broker_id))
+            self._again_s[broker_id] = now_s + _AGAIN_S
+        return known
+
+    async def _connect(self, broker_id: int) -> PeerConnection:
+        node = self._node
+        record = node.state.brokers.get(broker_id)
+        if record is None or record.fenced:
+            raise PeerError(f"broker {broker_id} is away")
+        return await connect(
+            record.host,
+            record.port,
+            cluster_id=node.state.cluster.cluster_id,
+            expect=broker_id,
+            timeout_s=_TIMEOUT_S,
+            credentials=node.server.credentials,
+        )
+
+    # --- partitions ------------------------------------------------------------------------------
+
+    def _log_here(self, topic: str, partition: int) -> PartitionLog | None:
+        """The partition's log, if this broker may serve it to readers."""
+        node = self._node
+        log = node.logs.get((topic, partition))
+        replica = None if log is None else node.replicas.get(log.partition_id)
+        if replica is None:
+            return None
+        leads = replica.leading is not None and not node.lapsed()
+        return log if leads or node.follows_in_step(replica) else None
+
+    async def extents(self, topic: TopicRecord, only: Iterable[int] | None = None) -> list[Extent]:
+        """Return the readable range of all or some partitions of a topic.
+
+        Raises:
+            RefusedError: The caller may not see the topic.
+        """
+        self._visitor.admit(ListOffsetsRequest((OffsetQuery(topic.name, 0, LATEST),)))
+        numbers = range(len(topic.partitions)) if only is None else sorted(set(only))
+        found: dict[int, Extent] = {}
+        elsewhere: dict[int, list[int]] = {}
+        for count, number in enumerate(numbers, 1):
+            if count % _LOOKS_AT_ONCE == 0:
+                await asyncio.sleep(0)
+            if not 0 <= number < len(topic.partitions):
+                continue
+            leader = topic.partitions[number].leader
+            log = self._log_here(topic.name, number)
+            if log is not None:
+                newest_ms = log.max_timestamp_ms
+                found[number] = Extent(
+                    number,
+                    leader,
+                    log.log_start_offset,
+                    log.stable_offset,
+                    log.size_bytes,
+                    newest_ms,
+                )
+            elif leader < 0:
+                found[number] = Extent(number, leader, problem="it has no leader")
+            else:
+                elsewhere.setdefault(leader, []).append(number)
+        asked = [self._extents_at(topic.name, *each) for each in elsewhere.items()]
+        for several in await asyncio.gather(*asked):
+            found |= {each.partition: each for each in several}
+        return [found[number] for number in sorted(found)]
+
+    async def _extents_at(self, topic: str, leader: int, numbers: list[int]) -> list[Extent]:
+        """Ask a leader."""
+        queries = [OffsetQuery(topic, each, EARLIEST) for each in numbers]
+        queries += [OffsetQuery(topic, each, LATEST) for each in numbers]
+        chosen = DescribeReplicasRequest(tuple(TopicPartition(topic, each) for each in numbers))
+        try:
+            ends = await self.ask(
+                leader, ListOffsetsRequest(tuple(queries), True), ListOffsetsResponse
+            )
+            copies = await self.ask(leader, chosen, DescribeReplicasResponse)
+        except PeerError as error:
+            return [Extent(each, leader, problem=str(error)) for each in numbers]
+        sizes = {
+            each.partition: max((one.total_bytes for one in each.replicas), default=None)
+            for each in copies.partitions
+        }
+        found = []
+        for at, number in enumerate(numbers):
+            first, last = ends.partitions[at], ends.partitions[at + len(numbers)]
+            if first.error or last.error:
+                problem = first.detail or last.detail or "its leader does not serve it"
+                found.append(Extent(number, leader, problem=problem))
+            else:
+                size_bytes = sizes.get(number)
+                found.append(Extent(number, leader, first.offset, last.offset, size_bytes))
+        return found
+
+    async def offsets_at(
+        self, topic: TopicRecord, extents: Sequence[Extent], at_ms: int
+    ) -> dict[int, int]:
+        """Find the first offset of each partition whose record is not older than a time.
+
+        The partition's end stands for none. A leader that does not answer is left out.
+
+        Raises:
+            RefusedError: The caller may not see the topic.
+        """
+        elsewhere: dict[int, list[Extent]] = {}
+        for each in extents:
+            here = self._log_here(topic.name, each.partition)
+            mine = here is not None and here.leads
+            elsewhere.setdefault(-1 if mine else each.leader, []).append(each)
+        found: dict[int, int] = {}
+        for leader, several in elsewhere.items():
+            queries = tuple(OffsetQuery(topic.name, each.partition, at_ms) for each in several)
+            request = ListOffsetsRequest(queries, True)
+            try:
+                if leader < 0:
+                    answer = await self._visitor.ask(request, ListOffsetsResponse)
+                else:
+                    answer = await self.ask(leader, request, ListOffsetsResponse)
+            except PeerError:
+                continue
+            for each, one in zip(several, answer.partitions, strict=True):
+                if not one.error:
+                    found[each.partition] = each.stop if one.offset < 0 else one.offset
+        return found
+
+    async def meanings(self, columns: Columns) -> Meanings:
+        """Decode a batch's values and keys with their schemas, as JSON text."""
+        keys = columns.keys or [None] * len(columns.values)
+        found = await self._schemas.decode([*columns.values, *keys])
+        texts = [None if each is None else each.text or None for each in found]
+        return texts[: len(keys)], texts[len(keys) :]
+
+    async def dated(self, topic: str, extents: Sequence[Extent]) -> list[Extent]:
+        """Add the newest timestamps of partitions elsewhere, as far as they are quickly found.
+
+        Readers then need not look into each of a thousand partitions for the newest record.
+
+        Raises:
+            RefusedError: The caller may not read the topic.
+        """
+        several: dict[int, list[Extent]] = {}
+        for each in extents:
+            if each.newest_ms is None and each.stop > each.start:
+                several.setdefault(each.leader, []).append(each)
+        found: dict[int, int] = {}
+
+        async def look(leader: int, chosen: Sequence[Extent]) -> None:
+            for at in range(0, len(chosen), _LAST_BATCHES):
+                part = chosen[at : at + _LAST_BATCHES]
+                size_bytes = _LAST_BATCH_BYTES
+                wanted = tuple(
+                    FetchPartition(topic, each.partition, each.stop - 1, -1, size_bytes)
+                    for each in part
+                )
+                request = FetchRequest(0, 0, size_bytes * len(part), wanted, committed=True)
+                self._visitor.admit(request)
+                try:
+                    answer = await self.ask(leader, request, FetchResponse)
+                except PeerError:
+                    return  # a read of these partitions reports the error
+                for each, one in zip(part, answer.partitions, strict=True):
+                    for header, _ in iterate_batches(one.batches):
+                        found[each.partition] = header.max_timestamp_ms
+
+        await asyncio.gather(*(look(*each) for each in several.items()))
+        return [
+            each._replace(newest_ms=found.get(each.partition, each.newest_ms)) for each in extents
+        ]
+
+    async def fetch(
+        self, topic: str, extent: Extent, offset: int, bytes_max: int
+    ) -> FetchedPartition:
+        """Read committed batches from an offset on: at least one, if there is one.
+
+        Raises:
+            RefusedError: The caller may not read the topic, or the partition cannot be read now.
+        """
+        wanted = (FetchPartition(topic, extent.partition, offset, -1, bytes_max),)
+        rack = self._node.config.rack  # a follower only serves fetches that name a rack
+        request = FetchRequest(0, 0, bytes_max, wanted, rack, committed=True)
+        if self._log_here(topic, extent.partition) is not None:
+            answer = await self._visitor.ask(request, FetchResponse)
+        else:
+            if topic not in self._admitted:
+                self._visitor.admit(request)
+                self._admitted.add(topic)
+            try:
+                plain = request._replace(rack=None)
+                answer = await self.ask(extent.leader, plain, FetchResponse)
+            except PeerError as error:
+                raise RefusedError(ErrorCode.NOT_LEADER, str(error)) from error
+        [found] = answer.partitions
+        if found.error:
+            raise RefusedError(ErrorCode(found.error), found.detail or "it cannot be read")
+        return found

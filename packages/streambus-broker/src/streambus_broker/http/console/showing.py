@@ -1,0 +1,207 @@
+"""How bytes of a record look on a page: JSON that folds, text, or hexadecimal. Pure.
+
+Everything that a record holds comes from strangers. It reaches a page as text alone: markup is made
+here by `markupsafe`, which escapes whatever is put into it.
+"""
+
+from __future__ import annotations
+
+import codecs
+import json
+import re
+from enum import StrEnum
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from markupsafe import Markup, escape
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+PREVIEW_CHARACTERS = 300
+TEXT_BYTES_MAX = 64 * 1024
+HEX_BYTES_MAX = 4 * 1024
+JSON_BYTES_MAX = 512 * 1024
+"""Larger values are shown as text: parsing them would keep the broker from its clients."""
+_NODES_MAX = 2000
+_DEPTH_MAX = 60
+_OPEN_DEPTH, _OPEN_ITEMS = 3, 30
+_LINE_BYTES = 16
+_UNPRINTABLE = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
+_SPACE = re.compile(r"\s+")
+_HIDDEN = re.compile("[\u200e\u200f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
+"""Bidirectional control characters, and lone surrogates, which JSON allows but a page cannot
+hold."""
+_SHOWN_CONTROL = str.maketrans(
+    {code: chr(0x2400 + code) for code in range(32) if code not in (9, 10)}
+)
+
+
+class Form(StrEnum):
+    """A way to look at bytes."""
+
+    JSON = "json"
+    TEXT = "text"
+    HEX = "hex"
+
+
+class Preview(NamedTuple):
+    """A key or value in one line of a list.
+
+    Attributes:
+        text: The text to show; never longer than `PREVIEW_CHARACTERS`.
+        kind: ``text``, ``hex`` or ``null``, for its looks.
+        cut: Whether there is more.
+    """
+
+    text: str
+    kind: str
+    cut: bool
+
+
+def as_text(data: bytes, bytes_max: int = TEXT_BYTES_MAX) -> str | None:
+    """Read the beginning of what may be UTF-8; None where it is binary."""
+    head = data[:bytes_max]
+    try:
+        text = codecs.getincrementaldecoder("utf-8")().decode(head, final=len(data) <= len(head))
+    except UnicodeDecodeError:
+        return None
+    return None if "\0" in text or len(_UNPRINTABLE.findall(text[:1000])) > 3 else text
+
+
+def preview(data: bytes | None, text: str | None = None) -> Preview:
+    """Show bytes in one line, or what a schema makes of them."""
+    if data is None:
+        return Preview("null", "null", cut=False)
+    if text is None:
+        text = as_text(data, PREVIEW_CHARACTERS * 4)
+    if text is None:
+        return Preview(data[:24].hex(" "), "hex", cut=len(data) > 24)
+    line = plain(_SPACE.sub(" ", text))
+    cut = len(line) > PREVIEW_CHARACTERS or len(data) > PREVIEW_CHARACTERS * 4
+    return Preview(line[:PREVIEW_CHARACTERS], "text", cut)
+
+
+def plain(text: str) -> str:
+    """Make control characters visible, so that no record can reverse or hide adjacent text."""
+    return _HIDDEN.sub("\ufffd", text.translate(_SHOWN_CONTROL))
+
+
+class Shown(NamedTuple):
+    """A key, value or header at length.
+
+    Attributes:
+        form: How it is shown.
+        markup: The page's part.
+        forms: The forms that make sense for it.
+        shown_bytes: How much of it is there; None for all.
+    """
+
+    form: Form
+    markup: Markup
+    forms: tuple[Form, ...]
+    shown_bytes: int | None = None
+
+
+def show(data: bytes, wanted: Form | None = None, text: str | None = None) -> Shown:
+    """Show bytes at length.
+
+    Args:
+        data: The bytes.
+        wanted: The form; None for the most informative one.
+        text: The bytes as their schema decodes them, in JSON.
+    """
+    read = as_text(data) if text is None else text
+    tree = None
+    if len(data) <= JSON_BYTES_MAX and read is not None and wanted in (None, Form.JSON):
+        tree = fold(text if text is not None else data)
+    may_be_json = tree is not None or (
+        read is not None and read.lstrip()[:1] in ("{", "[") and len(data) <= JSON_BYTES_MAX
+    )
+    forms = (Form.JSON,) * may_be_json + (Form.TEXT,) * (read is not None) + (Form.HEX,)
+    if tree is not None:
+        return Shown(Form.JSON, tree, forms)
+    if read is not None and wanted is not Form.HEX:
+        whole = len(data if text is None else text) <= TEXT_BYTES_MAX
+        markup = Markup('<pre class="text">{}</pre>').format(plain(read[:TEXT_BYTES_MAX]))
+        return Shown(Form.TEXT, markup, forms, None if whole else TEXT_BYTES_MAX)
+    dump = "\n".join(_hex_lines(data[:HEX_BYTES_MAX]))
+    whole = len(data) <= HEX_BYTES_MAX
+    markup = Markup('<pre class="hex">{}</pre>').format(dump)
+    return Shown(Form.HEX, markup, forms, None if whole else HEX_BYTES_MAX)
+
+
+def _hex_lines(data: bytes) -> Iterator[str]:
+    for at in range(0, len(data), _LINE_BYTES):
+        part = data[at : at + _LINE_BYTES]
+        letters = "".join(chr(each) if 32 <= each < 127 else "·" for each in part)
+        yield f"{at:06x}  {part[:8].hex(' '):23}  {part[8:].hex(' '):23}  {letters}"
+
+
+# --- JSON that folds -----------------------------------------------------------------------------
+
+
+class _Number(str):
+    """A number as it was written: ``1.10`` stays ``1.10``, and no digit of an id is lost."""
+
+    __slots__ = ()
+
+
+def fold(data: str | bytes) -> Markup | None:
+    """Make a tree of ``<details>`` out of an object or a list; None where it is neither.
+
+    Cost: at most `_NODES_MAX` entries are shown.
+    """
+    try:
+        thing = json.loads(data, parse_float=_Number, parse_int=_Number, parse_constant=_Number)
+    except (ValueError, RecursionError):
+        return None
+    if not isinstance(thing, dict | list):
+        return None
+    parts: list[Markup | str] = []
+    _Folding(parts).add(thing, 0)
+    return Markup('<div class="json">{}</div>').format(Markup("").join(parts))
+
+
+class _Folding:
+    """Writes a tree, as long as there is room."""
+
+    def __init__(self, parts: list[Markup | str]) -> None:
+        self._parts = parts
+        self._left = _NODES_MAX
+
+    def add(self, thing: Any, depth: int) -> None:
+        parts = self._parts
+        if not isinstance(thing, dict | list) or not thing:
+            parts.append(_leaf(thing))
+            return
+        if depth >= _DEPTH_MAX:
+            parts.append(Markup("<i>…</i>"))
+            return
+        is_open = (depth < _OPEN_DEPTH and len(thing) <= _OPEN_ITEMS) or depth == 0
+        marks = "{}" if isinstance(thing, dict) else "[]"
+        parts.append(
+            Markup("<details{}><summary>{} <small>{}</small></summary><ul>").format(
+                Markup(" open") if is_open else "", marks, len(thing)
+            )
+        )
+        pairs = thing.items() if isinstance(thing, dict) else enumerate(thing)
+        for count, (name, inner) in enumerate(pairs):
+            if self._left <= 0:
+                parts.append(Markup("<li><i>{} more</i></li>").format(len(thing) - count))
+                break
+            self._left -= 1
+            parts.append(Markup("<li><b>{}</b> ").format(plain(str(name))))
+            self.add(inner, depth + 1)
+            parts.append(Markup("</li>"))
+        parts.append(Markup("</ul></details>"))
+
+
+def _leaf(thing: Any) -> Markup:
+    if isinstance(thing, _Number):
+        return Markup('<span class="n">{}</span>').format(str(thing))
+    if isinstance(thing, str):
+        return Markup('<span class="s">{}</span>').format(plain(thing))
+    if thing is None or isinstance(thing, bool):
+        word = {None: "null", True: "true", False: "false"}[thing]
+        return Markup('<span class="w">{}</span>').format(word)
+    return escape("{}" if isinstance(thing, dict) else "[]")

@@ -1,0 +1,198 @@
+// What the pages do beyond links and forms: keys, new records as they come, curves, copying.
+// Without this file everything can still be read. htmx refreshes parts by itself.
+"use strict";
+
+(() => {
+  const find = (selector) => document.querySelector(selector);
+  const RECORDS_MAX = 500;
+
+  for (const hidden of document.querySelectorAll("[data-copy], [data-live], .keys, .curves")) {
+    hidden.hidden = hidden.matches("[data-copy]") && !navigator.clipboard; // that needs HTTPS
+  }
+
+  // --- parts that refresh themselves -----------------------------------------------------------
+
+  document.addEventListener("htmx:before:request", (event) => {
+    const source = event.detail.ctx.sourceElement;
+    const refreshes = source.getAttribute("hx-trigger")?.startsWith("every");
+    // Do not refresh a hidden page, or a page with selected text.
+    if (refreshes && (document.hidden || !getSelection().isCollapsed)) event.preventDefault();
+  });
+
+  // --- one record beside the list --------------------------------------------------------------
+
+  const chosen = () => new URLSearchParams(location.search).get("at");
+
+  function markChosen() {
+    const at = chosen();
+    for (const line of document.querySelectorAll("#records tr")) {
+      if (line.dataset.at === at) line.setAttribute("aria-selected", "true");
+      else line.removeAttribute("aria-selected");
+    }
+    const record = find("#record");
+    find("#topic")?.classList.toggle("opened", Boolean(record && !record.hidden));
+  }
+  document.addEventListener("htmx:after:swap", markChosen);
+  document.addEventListener("htmx:after:history:push", markChosen);
+
+  // --- keys ------------------------------------------------------------------------------------
+
+  function move(by) {
+    const lines = [...document.querySelectorAll("table.lines a.open")];
+    const at = lines.indexOf(document.activeElement);
+    const here = at < 0 ? lines.findIndex((line) => line.closest("tr[aria-selected]")) : at;
+    const next = lines[here < 0 ? 0 : Math.min(lines.length - 1, Math.max(0, here + by))];
+    next?.focus();
+    next?.closest("tr").scrollIntoView({ block: "nearest" });
+  }
+
+  const KEYS = {
+    "/": () => find("#search")?.select() ?? find("#search")?.focus(),
+    j: () => move(1),
+    ArrowDown: () => move(1),
+    k: () => move(-1),
+    ArrowUp: () => move(-1),
+    l: () => find("#live")?.click(),
+    o: () => find(".cluster").click(),
+    "?": () => find("#keys").showModal(),
+    Escape: () => find("#record:not([hidden]) .close")?.click(),
+  };
+
+  document.addEventListener("keydown", (event) => {
+    if (event.ctrlKey || event.metaKey || event.altKey || find("dialog[open]")) return;
+    if (event.target.matches("input, textarea, select")) {
+      if (event.key === "Escape") event.target.blur();
+      return;
+    }
+    const act = KEYS[event.key];
+    if (!act) return;
+    event.preventDefault();
+    act();
+  });
+
+  // --- new records -----------------------------------------------------------------------------
+
+  const live = find("#live");
+  let stream = null;
+
+  function follow() {
+    stream = new EventSource(live.dataset.live);
+    stream.onmessage = (event) => {
+      const lines = find("#records");
+      const parsed = document.createElement("template");
+      parsed.innerHTML = JSON.parse(event.data);
+      for (const line of parsed.content.querySelectorAll("tr")) line.classList.add("new");
+      const added = parsed.content.firstElementChild;
+      lines.prepend(parsed.content);
+      htmx.process(lines);
+      while (lines.rows.length > RECORDS_MAX) lines.lastElementChild.remove();
+      added?.parentElement.closest("section").querySelector(".empty")?.remove();
+    };
+    stream.addEventListener("refused", () => live.click());
+  }
+
+  function leave() {
+    stream?.close();
+    stream = null;
+  }
+
+  live?.addEventListener("click", () => {
+    const follows = live.getAttribute("aria-pressed") !== "true";
+    live.setAttribute("aria-pressed", String(follows));
+    if (follows) follow();
+    else leave();
+  });
+  document.addEventListener("visibilitychange", () => {
+    if (live?.getAttribute("aria-pressed") !== "true") return;
+    if (document.hidden) leave();
+    else if (!stream) follow();
+  });
+
+  // --- curves ----------------------------------------------------------------------------------
+
+  const UNITS = {
+    bytes: (value) => {
+      const names = ["B/s", "KB/s", "MB/s", "GB/s"];
+      let unit = 0;
+      while (value >= 999.5 && unit < names.length - 1) {
+        value /= 1000;
+        unit += 1;
+      }
+      return `${value.toFixed(unit && value < 99.95 ? 1 : 0)} ${names[unit]}`;
+    },
+    ms: (value) => value === 0 ? "–" : `${value < 10 ? value.toFixed(1) : Math.round(value)} ms`,
+    records: (value) => Math.round(value).toLocaleString("en").replaceAll(",", "\u202f"),
+  };
+  const curves = find(".curves");
+  const drawn = [];
+
+  function draw(box, times, values) {
+    const caption = box.parentElement.querySelector("b");
+    const write = UNITS[box.dataset.unit];
+    const tell = (at) => {
+      caption.textContent = write(values[at ?? values.length - 1] ?? 0);
+    };
+    const color = getComputedStyle(find(".skip")).color; // the accent colour, as the scheme has it
+    const plot = new uPlot(
+      {
+        width: box.clientWidth,
+        height: 64,
+        legend: { show: false },
+        cursor: { y: false, drag: { x: false, y: false }, points: { show: false } },
+        axes: [{ show: false }, { show: false }],
+        scales: {
+          x: { range: (_, low, high) => [Math.min(low, high - 60), high] },
+          y: { range: (_, low, high) => [0, Math.max(high, 1e-9) * 1.05] },
+        },
+        padding: [2, 0, 2, 0],
+        series: [{}, { stroke: color, width: 1.5, points: { show: false } }],
+        hooks: { setCursor: [(self) => tell(self.cursor.idx)] },
+      },
+      [times, values],
+      box,
+    );
+    tell();
+    drawn.push(plot);
+  }
+
+  async function refresh() {
+    if (document.hidden) return;
+    const answer = await fetch(curves.dataset.history);
+    if (!answer.ok) return;
+    const columns = await answer.json();
+    if (!columns.length) return;
+    const times = columns[0].map((ms) => ms / 1000);
+    while (drawn.length) drawn.pop().destroy();
+    for (const box of curves.querySelectorAll(".curve")) {
+      draw(box, times, columns[Number(box.dataset.column)]);
+    }
+  }
+
+  if (curves) {
+    const again = () => refresh().catch(() => {}); // the broker is away: the next look will tell
+    again();
+    setInterval(again, 5000);
+    matchMedia("(prefers-color-scheme: dark)").addEventListener("change", again);
+    addEventListener("resize", again);
+  }
+
+  // --- the rest --------------------------------------------------------------------------------
+
+  document.addEventListener("click", async (event) => {
+    const button = event.target.closest("[data-copy]");
+    if (!button) return;
+    await navigator.clipboard.writeText(document.getElementById(button.dataset.copy).textContent);
+    button.textContent = "Copied";
+    setTimeout(() => (button.textContent = "Copy"), 1500);
+  });
+
+  // Only what takes long is worth a sign; the style waits 300 ms before it shows.
+  document.addEventListener("submit", (event) => {
+    document.body.classList.add("waiting");
+    if (event.submitter) setTimeout(() => (event.submitter.disabled = true)); // once is enough
+  });
+  addEventListener("pageshow", () => {
+    document.body.classList.remove("waiting");
+    for (const button of document.querySelectorAll("button:disabled")) button.disabled = false;
+  });
+})();

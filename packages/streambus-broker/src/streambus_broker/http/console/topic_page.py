@@ -1,0 +1,267 @@
+"""The page of a topic: its newest records, a search, one record at length, partitions, groups."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import urlencode
+
+from streambus_broker.errors import RefusedError
+from streambus_broker.http.console.finding import Budget, Found, find
+from streambus_broker.http.console.groups import described, with_progress
+from streambus_broker.http.console.matching import Bounds, Subject, bounds_of
+from streambus_broker.http.console.positions import Positions, read_positions, write_positions
+from streambus_broker.http.console.query import All, QueryError, parse
+from streambus_broker.http.console.showing import Form, preview, show
+from streambus_broker.http.console.wording import shell_word
+from streambus_protocol import ProtocolError, decode_columns, iterate_batches
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from streambus_broker.controller.records import TopicRecord
+    from streambus_broker.http.console.query import Node
+    from streambus_broker.http.console.reading import Extent
+    from streambus_broker.http.console.visit import Context, Visit
+
+PAGE_RECORDS = 50
+_PARTITIONS_SHOWN, _PARTITIONS_MAX = 50, 1000
+_LOOK = (64 * 1024 * 1024, 2.0)
+_SEARCH = (1024 * 1024 * 1024, 4.0)
+"""Bytes and seconds that one page may take; a search continues with the next one."""
+
+
+class Search(NamedTuple):
+    """A search line that was understood, or not.
+
+    Attributes:
+        text: As it was typed.
+        node: The parsed query.
+        error: Why it means nothing; None where it does.
+    """
+
+    text: str
+    node: Node
+    error: QueryError | None
+
+
+def read_search(visit: Visit) -> Search:
+    """Read the search line of a request."""
+    text = visit.text("q").strip()
+    try:
+        return Search(text, parse(text, visit.now_ms), None)
+    except QueryError as error:
+        return Search(text, All(()), error)
+
+
+async def topic_page(visit: Visit) -> Context:
+    """Gather the page's data."""
+    topic = visit.topic()
+    search = read_search(visit)
+    extents = await visit.reader.extents(topic)
+    context: Context = {
+        "title": topic.name,
+        "topic": topic,
+        "search": search,
+        "records": (),
+        "found": None,
+        "older": "",
+        "refusal": "",
+        "extents": extents[: _PARTITIONS_MAX if visit.text("partitions") else _PARTITIONS_SHOWN],
+        "partition_count": len(extents),
+        "living": visit.broker.node.state.living,
+        "size_bytes": _sum([each.size_bytes for each in extents]),
+        "record_count": sum(each.stop - each.start for each in extents),
+        "groups": [],
+        "record": None,
+        "command": command_of(topic.name, bounds_of(search.node)),
+        "here": "topic?" + urlencode({"name": topic.name, "q": search.text}),
+    }
+    part = visit.text("only")
+    try:
+        if search.error is None and not part:
+            found = await search_topic(visit, topic, extents, search.node)
+            context["found"] = found
+            context["records"] = await rows(visit, topic.name, search.text, found.records)
+            context["older"] = "" if found.rest is None else write_positions(found.rest)
+        if visit.text("at") and part != "readers":
+            context["record"] = await record_of(visit, topic, extents)
+    except RefusedError as error:
+        context["refusal"] = str(error)
+    if part != "record":
+        known, _ = await described(visit)
+        context["groups"] = await with_progress(visit, known, topic.name)
+    return context
+
+
+def _sum(sizes: Sequence[int | None]) -> int | None:
+    known = [each for each in sizes if each is not None]
+    return sum(known) if len(known) == len(sizes) else None
+
+
+async def search_topic(
+    visit: Visit, topic: TopicRecord, extents: Sequence[Extent], node: Node
+) -> Found:
+    """Find one page of records.
+
+    Raises:
+        RefusedError: The caller may not read the topic.
+    """
+    start = read_positions(visit.text("from")) if visit.text("from") else Positions()
+    is_look = node == All(())
+    bounds = await bounds_in(visit, topic, extents, bounds_of(node))
+    chosen = [each for each in extents if each.partition in bounds or each.problem]
+    async with nullcontext() if is_look else visit.searching:
+        return await find(
+            visit.reader,
+            topic.name,
+            await visit.reader.dated(topic.name, chosen),
+            node,
+            count=PAGE_RECORDS,
+            budget=Budget(*(_LOOK if is_look else _SEARCH)),
+            start=start,
+            bounds=bounds,
+        )
+
+
+async def bounds_in(
+    visit: Visit, topic: TopicRecord, extents: Sequence[Extent], bounds: Bounds
+) -> Mapping[int, tuple[int, int]]:
+    """Turn a search's bounds into offsets per partition; omit excluded partitions."""
+    chosen = [
+        each for each in extents
+        if (bounds.partitions is None or each.partition in bounds.partitions) and not each.problem
+    ]  # fmt: skip
+    since: Mapping[int, int] = {}
+    until: Mapping[int, int] = {}
+    if bounds.since_ms is not None:
+        since = await visit.reader.offsets_at(topic, chosen, bounds.since_ms)
+    if bounds.until_ms is not None:
+        until = await visit.reader.offsets_at(topic, chosen, bounds.until_ms)
+    return {
+        each.partition: (
+            max(each.start, bounds.offset_min, since.get(each.partition, 0)),
+            min(
+                each.stop,
+                until.get(each.partition, each.stop),
+                each.stop if bounds.offset_stop is None else bounds.offset_stop,
+            ),
+        )
+        for each in chosen
+    }
+
+
+async def rows(
+    visit: Visit, topic: str, search: str, subjects: Sequence[Subject]
+) -> list[dict[str, Any]]:
+    """Build the rows of the list, decoding all their records in one go."""
+    payloads = [each.value for each in subjects] + [each.key for each in subjects]
+    known = await visit.broker.schemas.decode(payloads)
+    for at, each in enumerate(subjects):
+        value, key = known[at], known[at + len(subjects)]
+        each.decoded = value.text or None if value else None
+        each.decoded_key = key.text or None if key else None
+    return [_row(each, topic, search) for each in subjects]
+
+
+def _row(subject: Subject, topic: str, search: str) -> dict[str, Any]:
+    at = f"{subject.partition}-{subject.offset}"
+    return {
+        "at": at,
+        "partition": subject.partition,
+        "offset": subject.offset,
+        "timestamp_ms": subject.timestamp_ms,
+        "key": preview(subject.key, subject.decoded_key),
+        "value": preview(subject.value, subject.decoded),
+        "link": urlencode({"name": topic, "q": search, "at": at}),
+    }
+
+
+def command_of(topic: str, bounds: Bounds) -> str:
+    """The command that shows the same on a terminal, as far as it can."""
+    words = ["streambus consume", shell_word(topic)]
+    if bounds.partitions is not None:
+        words += [f"-p {each}" for each in sorted(bounds.partitions)[:5]]
+    if bounds.since_ms is not None:
+        words.append(f"-o @{bounds.since_ms}")
+    elif bounds.offset_min:
+        words.append(f"-o {bounds.offset_min}")
+    else:
+        words.append(f"--tail {PAGE_RECORDS}")
+    return " ".join((*words, "-e"))
+
+
+# --- one record ----------------------------------------------------------------------------------
+
+
+async def record_of(visit: Visit, topic: TopicRecord, extents: Sequence[Extent]) -> Context:
+    """Read the record that the address names, and show it at length.
+
+    Raises:
+        RefusedError: The caller may not read the topic.
+    """
+    at = visit.text("at")
+    partition, _, offset = at.partition("-")
+    if not (partition.isdecimal() and offset.isdecimal()):
+        return {"at": at, "problem": f"{at!r:.60} is no place: write PARTITION-OFFSET."}
+    extent = next((each for each in extents if each.partition == int(partition)), None)
+    if extent is None:
+        return {"at": at, "problem": f"The topic has no partition {partition:.20}."}
+    if extent.problem or not extent.start <= int(offset) < extent.stop:
+        gone = f"This partition has the offsets {extent.start} to {extent.stop - 1}."
+        return {"at": at, "problem": extent.problem or gone}
+    subject = await read_one(visit, topic.name, extent, int(offset))
+    if subject is None:
+        problem = "This record is not there any more: compaction has removed it, or it was aborted."
+        return {"at": at, "problem": problem}
+    key, value = await visit.broker.schemas.decode([subject.key, subject.value])
+    wanted = visit.text("as")
+    form = Form(wanted) if wanted in set(Form) else None
+    link = {"name": topic.name, "q": visit.text("q")}
+    neighbours = [
+        urlencode(link | {"at": f"{partition}-{each}"})
+        if extent.start <= each < extent.stop
+        else ""
+        for each in (int(offset) - 1, int(offset) + 1)
+    ]
+    headers = subject.headers
+    return {
+        "at": at,
+        "problem": "",
+        "subject": subject,
+        "key": None if subject.key is None else show(subject.key, None, (key and key.text) or None),
+        "value": None
+        if subject.value is None
+        else show(subject.value, form, (value and value.text) or None),
+        "schema": value,
+        "headers": [
+            (str(name), None if value is None else show(bytes(value), Form.TEXT))  # type: ignore[arg-type]  # pairs
+            for name, value in zip(headers[::2], headers[1::2], strict=True)
+        ],
+        "link": urlencode(link | {"at": at}),
+        "file": urlencode({"name": topic.name, "at": at}),
+        "before": neighbours[0],
+        "after": neighbours[1],
+        "command": f"streambus consume {shell_word(topic.name)} -p {partition} -o {offset} -n 1 -e",
+    }
+
+
+async def read_one(visit: Visit, topic: str, extent: Extent, offset: int) -> Subject | None:
+    """Read one record; None where nothing is at its offset.
+
+    Raises:
+        RefusedError: The caller may not read the topic.
+    """
+    try:
+        fetched = await visit.reader.fetch(topic, extent, offset, 1)
+        for _, batch in iterate_batches(fetched.batches):
+            columns = decode_columns(batch)
+            if offset in columns.offsets:
+                at = columns.offsets.index(offset)
+                headers = () if columns.flat_headers is None else columns.flat_headers[at] or ()
+                key = None if columns.keys is None else columns.keys[at]
+                time_ms = columns.timestamps_ms[at]
+                return Subject(extent.partition, offset, time_ms, key, columns.values[at], headers)
+    except ProtocolError:
+        return None
+    return None

@@ -1,0 +1,58 @@
+"""Figures, sizes, times and names as people read them. Pure."""
+
+from __future__ import annotations
+
+import datetime as dt
+
+_BYTE_UNITS = ("B", "KB", "MB", "GB", "TB", "PB")
+_SPANS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s"))
+
+
+def number(value: float | None) -> str:
+    """Write ``1 234 567`` with thin spaces, which no language takes for a decimal point."""
+    return "–" if value is None else f"{value:,.0f}".replace(",", "\u202f")
+
+
+def size(value: float | None) -> str:
+    """Write bytes with three figures: ``1.2 GB``."""
+    if value is None:
+        return "–"
+    unit = 0
+    while value >= 999.5 and unit < len(_BYTE_UNITS) - 1:
+        value /= 1000
+        unit += 1
+    return f"{value:.{1 if unit and value < 99.95 else 0}f}\u00a0{_BYTE_UNITS[unit]}"
+
+
+def lasting(value_ms: float | None) -> str:
+    """Write a span in its largest unit: ``3 min``."""
+    if value_ms is None:
+        return "–"
+    for unit_ms, name in _SPANS:
+        if value_ms >= unit_ms:
+            return f"{value_ms / unit_ms:.0f}\u00a0{name}"
+    return f"{value_ms:.0f}\u00a0ms"
+
+
+def moment(at_ms: int, now_ms: int | None = None) -> str:
+    """Write a time in UTC, with the day where it is not today's."""
+    try:
+        at = dt.datetime.fromtimestamp(at_ms / 1000, dt.UTC)
+    except (ValueError, OverflowError, OSError):
+        return f"{at_ms} ms"
+    clock = f"{at:%H:%M:%S}.{at.microsecond // 1000:03}"
+    if now_ms is not None and at.date() == dt.datetime.fromtimestamp(now_ms / 1000, dt.UTC).date():
+        return clock
+    return f"{at:%Y-%m-%d} {clock}"
+
+
+def counted(count: int, one: str, many: str = "") -> str:
+    """Write ``1 topic`` or ``3 topics``."""
+    return f"{number(count)} {one if count == 1 else many or one + 's'}"
+
+
+def shell_word(text: str) -> str:
+    """Quote a name for a command line, where it needs that."""
+    import shlex
+
+    return shlex.quote(text)

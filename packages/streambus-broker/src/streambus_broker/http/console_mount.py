@@ -1,0 +1,54 @@
+"""The console's place on the HTTP port. It is loaded on the first request for a page."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+import anyio
+from starlette.responses import JSONResponse, Response
+from starlette.routing import BaseRoute, Mount, Route
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from starlette.requests import Request
+    from starlette.types import ASGIApp, Receive, Scope, Send
+
+    from streambus_broker.http.view import BrokerView
+
+PATH = "/console"
+
+
+class _Later:
+    """Loads the console for the first request, on a thread: the broker serves on meanwhile."""
+
+    def __init__(self, broker: BrokerView) -> None:
+        self._broker = broker
+        self._app: ASGIApp | None = None
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if self._app is None:
+            name = "streambus_broker.http.console.app"
+            module = await anyio.to_thread.run_sync(import_module, name)
+            if self._app is None:  # somebody else may have waited, too
+                self._app = module.make_console(self._broker)
+        await self._app(scope, receive, send)
+
+
+async def _front(request: Request) -> Response:
+    """Redirect browsers to the console; give other clients a sign of life."""
+    if "text/html" in request.headers.get("accept", ""):
+        return Response(status_code=303, headers={"Location": "console/"})
+    return JSONResponse({})
+
+
+async def _folder(request: Request) -> Response:
+    """Lead to the folder, in which every other address is relative."""
+    del request
+    return Response(status_code=303, headers={"Location": "console/"})
+
+
+def console_routes(broker: BrokerView) -> Sequence[BaseRoute]:
+    """Make the routes."""
+    return (Route("/", _front), Route(PATH, _folder), Mount(PATH, app=_Later(broker)))

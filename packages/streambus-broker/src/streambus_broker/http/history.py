@@ -1,0 +1,112 @@
+"""The last ten minutes of a broker, in a few numbers: for curves without a second system.
+
+It is kept from the start, since an operator wants to see the recent past. It costs a look at
+counters that are there anyway, and 40 KB.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_broker.http.lag import lag_of
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streambus_broker.http.view import BrokerView
+    from streambus_broker.jobs import Jobs
+
+STEP_S = 5.0
+_SAMPLES = 120
+_TIMED = ("produce", "fetch", "kafka_produce", "kafka_fetch")
+
+
+class Sample(NamedTuple):
+    """A broker's activity between two samples.
+
+    Attributes:
+        at_ms: When the time ended.
+        in_bytes_per_s: Batches that producers sent.
+        out_bytes_per_s: Batches that consumers got.
+        slow_ms: 99 of 100 requests of producers and consumers were handled faster.
+        lag: Unprocessed records of the groups that this broker coordinates.
+    """
+
+    at_ms: int
+    in_bytes_per_s: float
+    out_bytes_per_s: float
+    slow_ms: float
+    lag: int
+
+
+class _Totals(NamedTuple):
+    at_s: float
+    in_bytes: int
+    out_bytes: int
+    buckets: tuple[int, ...]
+
+
+class History:
+    """Samples of the broker's recent activity.
+
+    Args:
+        broker: The broker that is watched.
+        jobs: Takes a sample every `STEP_S`.
+
+    Attributes:
+        samples: The oldest first.
+    """
+
+    def __init__(self, broker: BrokerView, jobs: Jobs) -> None:
+        self.samples: deque[Sample] = deque(maxlen=_SAMPLES)
+        self._broker = broker
+        self._before = self._totals()
+        jobs.every(STEP_S, "history", self.take)
+
+    def take(self) -> None:
+        """Take a sample."""
+        before, now = self._before, self._totals()
+        took_s = now.at_s - before.at_s
+        if took_s <= 0:
+            return
+        self._before = now
+        counts = [after - former for after, former in zip(now.buckets, before.buckets, strict=True)]
+        self.samples.append(
+            Sample(
+                self._broker.node.clock_ms(),
+                (now.in_bytes - before.in_bytes) / took_s,
+                (now.out_bytes - before.out_bytes) / took_s,
+                percentile_ms(counts, 0.99),
+                self._lag(),
+            )
+        )
+
+    def _lag(self) -> int:
+        ends = self._broker.ends
+        groups = self._broker.coordinators.groups()
+        return sum(lag_of(ends, claim) or 0 for each in groups for claim in each.claims.values())
+
+    def _totals(self) -> _Totals:
+        produce, fetch = self._broker.handlers
+        stats = self._broker.api_stats
+        timed = [stats[name].buckets for name in _TIMED if name in stats]
+        buckets = tuple(map(sum, zip(*timed, strict=True)))
+        at_s = self._broker.node.loop.time()
+        return _Totals(at_s, produce.record_bytes, fetch.record_bytes, buckets)
+
+
+def percentile_ms(counts: Sequence[int], share: float) -> float:
+    """Estimate a percentile of requests that were counted by the bit length of their nanoseconds.
+
+    Returns:
+        The time in ms, 0 where nothing was counted; within its power of two it is interpolated.
+    """
+    wanted = sum(counts) * share
+    for bits, count in enumerate(counts):
+        if count and wanted <= count:
+            high_ns = 1 << bits
+            low_ns = high_ns >> 1
+            return (low_ns + (high_ns - low_ns) * wanted / count) / 1e6
+        wanted -= count
+    return 0.0

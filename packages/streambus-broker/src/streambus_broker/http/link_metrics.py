@@ -1,0 +1,53 @@
+"""Metrics of links: each broker reports the copied partitions that it leads."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from prometheus_client.metrics_core import GaugeMetricFamily, Metric
+
+from streambus_broker.controller.link_records import FOLLOWING, STOPPED
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_broker.http.view import BrokerView
+
+_HELP = {
+    "lag_records": "Offsets of the source that the copies led here lack, at its last answer.",
+    "lag_bytes": "Bytes of the source that the copies led here lack, at its last answer.",
+    "lag_seconds": "Time since all copies led here held everything that the source had.",
+    "failing": "1 while this broker cannot do its part of a link, and tries again.",
+    "stopped_topics": "Topics that a link does not copy until an operator acts.",
+}
+
+
+def link_metrics(broker: BrokerView) -> Iterator[Metric]:
+    """One series for each link."""
+    families = {
+        key: GaugeMetricFamily(f"streambus_link_{key}", text, labels=["link"])
+        for key, text in _HELP.items()
+    }
+    service, state, now_s = broker.links.service, broker.node.state, broker.node.steady_s()
+    for name, running in [] if service is None else list(service.running.items()):
+        states = {
+            topic.name: topic.copy.state
+            for topic in list(state.topics.values())
+            if topic.copy is not None and topic.copy.link == name
+        }
+        led = [one for one in running.led.values() if states.get(one.replica.topic) != STOPPED]
+        lags = [
+            (one.lag, one.high_watermark)
+            for one in led
+            if states.get(one.replica.topic) == FOLLOWING
+        ]
+        values = {
+            "lag_records": sum(max(0, lag.records(end)) for lag, end in lags),
+            "lag_bytes": sum(max(0, lag.behind_bytes) for lag, _ in lags),
+            "lag_seconds": max((lag.time_ms(end, now_s) for lag, end in lags), default=0) / 1000,
+            "failing": bool(running.problem or any(one.problem for one in led)),
+            "stopped_topics": list(states.values()).count(STOPPED) + len(running.conflicts),
+        }
+        for key, value in values.items():
+            families[key].add_metric([name], value)
+    yield from families.values()

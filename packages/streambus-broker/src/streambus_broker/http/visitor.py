@@ -1,0 +1,161 @@
+"""An HTTP caller: native requests through the pipeline, without a data port.
+
+Pages and REST calls make the same requests as clients of the data port. The same rights, quotas and
+audit log apply. So a `Visitor` is a connection that carries nothing, and its requests pass every
+stage of `requests.pipeline`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from streambus_broker.errors import RefusedError
+from streambus_broker.network.calls import Call
+from streambus_broker.network.connection import Connection
+from streambus_protocol import (
+    APIS,
+    ApiKey,
+    ErrorCode,
+    FetchedPartition,
+    FetchResponse,
+    ProducedPartition,
+    ProduceResponse,
+    api_of,
+    encode_message,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from streambus_broker.http.view import BrokerView
+    from streambus_broker.security.principal import Principal
+
+_PAUSE_S_MAX = 1.0
+_Answer = TypeVar("_Answer", bound=tuple[Any, ...])
+
+
+class _Nowhere(asyncio.Transport):
+    """A transport on which nothing travels."""
+
+    def is_closing(self) -> bool:
+        """Whether nobody waits for answers."""
+        return False
+
+
+class _Question(Call):
+    """A request whose answer stays in this process."""
+
+    __slots__ = ("_ready", "_request", "found")
+
+    def __init__(self, visitor: Visitor, request: tuple[Any, ...]) -> None:
+        api = api_of(type(request)).key
+        super().__init__(visitor, api, APIS[api].version_max, 0, b"", _sized)
+        self.found: Any = None
+        self._request = request
+        self._ready: asyncio.Future[None] = visitor.server.loop.create_future()
+
+    @property
+    def size_bytes(self) -> int:
+        """Length that the request would have; asked for where the caller has a quota."""
+        return len(encode_message(self._request, self.version))
+
+    def finish(self, message: Any) -> bytes:
+        """Keep the answer."""
+        if self.api is ApiKey.FETCH:  # these two handlers give plain tuples, for speed
+            message = FetchResponse(0, tuple(FetchedPartition(*each) for each in message))
+        elif self.api is ApiKey.PRODUCE:
+            message = ProduceResponse(0, tuple(ProducedPartition(*each) for each in message))
+        self.found = message
+        return b"" if self.meter is None else super().finish(message)
+
+    def refusal(self, code: int, detail: str) -> bytes:
+        """Keep the refusal."""
+        self.found = RefusedError(ErrorCode(code), detail)
+        return b""
+
+    def deliver(self, frame: bytes) -> None:
+        """Wake who waits."""
+        del frame
+        self.connection.pending -= 1
+        if not self._ready.done():
+            self._ready.set_result(None)
+
+    async def wait(self) -> None:
+        """Wait for an answer that was promised for later."""
+        await self._ready
+
+
+def _sized(message: Any, call: Call) -> bytes:
+    """Encode an answer, for its size alone."""
+    return encode_message(message, call.version)
+
+
+class Visitor(Connection):
+    """Sends an HTTP caller's requests through the pipeline.
+
+    Args:
+        broker: The broker that is asked.
+        caller: The authenticated caller; None if the broker does not authenticate.
+        address: Where from.
+    """
+
+    __slots__ = ("_pipeline",)
+
+    def __init__(self, broker: BrokerView, caller: Principal | None, address: str) -> None:
+        super().__init__(broker.node.server)
+        self._pipeline = broker.pipeline
+        self.transport = _Nowhere()
+        self.principal = caller
+        self.address = address
+        self.ready = True
+
+    def rest(self, rest_ms: int) -> None:
+        """Do nothing: `ask` waits by itself."""
+
+    def hold_requests(self) -> None:
+        """Do nothing: one request of a visitor does not hold up another."""
+
+    def release_requests(self) -> None:
+        """See `hold_requests`."""
+
+    async def ask(self, request: tuple[Any, ...], answer: type[_Answer]) -> _Answer:
+        """Serve a request through the pipeline.
+
+        Args:
+            request: The message, as a client of the data port would send it.
+            answer: The type of its answer.
+
+        Raises:
+            RefusedError: The caller may not do this, or the request was refused as a whole.
+            ProtocolError: The request is malformed.
+        """
+        question = _Question(self, request)
+        if self._pipeline.pass_on(question, request) is None:
+            await question.wait()
+        if question.throttle_ms:
+            await asyncio.sleep(min(question.throttle_ms / 1000, _PAUSE_S_MAX))
+        if isinstance(question.found, RefusedError):
+            raise question.found
+        assert isinstance(question.found, answer)
+        return question.found
+
+    def admit(self, request: tuple[Any, ...]) -> None:
+        """Check the access rules for a request that another broker will serve.
+
+        Raises:
+            RefusedError: The caller may not do this.
+        """
+        self._pipeline.admit(_Question(self, request), request)
+
+    async def delegate(
+        self, request: tuple[Any, ...], ask: Callable[[], Awaitable[_Answer]]
+    ) -> _Answer:
+        """Have another broker serve a request by ``ask``; a change is audited here.
+
+        Raises:
+            RefusedError: The caller may not do this. Or as ``ask``.
+        """
+        self.admit(request)
+        answer: _Answer = await self._pipeline.carry_out(_Question(self, request), request, ask)
+        return answer

@@ -1,0 +1,43 @@
+"""Keeps a producer's second batch from overtaking its refused first batch. Pure.
+
+A partition accepts any sequence number from a Kafka producer that it does not know, because it may
+have forgotten the producer. But these producers have five batches in flight. If the first is
+refused for a moment, during an election for instance, the second must wait for its retry.
+
+Source: KAFKA-14359 (first batch overtaken), KIP-890 (each transaction starts at sequence 0).
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+_REMEMBERED_MAX = 10_000
+
+
+class Stream(NamedTuple):
+    """The batches of one producer epoch for one partition."""
+
+    topic: str
+    partition: int
+    producer_id: int
+    epoch: int
+
+
+class FirstBatches:
+    """The streams whose first batch has arrived at this broker, and was not acknowledged."""
+
+    def __init__(self) -> None:
+        self._streams: dict[Stream, None] = {}
+
+    def __contains__(self, stream: Stream) -> bool:
+        return stream in self._streams
+
+    def arrived(self, stream: Stream) -> None:
+        """Note a batch with sequence number 0; beyond the limit, forget the oldest note."""
+        self._streams[stream] = None
+        if len(self._streams) > _REMEMBERED_MAX:
+            del self._streams[next(iter(self._streams))]
+
+    def stored(self, stream: Stream) -> None:
+        """Note that the first batch is in the log."""
+        self._streams.pop(stream, None)

@@ -1,0 +1,161 @@
+"""``__consumer_offsets``: the coordination topic as Kafka's clients see it.
+
+Lag monitors and Kafka's own tools read committed offsets from that topic. The listener shows
+`COORDINATION_TOPIC` under Kafka's name, and translates its entries into Kafka's records. Entries
+that Kafka has no record for become gaps, as in a compacted topic.
+
+The two names are exchanged in both directions, so that each name always means one topic.
+
+Source: OffsetCommitKey (version 1), OffsetCommitValue (version 3) and GroupMetadataKey (version 2)
+of Kafka's group coordinator.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.coordinators.entries import ClaimValue, Kind, decode_entry
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    BatchFlags,
+    decode_columns,
+    encode_batch,
+    iterate_batches,
+)
+from streambus_protocol.kafka.messages.alter_user_scram_credentials import (
+    ScramCredentialDeletion,
+    ScramCredentialUpsertion,
+)
+from streambus_protocol.kafka.messages.describe_user_scram_credentials import UserName
+from streambus_protocol.kafka.messages.join_group import JoinGroupRequestProtocol
+from streambus_protocol.kafka.messages.produce import ProduceRequest
+
+if TYPE_CHECKING:
+    from streambus_broker.controller.state import ClusterState
+    from streambus_broker.coordinators.entries import Entry
+
+OFFSETS_TOPIC = "__consumer_offsets"
+FETCH_BYTES_MAX = 4096
+"""Limits a fetch from each partition: every entry is translated on the event loop."""
+
+_OTHER_NAME = {OFFSETS_TOPIC: COORDINATION_TOPIC, COORDINATION_TOPIC: OFFSETS_TOPIC}
+_EITHER_NAME = re.compile("|".join(_OTHER_NAME).encode())
+_NAME_FIELDS = frozenset({
+    "name", "topic", "topic_name", "topic_names", "subscribed_topic_names", "resource_name",
+    "resource_name_filter",
+})  # fmt: skip
+_NO_TOPICS = (JoinGroupRequestProtocol, ScramCredentialDeletion, ScramCredentialUpsertion, UserName)
+"""Their ``name`` is a protocol's or a user's."""
+_ANY_RESOURCE, _TOPIC_RESOURCE = 1, 2
+_OFFSET_KEY, _GROUP_KEY, _OFFSET_VALUE = b"\0\1", b"\0\2", b"\0\3"
+_TEXT_BYTES_MAX = 2**15 - 1
+
+
+def other_name(topic: str) -> str:
+    """A topic's name on the other side of the listener; most topics keep theirs."""
+    return _OTHER_NAME.get(topic, topic)
+
+
+def may_name_it(message: Any, frame: bytes) -> bool:
+    """Whether a message may need `renamed`. Produced records are not searched."""
+    if type(message) is ProduceRequest:
+        return any(topic.name in _OTHER_NAME for topic in message.topic_data)
+    return _EITHER_NAME.search(frame) is not None
+
+
+def renamed(value: Any, field: str = "") -> Any:
+    """Exchange the two names in a message, or in the value of one of its fields."""
+    if isinstance(value, str):
+        return other_name(value) if field in _NAME_FIELDS else value
+    if hasattr(value, "_fields"):
+        return value._make(map(renamed, value, value._fields)) if _may_be_topic(value) else value
+    if isinstance(value, tuple | list):
+        return tuple(renamed(each, field) for each in value)
+    return value
+
+
+def _may_be_topic(part: Any) -> bool:
+    """Whether a part of a message can name a topic: a group or a user keeps its name."""
+    kind = getattr(part, "resource_type", getattr(part, "resource_type_filter", _ANY_RESOURCE))
+    return kind in (_ANY_RESOURCE, _TOPIC_RESOURCE) and not isinstance(part, _NO_TOPICS)
+
+
+class OffsetRecords:
+    """Translates the batches of one fetch.
+
+    Args:
+        state: The metadata. A deleted offset names its partition by id only.
+    """
+
+    def __init__(self, state: ClusterState) -> None:
+        self._state = state
+        self._places: dict[str | int, tuple[str, int]] | None = None
+
+    def translate(self, batches: bytes) -> tuple[bytes, int]:
+        """Return native batches with Kafka's keys and values, at the entries' offsets.
+
+        The second result is the offset behind a final gap; -1 if there is no such gap.
+
+        Raises:
+            BatchError: A batch is damaged.
+        """
+        pieces, gap_end = [], -1
+        for header, view in iterate_batches(batches):
+            end = gap_end = header.base_offset + header.last_offset_delta + 1
+            if header.flags & BatchFlags.CONTROL:
+                continue
+            columns = decode_columns(view)
+            rows = [
+                (offset, *record)
+                for offset, key, value in zip(
+                    columns.offsets, columns.keys or (), columns.values, strict=True
+                )
+                if key and (entry := decode_entry(key, value)) and (record := self._record(entry))
+            ]
+            if rows:
+                offsets, keys, values = map(list, zip(*rows, strict=True))
+                batch = encode_batch(
+                    values, keys, base_timestamp_ms=header.max_timestamp_ms,
+                    offset_deltas=[each - offsets[0] for each in offsets],
+                    base_offset=offsets[0], leader_epoch=header.leader_epoch,
+                )  # fmt: skip
+                pieces.append(batch)
+                gap_end = -1 if offsets[-1] + 1 == end else end
+        return b"".join(pieces), gap_end
+
+    def _record(self, entry: Entry) -> tuple[bytes, bytes | None] | None:
+        """Kafka's key and value for a committed offset, a deleted offset or a deleted group."""
+        (kind, group, part), value = entry
+        if isinstance(value, ClaimValue):
+            key = _offset_key(group, value.topic, value.partition)
+            return key, _offset_value(value) if value.offset >= 0 else None
+        if kind == Kind.CLAIM and (place := self._place_of(part)):
+            return _offset_key(group, *place), None
+        if kind == Kind.GROUP and value is None:
+            return _GROUP_KEY + _text(group), None
+        return None
+
+    def _place_of(self, partition_id: str | int) -> tuple[str, int] | None:
+        if self._places is None:
+            self._places = {
+                partition.partition_id: (topic.name, number)
+                for topic in self._state.topics.values()
+                for number, partition in enumerate(topic.partitions)
+            }
+        return self._places.get(partition_id)
+
+
+def _offset_key(group: str, topic: str, partition: int) -> bytes:
+    return _OFFSET_KEY + _text(group) + _text(other_name(topic)) + struct.pack(">i", partition)
+
+
+def _offset_value(claim: ClaimValue) -> bytes:
+    position = struct.pack(">qi", claim.offset, claim.leader_epoch)
+    return _OFFSET_VALUE + position + _text(claim.metadata) + struct.pack(">q", claim.committed_ms)
+
+
+def _text(text: str) -> bytes:
+    encoded = text.encode()[:_TEXT_BYTES_MAX]
+    return struct.pack(">h", len(encoded)) + encoded

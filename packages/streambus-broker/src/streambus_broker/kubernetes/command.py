@@ -1,0 +1,98 @@
+"""``streambus kubernetes``: print what runs a cluster in Kubernetes."""
+
+import json
+from importlib import import_module
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from streambus_broker.errors import BrokerError
+from streambus_broker.kubernetes.documents import documents
+from streambus_broker.kubernetes.values import chosen
+from streambus_broker.kubernetes.writing import Only, resolve, write
+
+app = typer.Typer(
+    help="Run a cluster in Kubernetes.",
+    no_args_is_help=True,
+    add_completion=False,
+    rich_markup_mode=None,
+)
+
+
+@app.callback()
+def kubernetes() -> None:
+    """Run a cluster in Kubernetes."""
+
+
+def manifests(given: dict[str, Any], name: str, namespace: str) -> list[dict[str, Any]]:
+    """Every document with these values in it.
+
+    Raises:
+        UnknownValueError: There is no such value.
+    """
+    values = chosen(given)
+    return [
+        resolve(document, values, name, namespace)
+        for document in documents()
+        if not isinstance(document, Only) or values[document.name]
+    ]
+
+
+@app.command()
+def manifest(
+    name: Annotated[
+        str, typer.Argument(metavar="[NAME]", help="The cluster's name, like a Helm release.")
+    ] = "streambus",
+    namespace: Annotated[
+        str, typer.Option("--namespace", "-n", metavar="NAMESPACE", help="Where it runs.")
+    ] = "default",
+    file: Annotated[
+        list[Path] | None,
+        typer.Option("--values", "-f", metavar="FILE", help="Values, YAML or JSON; repeatable."),
+    ] = None,
+    value: Annotated[
+        list[str] | None,
+        typer.Option("--set", metavar="NAME=VALUE", help="One value; repeatable."),
+    ] = None,
+) -> None:
+    """Print the manifests of a cluster.
+
+    For `kubectl apply -f -`. The values are those of the Helm chart; deploy/kubernetes/values.yaml
+    lists them.
+    """
+    given: dict[str, Any] = {}
+    for path in file or ():
+        given |= _read(path)
+    for text in value or ():
+        key, equals, content = text.partition("=")
+        if not equals:
+            raise typer.BadParameter(f"--set {text}: write NAME=VALUE")
+        try:
+            given[key] = json.loads(content)
+        except ValueError:
+            given[key] = content  # a plain word
+    try:
+        typer.echo(write(manifests(given, name, namespace)), nl=False)
+    except BrokerError as error:
+        raise typer.BadParameter(str(error)) from error
+
+
+def _read(path: Path) -> dict[str, Any]:
+    """Read a file of values."""
+    text = path.read_text(encoding="utf-8")
+    try:
+        found = json.loads(text)
+    except ValueError:
+        try:
+            yaml = import_module("yaml")
+        except ImportError as error:
+            remedy = "pip install 'streambus-broker[kubernetes]', or write it as JSON"
+            raise typer.BadParameter(f"{path}: to read YAML, {remedy}") from error
+        try:
+            found = yaml.safe_load(text) or {}
+        except yaml.YAMLError as error:
+            raise typer.BadParameter(f"{path}: {error}") from error
+    if not isinstance(found, dict):
+        raise typer.BadParameter(f"{path}: holds no names with values")
+    return found

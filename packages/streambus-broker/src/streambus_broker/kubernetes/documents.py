@@ -1,0 +1,251 @@
+"""The Kubernetes resources of a cluster. Each entry that is not obvious says why it is there."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from streambus_broker.kubernetes.writing import NAME, NAMESPACE, Either, Only, Text, Value
+
+CLIENTS, HTTP = 9092, 9192
+DATA = "/var/lib/streambus"
+SCRATCH = "/tmp"  # noqa: S108 - the pod's own
+SCRIPTS = "/etc/streambus/scripts"
+FILES = "/etc/streambus/files"
+CERTIFICATES = "/etc/streambus/certificates"
+STOP_S = 60
+LABELS = {"app.kubernetes.io/name": "streambus", "app.kubernetes.io/instance": NAME}
+EACH = {"app.kubernetes.io/component": "brokers"}
+"""Marks the service through which each broker is reached by its name. Monitors use that one."""
+
+START = """\
+# Starts the broker that this pod is; pod NAME-0 is broker 1.
+set -eu
+number=$(( ${POD_NAME##*-} + 1 ))
+data="$DATA_ROOT/data"
+address() { echo "$RELEASE-$(( $1 - 1 )).$DOMAIN:$CLIENT_PORT"; }
+printf %s "$SETTINGS" > "$SCRATCH/broker.toml"
+set -- serve --config "$SCRATCH/broker.toml" --node-id "$number" --data-dir "$data" \\
+  --listen "$LISTEN:$CLIENT_PORT" --http "$LISTEN:$HTTP_PORT" --advertise "$(address "$number")" \\
+  --rack "${ZONE:-}"
+if [ "$number" -le "$VOTERS" ]; then
+  voters=""
+  each=1
+  while [ "$each" -le "$VOTERS" ]; do
+    voters="$voters,$each@$(address "$each")"
+    each=$(( each + 1 ))
+  done
+  set -- "$@" --voters "${voters#,}"
+else
+  set -- "$@" --join "$(address 1)"
+fi
+if [ -d "$CERTIFICATES" ]; then
+  # The pod signs its own certificate at each start, and the broker renews it while it runs.
+  # Certificates kept in the secret would expire after 90 days.
+  security="$SCRATCH/security"
+  mkdir -p -m 700 "$security"
+  install -m 600 "$CERTIFICATES"/ca* "$security"
+  own="$(address "$number")"
+  service="$RELEASE.$NAMESPACE"
+  streambus security issue --data-dir "$SCRATCH" --to "$security" \\
+    "$number@${own%:*},$RELEASE,$service,$service.svc,$service.svc.cluster.local"
+  # The profile for `kubectl exec POD -- streambus ...`.
+  streambus security issue --data-dir "$SCRATCH" --to "$XDG_CONFIG_HOME/streambus/default" admin
+  set -- "$@" --security "$security"
+else
+  set -- "$@" --insecure
+fi
+exec streambus "$@"
+"""
+
+
+def documents() -> list[Any]:
+    """Everything that is applied, in this order."""
+    return [
+        _named("ConfigMap", "v1", f"{NAME}-scripts", {"start.sh": START}, "data"),
+        _service(
+            f"{NAME}-brokers",
+            # Brokers find each other before they are ready: they get ready by finding each other.
+            {"clusterIP": "None", "publishNotReadyAddresses": True},
+            EACH,
+        ),
+        _service(NAME, {}, {}),
+        _disruptions(),
+        _network(),
+        _brokers(),
+        Only("serviceMonitor", _monitor()),
+    ]
+
+
+def _named(kind: str, version: str, name: str, spec: Any, key: str = "spec") -> dict[str, Any]:
+    about = {"name": name, "namespace": NAMESPACE, "labels": LABELS}
+    return {"apiVersion": version, "kind": kind, "metadata": about, key: spec}
+
+
+def _service(name: str, more: dict[str, Any], labels: dict[str, str]) -> dict[str, Any]:
+    ports = [{"name": "clients", "port": CLIENTS}, {"name": "http", "port": HTTP}]
+    service = _named("Service", "v1", name, {**more, "selector": LABELS, "ports": ports})
+    service["metadata"]["labels"] = LABELS | labels
+    return service
+
+
+def _disruptions() -> dict[str, Any]:
+    """One broker at a time: a pod counts again once its replicas are in sync (`_probes`)."""
+    spec = {"maxUnavailable": 1, "selector": {"matchLabels": LABELS}}
+    return _named("PodDisruptionBudget", "policy/v1", NAME, spec)
+
+
+def _network() -> dict[str, Any]:
+    brokers = {"podSelector": {"matchLabels": LABELS}}
+    spec = {
+        "podSelector": {"matchLabels": LABELS},
+        "policyTypes": ["Ingress"],
+        "ingress": [
+            {"from": [brokers], "ports": [{"port": CLIENTS}]},
+            {"from": Value("clients"), "ports": [{"port": CLIENTS}]},
+            {"from": Value("monitors"), "ports": [{"port": HTTP}]},
+        ],
+    }
+    return _named("NetworkPolicy", "networking.k8s.io/v1", NAME, spec)
+
+
+def _monitor() -> dict[str, Any]:
+    scheme = Either("securitySecret", "https", "http")
+    pages = ("/metrics", "/metrics/kafka")
+    endpoints = [{"port": "http", "path": page, "scheme": scheme} for page in pages]
+    spec = {"selector": {"matchLabels": LABELS | EACH}, "endpoints": endpoints}
+    return _named("ServiceMonitor", "monitoring.coreos.com/v1", NAME, spec)
+
+
+def _probe(path: str, **more: int) -> dict[str, Any]:
+    scheme = Either("securitySecret", "HTTPS", "HTTP")
+    return {
+        "httpGet": {"path": path, "port": "http", "scheme": scheme},
+        "timeoutSeconds": 5,
+        **more,
+    }
+
+
+def _probes() -> dict[str, Any]:
+    """Each speaks of this broker alone: where another one is away, this one still serves."""
+    return {
+        # Until the replicas here are in sync, the next pod is not replaced. The broker says yes
+        # after ten minutes in any case: a probe that fails for longer would kill it as it copies.
+        "startupProbe": _probe("/health/started", periodSeconds=2, failureThreshold=450),
+        "readinessProbe": _probe("/health/ready", periodSeconds=5, failureThreshold=2),
+        "livenessProbe": _probe("/health/live", periodSeconds=10, failureThreshold=6),
+    }
+
+
+def _container() -> dict[str, Any]:
+    facts = {
+        "RELEASE": NAME,
+        "DOMAIN": f"{NAME}-brokers.{NAMESPACE}.svc",
+        "DATA_ROOT": DATA,
+        "NAMESPACE": NAMESPACE,
+        "SCRATCH": SCRATCH,
+        "XDG_CONFIG_HOME": f"{SCRATCH}/config",
+        # As a part of the pod, a changed setting is rolled out one broker at a time.
+        "SETTINGS": Value("settings"),
+        "CERTIFICATES": CERTIFICATES,
+        "LISTEN": "0.0.0.0",  # noqa: S104 - the pod's own network; the policy says who gets there
+        "CLIENT_PORT": str(CLIENTS),
+        "HTTP_PORT": str(HTTP),
+    }
+    fields = {"POD_NAME": "metadata.name", "ZONE": "metadata.labels['topology.kubernetes.io/zone']"}
+    return {
+        "name": "broker",
+        "image": Value("image"),
+        "imagePullPolicy": Value("imagePullPolicy"),
+        "command": ["/bin/sh", f"{SCRIPTS}/start.sh"],
+        "env": [
+            *({"name": name, "value": value} for name, value in facts.items()),
+            *(
+                {"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}}
+                for name, path in fields.items()
+            ),
+            {"name": "VOTERS", "value": Text("voters")},
+        ],
+        "envFrom": Value("envFrom"),
+        "ports": [
+            {"name": "clients", "containerPort": CLIENTS},
+            {"name": "http", "containerPort": HTTP},
+        ],
+        **_probes(),
+        # The service stops to send new connections here. Then SIGTERM has the broker hand over what
+        # it leads, before it closes.
+        "lifecycle": {"preStop": {"exec": {"command": ["sleep", "3"]}}},
+        "resources": Value("resources"),
+        "securityContext": {
+            "allowPrivilegeEscalation": False,
+            "readOnlyRootFilesystem": True,
+            "capabilities": {"drop": ["ALL"]},
+        },
+        "volumeMounts": [
+            {"name": "data", "mountPath": DATA},
+            {"name": "scripts", "mountPath": SCRIPTS},
+            {"name": "tmp", "mountPath": SCRATCH},
+            Only("filesSecret", {"name": "files", "mountPath": FILES}),
+            Only("securitySecret", {"name": "certificates", "mountPath": CERTIFICATES}),
+        ],
+    }
+
+
+def _spread(key: str) -> dict[str, Any]:
+    return {
+        "maxSkew": 1,
+        "topologyKey": key,
+        "whenUnsatisfiable": "ScheduleAnyway",
+        "labelSelector": {"matchLabels": LABELS},
+    }
+
+
+def _brokers() -> dict[str, Any]:
+    pod = {
+        "serviceAccountName": Value("serviceAccount"),
+        "automountServiceAccountToken": False,
+        # A service called "streambus" would set STREAMBUS_PORT, which looks like a setting.
+        "enableServiceLinks": False,
+        "imagePullSecrets": Value("imagePullSecrets"),
+        "terminationGracePeriodSeconds": STOP_S,
+        "securityContext": {
+            "runAsNonRoot": True,
+            "runAsUser": 10001,
+            "runAsGroup": 10001,
+            "fsGroup": 10001,
+            "fsGroupChangePolicy": "OnRootMismatch",
+            "seccompProfile": {"type": "RuntimeDefault"},
+        },
+        "topologySpreadConstraints": [
+            _spread("kubernetes.io/hostname"),
+            _spread("topology.kubernetes.io/zone"),
+        ],
+        "nodeSelector": Value("nodeSelector"),
+        "affinity": Value("affinity"),
+        "tolerations": Value("tolerations"),
+        "containers": [_container()],
+        "volumes": [
+            {"name": "scripts", "configMap": {"name": f"{NAME}-scripts"}},
+            Only("filesSecret", {"name": "files", "secret": {"secretName": Value("filesSecret")}}),
+            {"name": "tmp", "emptyDir": {}},
+            Only(
+                "securitySecret",
+                {"name": "certificates", "secret": {"secretName": Value("securitySecret")}},
+            ),
+        ],
+    }
+    claim = {
+        "accessModes": ["ReadWriteOnce"],
+        "storageClassName": Value("storageClass"),
+        "resources": {"requests": {"storage": Value("storage")}},
+    }
+    spec = {
+        "replicas": Value("replicas"),
+        "serviceName": f"{NAME}-brokers",
+        # One after the other, the first would wait for ever for the majority that it needs.
+        "podManagementPolicy": "Parallel",
+        "selector": {"matchLabels": LABELS},
+        "template": {"metadata": {"labels": LABELS, "annotations": Value("podAnnotations")},
+                     "spec": pod},
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
+    }  # fmt: skip
+    return _named("StatefulSet", "apps/v1", NAME, spec)

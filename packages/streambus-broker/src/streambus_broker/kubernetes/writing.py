@@ -1,0 +1,120 @@
+"""Writes documents as YAML: with the chosen values in them, or as templates that Helm fills in.
+
+A document is made of maps, lists and scalars, and of a few parts that depend on the chosen values.
+`NAME` and `NAMESPACE` may stand within any text. Scalars are written as JSON, which is YAML, too.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+NAME, NAMESPACE = "$(release)", "$(namespace)"
+
+
+class Value(NamedTuple):
+    """Stands for a value."""
+
+    name: str
+
+
+class Text(NamedTuple):
+    """Stands for a value as text, where Kubernetes takes no numbers."""
+
+    name: str
+
+
+class Either(NamedTuple):
+    """One of two texts: the first where a value is given and not empty."""
+
+    name: str
+    given: str
+    missing: str
+
+
+class Only(NamedTuple):
+    """An entry of a map or a list, or a document, that is there only where a value is given."""
+
+    name: str
+    content: Any
+
+
+def resolve(part: Any, values: Mapping[str, Any], name: str, namespace: str) -> Any:
+    """Substitute the chosen values; the result has only maps, lists and scalars."""
+
+    def inner(part: Any) -> Any:
+        return resolve(part, values, name, namespace)
+
+    if isinstance(part, Value):
+        return values[part.name]
+    if isinstance(part, Text):
+        return str(values[part.name])
+    if isinstance(part, Either):
+        return part.given if values[part.name] else part.missing
+    if isinstance(part, Only):
+        return inner(part.content)
+    if isinstance(part, dict):
+        return {inner(key): inner(each) for key, each in part.items() if _is_there(each, values)}
+    if isinstance(part, list):
+        return [inner(each) for each in part if _is_there(each, values)]
+    if isinstance(part, str):
+        return part.replace(NAME, name).replace(NAMESPACE, namespace)
+    return part
+
+
+def _is_there(part: Any, values: Mapping[str, Any]) -> bool:
+    return not isinstance(part, Only) or bool(values[part.name])
+
+
+def write(documents: list[Any]) -> str:
+    """Write documents as YAML.
+
+    A field that depends on values becomes an expression of Helm's templates.
+    """
+    lines: list[str] = []
+    for document in documents:
+        if isinstance(document, Only):
+            lines += [f"{{{{- if .Values.{document.name} }}}}", "---"]
+            lines += [*_lines(document.content, 0), "{{- end }}"]
+        else:
+            lines += ["---", *_lines(document, 0)]
+    text = "\n".join(lines) + "\n"
+    return text.replace(NAMESPACE, "{{ .Release.Namespace }}").replace(NAME, "{{ .Release.Name }}")
+
+
+def _lines(part: Any, depth: int) -> Iterator[str]:
+    """The lines of a map or a list that is not empty."""
+    margin = "  " * depth
+    entries = part.items() if isinstance(part, dict) else (("-", each) for each in part)
+    for key, each in entries:
+        head = f"{margin}{key}" + ("" if key == "-" else ":")
+        content = each.content if isinstance(each, Only) else each
+        if isinstance(each, Only):
+            yield f"{margin}{{{{- if .Values.{each.name} }}}}"
+        if isinstance(content, dict | list) and content and key == "-":
+            first, *rest = _lines(content, depth + 1)
+            yield from (f"{margin}- {first.lstrip()}", *rest)
+        elif isinstance(content, dict | list) and content:
+            yield head
+            yield from _lines(content, depth + 1)
+        elif isinstance(content, str) and content == content.strip() + "\n":
+            yield f"{head} |"
+            yield from (f"{margin}  {line}".rstrip() for line in content.splitlines())
+        else:
+            yield f"{head} {_scalar(content)}"
+        if isinstance(each, Only):
+            yield f"{margin}{{{{- end }}}}"
+
+
+def _scalar(part: Any) -> str:
+    if isinstance(part, Value):
+        return f"{{{{ toJson .Values.{part.name} }}}}"
+    if isinstance(part, Text):
+        return f"{{{{ .Values.{part.name} | toString | toJson }}}}"
+    if isinstance(part, Either):
+        test = f"{{{{ if .Values.{part.name} }}}}"
+        return f"{test}{part.given}{{{{ else }}}}{part.missing}{{{{ end }}}}"
+    return json.dumps(part)

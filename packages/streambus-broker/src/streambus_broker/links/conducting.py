@@ -1,0 +1,293 @@
+"""The controller's work for a link, in rounds. Each round begins with a fresh list of topics.
+
+A promotion without loss takes these steps, and any controller can continue with them:
+
+1. Wait until every copy is healthy and nearly complete. Producers are not disturbed before that.
+2. Close the source's topics to producers.
+3. Wait until each copy has committed all that its closed source has.
+4. Copy the groups' offsets once more, and seal the link.
+5. Note where each log ends, and open the topics. A promotion at once takes only this step.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from streambus_broker.config.topics import MOVED_TO
+from streambus_broker.controller.link_commands import SetLink
+from streambus_broker.controller.link_records import (
+    DRAINING,
+    FOLLOWING,
+    PROMOTED,
+    REWINDING,
+    SEALED,
+)
+from streambus_broker.coordinators.topic import creation
+from streambus_broker.errors import RefusedError
+from streambus_broker.links.offsets import within
+from streambus_broker.links.planning import MISSING, plan
+from streambus_broker.links.source import FAILURES, TIMEOUT_S, address_text
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    AlterTopicsRequest,
+    AlterTopicsResponse,
+    ErrorCode,
+    LinkGroupsRequest,
+    LinkGroupsResponse,
+    LinkOffsetsRequest,
+    LinkResponse,
+    TopicAlteration,
+    coordination_partition,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Iterable, Sequence
+
+    from streambus_broker.controller.link_records import LinkRecord
+    from streambus_broker.controller.records import TopicRecord
+    from streambus_broker.links.local import Local, Survey
+    from streambus_broker.links.planning import Link, Plan
+    from streambus_broker.links.source import Listing
+    from streambus_broker.partitions.node import Node
+    from streambus_client import AsyncLinkClient
+    from streambus_protocol import LinkOffset, LogEnd, SourceTopic
+
+CLOSE_LAG_MS_MAX = 10_000
+"""A promotion closes the source only when no copy is further behind."""
+
+
+def plan_for(node: Node, link: Link, listing: Listing) -> Plan:
+    """Plan with this broker's metadata and limits."""
+    factor, limit = node.default_replication_factor(), node.config.partitions_max
+    return plan(node.state, link, listing.topics.values(), factor, limit)
+
+
+def why_not_whole(node: Node, link: Link, listing: Listing) -> str | None:
+    """Name a topic that keeps a link from being promoted without loss; None for none."""
+    problems = plan_for(node, link, listing).conflicts
+    for topic, copy in link.copies(node.state):
+        if copy.problem or topic.name not in listing.topics:
+            problems[topic.name] = copy.problem or MISSING
+        elif listing.topics[topic.name].origin_cluster_id:
+            problems[topic.name] = "the source's topic is a copy itself: promote its link first"
+        elif _is_filled(listing.topics[topic.name]):
+            problems[topic.name] = "a migration or a restore still fills the source's topic"
+    return next(
+        (f"topic {name!r}: {why}" for name, why in problems.items()), moved_elsewhere(node, listing)
+    )
+
+
+def moved_elsewhere(node: Node, listing: Listing) -> str | None:
+    """Name a topic that the source has closed for a third cluster's copy; None for none."""
+    for name, source in listing.topics.items():
+        origin = source.settings["imported_from"]
+        closed = source.settings["importing"] == "true" and MOVED_TO in origin
+        if closed and node.state.cluster.cluster_id not in origin:
+            return f"topic {name!r} of the source has {origin}"
+    return None
+
+
+def _is_filled(source: SourceTopic) -> bool:
+    """Whether an importer writes to a topic: it refuses producers, and grows all the same."""
+    origin = source.settings["imported_from"]
+    return source.settings["importing"] == "true" and origin != "" and MOVED_TO not in origin
+
+
+class Round:
+    """One round. Every method raises one of `FAILURES` where the next round has to try again.
+
+    Args:
+        local: This cluster, of which this broker is the controller.
+        link: The link.
+    """
+
+    def __init__(self, local: Local, link: Link) -> None:
+        self._local = local
+        self._node = local.node
+        self._link = link
+        self._groups: set[str] = set()
+        self._unstable = False
+
+    async def follow(self, client: AsyncLinkClient, listing: Listing) -> int:
+        """Bring topics and groups in line with the source, and continue with a promotion.
+
+        Returns:
+            How many groups the source has shown; -1 where it was not asked.
+        """
+        node, link = self._node, self._link
+        brokers = tuple(sorted(listing.addresses.values()))
+        if brokers != link.record.brokers:
+            await self._set(link.record._replace(brokers=brokers))
+            return -1
+        commands = plan_for(node, link, listing).commands
+        await finish_all(
+            (
+                *map(node.propose, commands),
+                self._end_rewinding(),
+                self._follow_groups(client, listing, settled=not commands),
+            )
+        )
+        return len(self._groups)
+
+    async def promote(self) -> None:
+        """Open each topic of a sealed link whose partitions have committed all that they hold."""
+        node, link = self._node, self._link
+        survey, opening, waiting = await self._local.survey(link.name), [], []
+        for topic, _ in link.copies(node.state):
+            found = [survey.partitions.get(each.partition_id) for each in topic.partitions]
+            ends = tuple(each.end for each in found if each and each.high_watermark >= each.end[0])
+            if len(ends) == len(found):
+                opening.append(self._open(topic, ends))
+            else:
+                waiting.append(topic.name)
+        await finish_all(opening)
+        if waiting:
+            raise _waits(f"topic {waiting[0]!r} lacks a leader or in-sync replicas here")
+        await self._set(link.record._replace(state=PROMOTED))
+
+    async def _open(self, topic: TopicRecord, ends: tuple[LogEnd, ...]) -> None:
+        if topic.copy is not None and topic.copy.state == REWINDING and topic.copy.cuts:
+            await self._tell_coordinators((), (topic.name,))
+        await self._node.propose(self._link.change(topic, PROMOTED, forks=ends))
+
+    async def _set(self, record: LinkRecord) -> None:
+        await self._node.propose(SetLink(self._link.name, record.revision, record))
+
+    async def _end_rewinding(self) -> None:
+        """Let topics follow whose partitions are all cut, once their groups are set back."""
+        done = [
+            topic
+            for topic, copy in self._link.copies(self._node.state)
+            if copy.state == REWINDING and len(copy.cuts) == len(topic.partitions)
+        ]
+        if done:
+            await self._tell_coordinators((), tuple(each.name for each in done))
+            await finish_all(
+                self._node.propose(self._link.change(each, FOLLOWING)) for each in done
+            )
+
+    # --- a promotion without loss --------------------------------------------------------------
+
+    async def _is_drained(self, client: AsyncLinkClient, listing: Listing, survey: Survey) -> bool:
+        """Take steps 1 to 3; say whether the copies are complete."""
+        node, link = self._node, self._link
+        if problem := why_not_whole(node, link, listing):
+            raise _waits(problem)
+        sources, copied = [], {}
+        for topic, copy in link.copies(node.state):
+            sources.append(listing.topics[topic.name])
+            for number, record in enumerate(topic.partitions):
+                found = survey.partitions.get(record.partition_id)
+                if copy.state != FOLLOWING or found is None or found.problem:
+                    raise _waits(f"{topic.name}[{number}] is not being copied")
+                if not found.measured or found.lag_ms > CLOSE_LAG_MS_MAX:
+                    raise _waits(f"{topic.name}[{number}] has not caught up yet")
+                copied[topic.name, number] = found.high_watermark
+        if writable := [each for each in sources if each.settings["importing"] != "true"]:
+            await self._close(client, writable)
+            return False  # the next list shows partitions that were added meanwhile
+        ends = await listing.ends(client, ((listing.topics[name], n) for name, n in copied))
+        return all(end.closed and end.high_watermark == copied[key] for key, end in ends.items())
+
+    async def _close(self, client: AsyncLinkClient, topics: Sequence[SourceTopic]) -> None:
+        """Make the source refuse producers, and tell them where the topics have moved."""
+        here = f"{address_text(*self._node.advertised)} (id {self._node.state.cluster.cluster_id})"
+        settings: dict[str, str | None] = {"importing": "true", "imported_from": MOVED_TO + here}
+        changes = tuple(TopicAlteration(each.name, -1, settings) for each in topics)
+        request = AlterTopicsRequest(changes, int(TIMEOUT_S * 1000), validate_only=False)
+        try:
+            answer = await client.ask(request, AlterTopicsResponse, TIMEOUT_S)
+            problem = next((each.detail for each in answer.topics if each.error), None)
+        except FAILURES as error:
+            problem = str(error)
+        if problem is not None:
+            raise _waits(
+                f"the link cannot close the source's topics ({problem}); to do it by hand, run"
+                f" `streambus topic alter {topics[0].name} -c importing=true --unset"
+                " imported_from` there"
+            )
+
+    # --- groups --------------------------------------------------------------------------------
+
+    async def _follow_groups(
+        self, client: AsyncLinkClient, listing: Listing, *, settled: bool
+    ) -> None:
+        """Copy the groups' offsets; seal a draining link that was complete before that."""
+        record, survey = self._link.record, await self._local.survey(self._link.name)
+        try:
+            drains = settled and record.state == DRAINING
+            drained = drains and await self._is_drained(client, listing, survey)
+        except FAILURES:
+            await self._copy_offsets(client, listing, survey)
+            raise
+        await self._copy_offsets(client, listing, survey)
+        if drained and self._unstable:
+            raise _waits("transactions of the source still hold offsets; stop its consumers")
+        if drained:
+            await self._set(record._replace(state=SEALED))
+
+    async def _copy_offsets(
+        self, client: AsyncLinkClient, listing: Listing, survey: Survey
+    ) -> None:
+        record = self._link.record
+        ends = {
+            (copy.source_id, number): survey.partitions[each.partition_id].high_watermark
+            for topic, copy in self._link.copies(self._node.state)
+            for number, each in enumerate(topic.partitions)
+            if copy.state == FOLLOWING and each.partition_id in survey.partitions
+        }
+
+        async def copy_from(leader: int, numbers: tuple[int, ...]) -> None:
+            request = LinkGroupsRequest(numbers, record.groups, record.topics)
+            address = listing.address(leader)
+            answer = await client.ask(request, LinkGroupsResponse, TIMEOUT_S, address)
+            self._groups.update(each.group for each in answer.offsets)
+            self._unstable |= answer.unstable
+            offsets = [
+                within(each, ends[each.topic_id, each.partition])
+                for each in answer.offsets
+                if (each.topic_id, each.partition) in ends
+            ]
+            await self._tell_coordinators(offsets, ())
+
+        if record.groups and ends:
+            await finish_all(copy_from(*each) for each in _by_leader(listing.coordinators).items())
+
+    async def _tell_coordinators(
+        self, offsets: Sequence[LinkOffset], rewound: tuple[str, ...]
+    ) -> None:
+        node, state = self._node, self._node.state
+        if COORDINATION_TOPIC not in state.topics:
+            if not offsets:
+                return
+            await node.propose(creation(node))
+        leaders = [each.leader for each in state.topics[COORDINATION_TOPIC].partitions]
+        asking = []
+        for leader, numbers in _by_leader(leaders).items():
+            own = tuple(each for each in offsets if coordination_partition(each.group) in numbers)
+            if own or rewound:
+                request = LinkOffsetsRequest(
+                    node.config.node_id, state.index, numbers, own, rewound
+                )
+                asking.append(self._local.ask(leader, request, LinkResponse))
+        await finish_all(asking)
+
+
+def _by_leader(leaders: Sequence[int]) -> dict[int, tuple[int, ...]]:
+    """The numbers of the partitions that each broker leads."""
+    return {
+        leader: tuple(number for number, each in enumerate(leaders) if each == leader)
+        for leader in dict.fromkeys(leaders)
+    }
+
+
+async def finish_all(works: Iterable[Awaitable[object]]) -> None:
+    """Let all works end, then raise the first error: one topic's trouble holds no other up."""
+    for outcome in await asyncio.gather(*works, return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome
+
+
+def _waits(why: str) -> RefusedError:
+    return RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, f"the promotion waits: {why}")

@@ -1,0 +1,99 @@
+"""Whether one cluster's log continues another's, and what a copy keeps of a batch. Pure.
+
+A copy names its end by an offset and the source's leader epoch of its last batch. The source judges
+that as it judges a follower (KIP-101: truncate by epoch). Unlike a follower, a copy never truncates
+by itself: it may hold the only remaining replica of those records.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.log.compaction import encode_mark, read_mark
+from streambus_broker.log.producers import ProducerStates
+from streambus_broker.log.transactions import CONTROL, TRANSACTIONAL, is_marker
+from streambus_protocol import ErrorCode, check_batch, detach_batch, read_batch_header, stamp_batch
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_broker.partitions.epochs import LeaderEpochs
+    from streambus_protocol import BatchHeader, LinkData, LogEnd
+
+
+def common_offset(epochs: LeaderEpochs, log_end: int, copy: LogEnd) -> int:
+    """An offset below which a log and its copy certainly agree; the copy's end at best."""
+    diverging = epochs.divergence(copy.offset, copy.source_epoch, log_end)
+    if diverging is None:
+        return min(copy.offset, log_end)
+    return diverging.end_offset if diverging.epoch == copy.source_epoch else 0
+
+
+def why_broken(offset: int, cleaned_to: int | None, data: LinkData) -> str | None:
+    """Say why the source's log does not continue a copy; None where nothing shows that.
+
+    Args:
+        offset: The copy's end. A new copy, at 0, begins where the source begins.
+        cleaned_to: The partition's entry in `CopyRecord.cleaned`; None for none.
+        data: The source's answer.
+    """
+    if data.error == ErrorCode.IMPORT_CONFLICT:
+        return f"the source has lost records before offset {offset}, which the copy still has"
+    if data.error or (not offset and cleaned_to != 0):
+        return None
+    if offset < data.log_start_offset:
+        last = data.log_start_offset - 1
+        return f"the source deleted offsets {offset} to {last} before they were copied"
+    if data.forgetting_to > max(offset, cleaned_to or 0):
+        return f"the source removed tombstones behind offset {offset} before they were copied"
+    return None
+
+
+def detached(batches: bytes) -> Iterator[tuple[BatchHeader, bytes]]:
+    """Give the source's batches as the copy stores them: without producers and markers.
+
+    Compaction marks are kept, so the copy removes the same records as its source.
+
+    Raises:
+        BatchError: A batch is damaged; those before it were given.
+    """
+    view, position = memoryview(batches), 0
+    while position < len(view):
+        header = check_batch(view, position)
+        batch: bytes | memoryview = view[position : position + header.length]
+        position += header.length
+        if header.flags & CONTROL:
+            found = None if is_marker(header) else read_mark(batch)
+            if found is None:
+                continue
+            nobody = ProducerStates().encode(header.base_offset)
+            mark = encode_mark(found[0], nobody, header.max_timestamp_ms)
+            batch = stamp_batch(mark, header.base_offset, header.leader_epoch)
+        kept = detach_batch(batch)
+        yield read_batch_header(kept), kept
+
+
+class QuietPoint:
+    """Finds the last offset of a log at which no transaction was open.
+
+    A log that is truncated elsewhere would keep records of a transaction without its marker.
+
+    Args:
+        offset: The log's start.
+
+    Attributes:
+        offset: The last such offset so far.
+    """
+
+    def __init__(self, offset: int) -> None:
+        self.offset = offset
+        self._open: set[int] = set()
+
+    def take(self, header: BatchHeader) -> None:
+        """Take in the next batch."""
+        if is_marker(header):
+            self._open.discard(header.producer_id)
+        elif header.flags & TRANSACTIONAL:
+            self._open.add(header.producer_id)
+        if not self._open:
+            self.offset = header.next_offset

@@ -1,0 +1,55 @@
+"""How far the copy of one partition is behind its source. Pure.
+
+The lag in time is the recovery point: the copy has committed all that the source had committed so
+long ago. It is measured on this broker's steady clock, and grows while the source is silent.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+UNKNOWN = -1
+_GOALS_MAX = 64
+
+
+class Lag:
+    """Tracks how far one partition's copy is behind its source.
+
+    Args:
+        complete_s: An estimate of when the copy was complete last, on the steady clock.
+
+    Attributes:
+        behind_bytes: Bytes that the source had not sent at its last answer; UNKNOWN before one.
+        measured: Whether the copy has caught up once, so that the estimate is replaced.
+    """
+
+    def __init__(self, complete_s: float) -> None:
+        self.behind_bytes = UNKNOWN
+        self.measured = False
+        self._source_end = UNKNOWN
+        self._complete_s = complete_s
+        self._goals: deque[tuple[int, float]] = deque()
+
+    def heard(self, source_end: int, behind_bytes: int, asked_s: float) -> None:
+        """Note the source's high watermark, from the answer to a request sent at ``asked_s``."""
+        self._source_end, self.behind_bytes = source_end, behind_bytes
+        if self._goals and self._goals[-1][0] == source_end:
+            self._goals.pop()
+        elif len(self._goals) >= _GOALS_MAX:  # fewer goals only overstate the lag
+            self._goals = deque(list(self._goals)[::2])
+        self._goals.append((source_end, asked_s))
+
+    def committed(self, high_watermark: int) -> None:
+        """Note the copy's high watermark."""
+        while self._goals and self._goals[0][0] <= high_watermark:
+            _, self._complete_s = self._goals.popleft()
+            self.measured = True
+
+    def records(self, high_watermark: int) -> int:
+        """Offsets that the copy lacked at the source's last answer; UNKNOWN before one."""
+        return UNKNOWN if self._source_end == UNKNOWN else max(0, self._source_end - high_watermark)
+
+    def time_ms(self, high_watermark: int, now_s: float) -> int:
+        """The age of the recovery point."""
+        self.committed(high_watermark)
+        return max(0, round((now_s - self._complete_s) * 1000))

@@ -1,0 +1,85 @@
+"""The copying cluster, as the parts of a link need it: this broker, and the way to the others."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+
+from streambus_broker.links.source import FAILURES, TIMEOUT_S
+from streambus_broker.network.peers import PeerError
+from streambus_protocol import LinkProgressRequest, LinkProgressResponse
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from streambus_broker.doors import Doors
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.metadata import MetadataQuorum
+    from streambus_protocol import LinkProgress
+
+_ResponseT = TypeVar("_ResponseT", bound=tuple[Any, ...])
+
+
+class Survey(NamedTuple):
+    """The brokers' reports on a link.
+
+    Attributes:
+        partitions: By id; a partition whose leader did not answer is missing.
+        problems: Problems that affect the whole link, the controller's first.
+        group_count: How many groups the source showed last; -1 for unknown.
+    """
+
+    partitions: dict[int, LinkProgress]
+    problems: list[str]
+    group_count: int
+
+
+class Local(NamedTuple):
+    """A link's access to this broker and to the other brokers of its cluster.
+
+    Attributes:
+        node: This broker.
+        quorum: The metadata quorum.
+        doors: The outside world.
+        serve: Answers a request between brokers on this broker.
+    """
+
+    node: Node
+    quorum: MetadataQuorum
+    doors: Doors
+    serve: Callable[[Any], Awaitable[Any]]
+
+    async def ask(
+        self, broker_id: int, request: tuple[Any, ...], response: type[_ResponseT]
+    ) -> _ResponseT:
+        """Put a request to a broker of this cluster.
+
+        Raises:
+            PeerError, RefusedError: It does not answer, or refuses.
+        """
+        if broker_id == self.node.config.node_id:
+            answer: _ResponseT = await self.serve(request)
+            return answer
+        peer = self.quorum.transport.link(broker_id)
+        if peer is None:
+            raise PeerError(f"broker {broker_id} of this cluster cannot be reached")
+        return await peer.request(request, response, TIMEOUT_S)
+
+    async def survey(self, name: str) -> Survey:
+        """Ask every live broker about a link."""
+        state = self.node.state
+        request = LinkProgressRequest(self.node.config.node_id, state.index, name)
+
+        async def ask(broker_id: int) -> LinkProgressResponse:
+            try:
+                return await self.ask(broker_id, request, LinkProgressResponse)
+            except FAILURES:
+                return LinkProgressResponse(None, ())
+
+        brokers = sorted(state.living, key=lambda each: each != self.quorum.controller)
+        answers = await asyncio.gather(*map(ask, brokers))
+        return Survey(
+            {each.partition_id: each for answer in answers for each in answer.partitions},
+            [answer.problem for answer in answers if answer.problem],
+            max((answer.group_count for answer in answers), default=-1),
+        )

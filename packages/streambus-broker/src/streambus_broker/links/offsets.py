@@ -1,0 +1,86 @@
+"""How the offsets of groups follow the source. Pure.
+
+Rules:
+    1. An offset never points beyond the committed end of the copy.
+    2. A group with members in the copying cluster keeps its own offsets.
+    3. The source sets an offset back only by a commit that is newer than the one here.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.coordinators.claims import USE_NOTED_MS
+from streambus_broker.coordinators.entries import (
+    NOBODY,
+    ClaimValue,
+    Entry,
+    GroupValue,
+    Key,
+    Kind,
+    group_key,
+)
+from streambus_protocol import OffsetRange
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from streambus_broker.coordinators.shard import Group
+    from streambus_protocol import LinkOffset
+
+
+def within(offset: LinkOffset, end: int) -> LinkOffset:
+    """Limit a commit of the source to the records that the copy has."""
+    return offset._replace(offset=min(offset.offset, end), finished=_below(offset.finished, end))
+
+
+def follow(group: Group, offsets: Mapping[int, LinkOffset], now_ms: int) -> list[Entry]:
+    """The entries that give a group without members the source's offsets, by partition id.
+
+    The group counts as used: its offsets do not expire here while the source has them.
+    """
+    value = group.value or GroupValue("consumer", 0, now_ms)
+    epoch, entries = value.epoch, []
+    for partition_id, new in offsets.items():
+        old = group.claims.get(partition_id)
+        if old is not None and (
+            (old.offset, old.finished, old.metadata) == (new.offset, new.finished, new.metadata)
+            or (old.offset >= new.offset and old.committed_ms > new.committed_ms)
+        ):
+            continue
+        epoch += 1
+        claim = ClaimValue(
+            new.topic, new.partition, NOBODY, epoch, new.offset, -1, new.finished,
+            new.committed_ms, new.metadata,
+        )  # fmt: skip
+        entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), claim))
+    if not entries and now_ms - value.emptied_ms < USE_NOTED_MS:
+        return []
+    return [Entry(group_key(group.name), value._replace(epoch=epoch, emptied_ms=now_ms)), *entries]
+
+
+def set_back(group: Group, common: Mapping[int, int]) -> list[Entry]:
+    """The entries that keep a group from skipping the records that replace truncated ones.
+
+    Args:
+        group: A group of the former source.
+        common: The last common offset of each rewound partition, by its id.
+    """
+    entries = []
+    for partition_id, old in group.claims.items():
+        end = common.get(partition_id)
+        if end is not None:
+            # Records that are copied again get other leader epochs.
+            new = old._replace(
+                offset=min(old.offset, end),
+                finished=_below(old.finished, end),
+                leader_epoch=-1,
+                committed_ms=min(old.committed_ms, 0),
+            )
+            if new != old:
+                entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), new))
+    return entries
+
+
+def _below(finished: Iterable[tuple[int, int]], end: int) -> tuple[OffsetRange, ...]:
+    return tuple(OffsetRange(start, min(stop, end)) for start, stop in finished if start < end)

@@ -1,0 +1,187 @@
+"""Which topics a link copies, and which commands bring the copies in line with the source. Pure."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from xxhash import xxh3_128_digest
+
+from streambus_broker.config.topics import SINGLE_TOPIC_SETTINGS, parse_topic_settings
+from streambus_broker.controller.link_commands import ChangeCopy, CopyTopic
+from streambus_broker.controller.link_records import OWN_SETTINGS, STOPPED
+from streambus_broker.errors import RefusedError
+from streambus_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from streambus_broker.controller.link_records import CopyRecord, LinkRecord
+    from streambus_broker.controller.records import TopicRecord
+    from streambus_broker.controller.state import ClusterState
+    from streambus_protocol import LogEnd, SourceTopic
+
+PATTERNS_MAX = 256
+_NOT_COPIED = OWN_SETTINGS | SINGLE_TOPIC_SETTINGS
+MISSING = (
+    "the source does not list this topic: it was deleted, or the link may not read it any more;"
+    " delete the copy if it is not needed"
+)
+
+
+class Link(NamedTuple):
+    """A link as it was when a decision began."""
+
+    name: str
+    record: LinkRecord
+
+    def copies(self, state: ClusterState) -> Iterator[tuple[TopicRecord, CopyRecord]]:
+        """The topics of this link that are not promoted."""
+        for topic in list(state.topics.values()):
+            copy = topic.read_only_copy
+            if copy is not None and copy.link == self.name:
+                yield topic, copy
+
+    def change(
+        self,
+        topic: TopicRecord,
+        after: str,
+        problem: str = "",
+        *,
+        forks: tuple[LogEnd, ...] = (),
+        cleaned: tuple[tuple[int, int], ...] = (),
+    ) -> ChangeCopy:
+        """Make the command that moves a copy from its present state to another."""
+        assert topic.copy is not None
+        return ChangeCopy(
+            self.name, self.record.revision, topic.name, topic.topic_id, topic.copy.state, after,
+            problem, forks, cleaned,
+        )  # fmt: skip
+
+    def stop(self, topic: TopicRecord, why: str) -> ChangeCopy:
+        """Make the command that stops a copy."""
+        remedy = f"to copy it from the beginning: `streambus topic delete {topic.name}` here"
+        return self.change(topic, STOPPED, f"{why}; {remedy}")
+
+
+class Plan(NamedTuple):
+    """The changes that follow from a list of the source's topics.
+
+    Attributes:
+        commands: For the controller to propose.
+        conflicts: Why topics of the source cannot be copied, by their names.
+    """
+
+    commands: list[CopyTopic | ChangeCopy]
+    conflicts: dict[str, str]
+
+
+def matches(name: str, patterns: Iterable[str]) -> bool:
+    """Whether a pattern covers a name; ``*`` stands for any text, and is the only wildcard."""
+    return any(_covers(each, name) for each in patterns)
+
+
+def _covers(pattern: str, name: str) -> bool:
+    """Match without a regular expression: compiling a caller's patterns would stall the broker."""
+    if "*" not in pattern:
+        return name == pattern
+    head, *middle, tail = pattern.split("*")
+    position = len(head)
+    for part in middle:
+        found = name.find(part, position)
+        if found < 0:
+            return False
+        position = found + len(part)
+    return name.startswith(head) and name[position:].endswith(tail)
+
+
+def check_patterns(*patterns: str) -> None:
+    """Limit the work that a request's patterns cause.
+
+    Raises:
+        RefusedError: They are too many, or too long.
+    """
+    text = "".join(patterns)
+    if max(len(patterns), text.count("*")) > PATTERNS_MAX or len(text) > PATTERNS_MAX * 250:
+        detail = f"a link has at most {PATTERNS_MAX} patterns and wildcards: use shorter patterns"
+        raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+
+
+def plan(
+    state: ClusterState, link: Link, listed: Iterable[SourceTopic], factor: int, partitions_max: int
+) -> Plan:
+    """Compare the source's topics with those of this cluster.
+
+    Args:
+        state: This cluster's metadata.
+        link: The link.
+        listed: The source's topics that match its patterns.
+        factor: The replication factor of new copies.
+        partitions_max: How many partitions this cluster may have.
+    """
+    planned = Plan([], {})
+    for source in listed:
+        here = state.topics.get(source.name)
+        copy = None if here is None else here.read_only_copy
+        if source.origin_cluster_id == state.cluster.cluster_id:
+            continue  # a link in the other direction copies it from here
+        if here is None:
+            planned.commands.append(_copy(state, link, source, factor, partitions_max))
+        elif copy is not None and copy.link == link.name and copy.source_id != source.topic_id:
+            if copy.state != STOPPED:
+                why = "the source has deleted this topic, and created another of its name"
+                planned.commands.append(link.stop(here, why))
+        elif conflict := _conflict(state, link, here, source):
+            planned.conflicts[source.name] = conflict
+        elif (
+            copy is None
+            or copy.link != link.name
+            or len(source.leaders) > len(here.partitions)
+            or not _settings(source).items() <= here.overrides.items()
+        ):
+            planned.commands.append(_copy(state, link, source, 0, partitions_max))
+    return planned
+
+
+def _conflict(state: ClusterState, link: Link, here: TopicRecord, source: SourceTopic) -> str:
+    """Say why a topic of this cluster cannot follow the source's topic; empty where it can."""
+    copy = here.read_only_copy
+    if copy is not None and copy.link != link.name and copy.link in state.links:
+        return f"link {copy.link!r} copies a topic of this name already"
+    if copy is not None and copy.source_id == source.topic_id:
+        return ""
+    former = here.copy
+    if former and former.source_id == source.topic_id and former.generation > source.generation:
+        return "it was promoted here: run `streambus link reverse` on the other cluster"
+    if copy is not None or source.origin_id != here.topic_id or not source.forks:
+        return "another topic of this name exists here: leave it out, or save and delete it"
+    if not link.record.reverses:
+        return "the source holds its promoted copy: follow that with `streambus link reverse`"
+    if len(here.partitions) > len(source.leaders):
+        return f"it has {len(here.partitions)} partitions here: give the source as many"
+    return ""
+
+
+def _copy(
+    state: ClusterState, link: Link, source: SourceTopic, factor: int, partitions_max: int
+) -> CopyTopic:
+    here = state.topics.get(source.name)
+    unique = f"{state.cluster.cluster_id} {state.index} {source.name}".encode()
+    return CopyTopic(
+        link.name,
+        link.record.revision,
+        source.name,
+        xxh3_128_digest(unique) if here is None else here.topic_id,
+        source.topic_id,
+        source.generation + 1,
+        len(source.leaders),
+        factor,
+        _settings(source),
+        partitions_max,
+        source.forks if here is not None and here.read_only_copy is None else (),
+    )
+
+
+def _settings(source: SourceTopic) -> dict[str, int | bool | str]:
+    """The settings that a copy takes over; those of a later release are left out."""
+    known, _ = parse_topic_settings(source.settings)
+    return {key: value for key, value in known.items() if key not in _NOT_COPIED}

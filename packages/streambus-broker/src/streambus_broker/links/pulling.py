@@ -1,0 +1,233 @@
+"""Leaders of copies fetch from the source: one task and one connection for each leader there.
+
+The task does not wait for an append to be committed before it fetches again. It leaves a partition
+out while two of its appends are uncommitted, so a partition without followers holds no other up.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from streambus_broker.config.table import KIB, MIB
+from streambus_broker.controller.link_records import FOLLOWING
+from streambus_broker.errors import RefusedError
+from streambus_broker.jobs import set_or_later
+from streambus_broker.links.continuity import detached, why_broken
+from streambus_broker.links.lag import Lag
+from streambus_broker.links.source import FAILURES, TIMEOUT_S, open_source
+from streambus_broker.partitions.committing import call_when_committed
+from streambus_broker.partitions.importing import append_imported
+from streambus_protocol import (
+    ErrorCode,
+    LinkFetchRequest,
+    LinkFetchResponse,
+    LinkPosition,
+    LinkProgress,
+    LogEnd,
+    ProtocolError,
+)
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streambus_broker.links.planning import Link
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
+    from streambus_client import AsyncLinkClient
+    from streambus_protocol import LinkData
+
+RETRY_S = 0.5
+_WAIT_MS, _SHORT_WAIT_MS = 500, 10
+_PAUSE_S_PER_PARTITION = 0.000_2
+"""After a small answer. Each fetch names every partition, and a trickle must not fill a core."""
+_FETCH_S = 15.0
+_BYTES_MIN, _BYTES_MAX = 64 * KIB, 8 * MIB
+
+
+class LedCopy:
+    """One copied partition, for as long as this broker leads it in one epoch.
+
+    Args:
+        node: This broker.
+        replica: The partition.
+
+    Attributes:
+        replica: As given.
+        lag: How far it is behind.
+        problem: Why the last attempt to copy it failed; None after a success.
+        rests_until_s: When to try again after a failure, by the loop's clock.
+        served_s: When it got records last.
+        must_commit: The end of the last append but one.
+    """
+
+    def __init__(self, node: Node, replica: Replica) -> None:
+        topic = node.state.topics[replica.topic]
+        assert topic.copy is not None
+        assert replica.leading is not None
+        self.replica = replica
+        # Until the copy has caught up under this leader, its newest record has to tell its age.
+        newest_ms = replica.stored.log.max_timestamp_ms
+        age_ms = 0 if newest_ms < 0 else max(0, node.own_time_ms() - newest_ms)
+        self.lag = Lag(node.steady_s() - age_ms / 1000)
+        self.problem: str | None = None
+        self.rests_until_s = self.served_s = 0.0
+        self.must_commit = 0
+        self._leading = replica.leading
+        self._source_id = topic.copy.source_id
+        cut = topic.copy.cuts.get(replica.partition)
+        self._first_epoch = 0 if cut is None else cut.first_epoch
+        self._end = LogEnd(-1, -1)
+
+    @property
+    def is_led(self) -> bool:
+        """Whether this broker still leads the partition in the same epoch."""
+        return self.replica.leading is self._leading
+
+    @property
+    def high_watermark(self) -> int:
+        """The offset below which the copy is synced on all in-sync replicas."""
+        return self._leading.high_watermark
+
+    def end(self) -> LogEnd:
+        """Where the log ends.
+
+        Raises:
+            StorageError: Its last batch cannot be read.
+        """
+        stored = self.replica.stored
+        if self._end.offset != stored.log.next_offset:
+            last, epoch = stored.store.last_header(stored.log), -1
+            if last is not None and last.leader_epoch >= self._first_epoch:  # else not a copied one
+                epoch = last.source_epoch
+            self._end = LogEnd(stored.log.next_offset, epoch)
+        return self._end
+
+    def reached(self, end: LogEnd) -> None:
+        """Note where an append has left the log."""
+        self.must_commit, self._end = self._end.offset, end
+
+    def position(self) -> LinkPosition:
+        """Where to fetch; raises as `end`."""
+        replica = self.replica
+        return LinkPosition(replica.topic, self._source_id, replica.partition, *self.end())
+
+    def progress(self, now_s: float) -> LinkProgress:
+        """How far the copy is; raises as `end`."""
+        lag, watermark = self.lag, self.high_watermark
+        return LinkProgress(
+            self.replica.partition_id, watermark, self.end(), lag.records(watermark),
+            lag.behind_bytes, lag.time_ms(watermark, now_s), lag.measured, self.problem,
+        )  # fmt: skip
+
+
+class Puller:
+    """Fetches partitions from one leader of the source, and appends them to their copies.
+
+    Args:
+        node: This broker.
+        link: The link.
+        address: The address of the source's broker.
+        copies: The partitions that it leads there, and this broker here.
+    """
+
+    def __init__(self, node: Node, link: Link, address: str, copies: Sequence[LedCopy]) -> None:
+        self._node = node
+        self._link = link
+        self._address = address
+        self._copies = copies
+        self._committed = asyncio.Event()
+        self._bytes_max = _BYTES_MIN
+
+    async def run(self) -> None:
+        """Copy until the task is cancelled; that may happen between any two batches."""
+        while True:
+            try:
+                async with open_source(self._node, self._link.record) as client:
+                    while True:
+                        await self._fetch(client)
+            except (*FAILURES, StorageError) as error:
+                for copy in self._copies:
+                    self._failed(copy, error)
+            self._bytes_max = _BYTES_MIN
+            await asyncio.sleep(RETRY_S)
+
+    async def _fetch(self, client: AsyncLinkClient) -> None:
+        node, now_s = self._node, self._node.loop.time()
+        awake = [each for each in self._copies if each.is_led and each.rests_until_s <= now_s]
+        ready = [each for each in awake if each.high_watermark >= each.must_commit]
+        if not ready:
+            await set_or_later(self._committed, RETRY_S)
+            return
+        ready.sort(key=lambda each: each.served_s)
+        positions = tuple(each.position() for each in ready)
+        wait_ms = _WAIT_MS if len(ready) == len(awake) else _SHORT_WAIT_MS
+        asked_s = node.steady_s()
+        request = LinkFetchRequest(wait_ms, self._bytes_max, positions)
+        answer = await client.ask(request, LinkFetchResponse, _FETCH_S, self._address)
+        # On a slow network a smaller answer still arrives in time.
+        slow = node.steady_s() - asked_s > _FETCH_S / 4
+        wanted_bytes = self._bytes_max // 2 if slow else self._bytes_max * 4
+        self._bytes_max = max(_BYTES_MIN, min(wanted_bytes, _BYTES_MAX))
+        for copy, asked, data in zip(ready, positions, answer.partitions, strict=True):
+            try:
+                if await self._admits(copy, asked.offset, data):
+                    await self._take(copy, data, asked_s)
+            except (*FAILURES, ProtocolError, StorageError) as error:
+                self._failed(copy, error)
+        if sum(len(each.batches) for each in answer.partitions) < _BYTES_MIN:
+            await asyncio.sleep(len(ready) * _PAUSE_S_PER_PARTITION)
+
+    async def _admits(self, copy: LedCopy, offset: int, data: LinkData) -> bool:
+        """Whether an answer may be appended now; stop the topic where the logs are broken."""
+        node, link, number = self._node, self._link, copy.replica.partition
+        moved = copy.replica.stored.log.next_offset != offset
+        if moved or not copy.is_led or node.state.links.get(link.name) != link.record:
+            copy.rests_until_s = node.loop.time() + RETRY_S  # until this task is cancelled
+            return False
+        topic = node.state.topics[copy.replica.topic]
+        if topic.copy is None or topic.copy.state != FOLLOWING:
+            raise RefusedError(ErrorCode.TOPIC_NOT_IMPORTING, "the copy has stopped")
+        cleaned_to = topic.copy.cleaned.get(number)
+        if why := why_broken(offset, cleaned_to, data):
+            await node.propose(link.stop(topic, f"partition {number}: {why}"))
+            return False
+        if data.error:
+            raise RefusedError(ErrorCode.NOT_LEADER, f"the source says: {data.detail}")
+        if not offset and cleaned_to is None and (data.cleaned_to or not data.high_watermark):
+            await node.propose(link.change(topic, FOLLOWING, cleaned=((number, data.cleaned_to),)))
+            return False
+        if max(offset, data.cleaned_to) < (cleaned_to or 0):
+            detail = "the source's new leader has not finished compacting"
+            raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, detail)
+        return True
+
+    async def _take(self, copy: LedCopy, data: LinkData, asked_s: float) -> None:
+        node, replica = self._node, copy.replica
+        log = replica.stored.log
+        copy.lag.committed(copy.high_watermark)
+        copy.lag.heard(data.high_watermark, data.behind_bytes, asked_s)
+        start = min(data.log_start_offset, copy.high_watermark)
+        if start > log.log_start_offset:
+            node.store.cut_head(log, start)
+        before = log.next_offset
+        if data.end.offset > before:
+            copy.served_s = now_s = node.loop.time()
+            try:
+                batches = detached(data.batches)
+                await append_imported(node, replica, batches, data.end, now_s + TIMEOUT_S)
+                copy.reached(data.end)
+            finally:  # a single replica is synced only where somebody waits for that
+                if copy.is_led and log.next_offset > max(before, copy.high_watermark):
+                    call_when_committed(node, replica, log.next_offset, self._wake)
+        copy.problem = None
+
+    def _wake(self, _: str | None) -> None:
+        self._committed.set()
+
+    def _failed(self, copy: LedCopy, error: Exception) -> None:
+        if isinstance(error, StorageError):
+            self._node.storage.failed("link", error)
+        copy.problem = str(error)
+        copy.rests_until_s = self._node.loop.time() + RETRY_S

@@ -1,0 +1,184 @@
+"""All links of one broker, and the handlers of their requests."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.controller.link_records import FOLLOWING, REWINDING
+from streambus_broker.coordinators.shard import Group
+from streambus_broker.errors import RefusedError
+from streambus_broker.links.local import Local
+from streambus_broker.links.offsets import follow, set_back
+from streambus_broker.links.operating import alter_link, describe_link
+from streambus_broker.links.planning import Link
+from streambus_broker.links.running import RunningLink
+from streambus_broker.links.serving import Serving, catch_up
+from streambus_protocol import (
+    AlterLinkRequest,
+    DescribeLinksRequest,
+    DescribeLinksResponse,
+    ErrorCode,
+    LinkFetchRequest,
+    LinkGroupsRequest,
+    LinkProgressRequest,
+    LinkProgressResponse,
+    LinkResponse,
+    LinkTopicsRequest,
+    coordination_partition,
+)
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streambus_broker.controller.records import TopicRecord
+    from streambus_broker.coordinators.coordinator import Coordinator
+    from streambus_broker.coordinators.office import Coordinators
+    from streambus_broker.doors import Doors
+    from streambus_broker.jobs import Jobs
+    from streambus_broker.network.calls import Call
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.metadata import MetadataQuorum
+    from streambus_protocol import LinkOffset, LinkOffsetsRequest
+
+
+class LinkService:
+    """Runs this broker's links, and handles their requests.
+
+    Args:
+        node: This broker.
+        quorum: The metadata quorum.
+        coordinators: Those of this broker.
+        doors: The outside world.
+        jobs: Runs the links' tasks.
+
+    Attributes:
+        running: The links, by name.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        quorum: MetadataQuorum,
+        coordinators: Coordinators,
+        doors: Doors,
+        jobs: Jobs,
+    ) -> None:
+        self.running: dict[str, RunningLink] = {}
+        self._node = node
+        self._coordinators = coordinators
+        self._jobs = jobs
+        self._local = Local(node, quorum, doors, self._serve_broker)
+        self._serving = Serving(node, quorum, coordinators)
+
+    def arrange(self) -> None:
+        """Run the links that the metadata names, once it is no longer being replayed."""
+        links = self._node.state.links
+        for name in links if self._node.knows_latest else ():
+            if name not in self.running:
+                self.running[name] = RunningLink(self._local, name, self._jobs.begin)
+        for name, running in list(self.running.items()):
+            running.arrange()
+            if name not in links:
+                del self.running[name]
+
+    async def serve(self, call: Call, request: Any) -> Any:
+        """Answer any request about links."""
+        match request:
+            case LinkFetchRequest():
+                return await self._serving.fetch(request)
+            case LinkTopicsRequest():
+                return await self._serving.topics(call, request)
+            case LinkGroupsRequest():
+                return await self._serving.groups(call, request)
+            case DescribeLinksRequest():
+                return await self._describe()
+            case AlterLinkRequest():
+                return await self._alter(request)
+        return await self._serve_broker(request)
+
+    async def _alter(self, request: AlterLinkRequest) -> LinkResponse:
+        try:
+            await catch_up(self._local.quorum)
+            await alter_link(self._node, request)
+        except RefusedError as error:
+            return LinkResponse(error.code, error.detail)
+        return LinkResponse(0, None)
+
+    async def _describe(self) -> DescribeLinksResponse:
+        state, found = self._node.state, []
+        for name in sorted(state.links):
+            survey = await self._local.survey(name)
+            if name in state.links:
+                conflicts = self.running[name].conflicts if name in self.running else {}
+                found.append(describe_link(state, Link(name, state.links[name]), survey, conflicts))
+        return DescribeLinksResponse(tuple(found))
+
+    # --- between brokers -----------------------------------------------------------------------
+
+    async def _serve_broker(self, request: LinkProgressRequest | LinkOffsetsRequest) -> Any:
+        if self._node.state.index < request.metadata_index:
+            await catch_up(self._local.quorum)
+        if isinstance(request, LinkProgressRequest):
+            return self._progress(request.link)
+        for number in request.coordinators:
+            own = [each for each in request.offsets if coordination_partition(each.group) == number]
+            if own or request.rewound:
+                coordinator = await self._coordinators.loaded(number)
+                self._set_back(coordinator, request.rewound)
+                self._follow(coordinator, own)
+                await coordinator.committed()
+        return LinkResponse(0, None)
+
+    def _progress(self, name: str) -> LinkProgressResponse:
+        node = self._node
+        self.arrange()  # cancels the tasks of a sealed link: the ends below are final
+        running = self.running.get(name)
+        if running is None or node.closing or node.lapsed():
+            return LinkProgressResponse(None, ())
+        try:
+            found = tuple(each.progress(node.steady_s()) for each in running.led.values())
+        except StorageError as error:
+            raise RefusedError(*node.storage.failed("link", error)) from error
+        return LinkProgressResponse(running.problem, found, running.group_count)
+
+    def _topic(self, name: str, state: str) -> TopicRecord | None:
+        """The topic of this name, if it is a copy in this state."""
+        topic = self._node.state.topics.get(name)
+        return topic if topic and topic.copy and topic.copy.state == state else None
+
+    def _follow(self, coordinator: Coordinator, offsets: Sequence[LinkOffset]) -> None:
+        by_group: dict[str, dict[int, LinkOffset]] = {}
+        for each in offsets:
+            topic = self._topic(each.topic, FOLLOWING)
+            if topic and topic.copy and topic.copy.source_id == each.topic_id:
+                partition_id = topic.partitions[each.partition].partition_id
+                by_group.setdefault(each.group, {})[partition_id] = each
+        for name, own in by_group.items():
+            group = coordinator.shard.groups.get(name) or Group(name)
+            if not _has_members(coordinator, group):
+                coordinator.store(follow(group, own, self._node.own_time_ms()))
+
+    def _set_back(self, coordinator: Coordinator, names: Sequence[str]) -> None:
+        sealed = {name for name, link in self._node.state.links.items() if not link.copies}
+        common = {
+            # A promotion ends the copying: the common records behind the cut never come back.
+            topic.partitions[number].partition_id: cut.offset
+            if topic.copy.link in sealed
+            else cut.common_offset
+            for topic in (self._topic(name, REWINDING) for name in names)
+            if topic and topic.copy
+            for number, cut in topic.copy.cuts.items()
+            if cut.shortens
+        }
+        for group in list(coordinator.shard.groups.values()):
+            if common.keys() & group.claims and _has_members(coordinator, group):
+                detail = (
+                    f"a reversal has cut records: stop the consumers of group {group.name!r} here"
+                )
+                raise RefusedError(ErrorCode.GROUP_NOT_EMPTY, detail)
+            coordinator.store(set_back(group, common))
+
+
+def _has_members(coordinator: Coordinator, group: Group) -> bool:
+    return bool(group.members) or group.name in coordinator.foreign

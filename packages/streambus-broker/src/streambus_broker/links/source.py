@@ -1,0 +1,100 @@
+"""How a broker reaches the source of a link.
+
+A link stores only the name of a profile. Each broker reads the profile's files from its own disk,
+whenever it opens a client. So no secret enters the metadata, a backup or an answer.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.network.peers import PeerError
+from streambus_client import AsyncLinkClient, ClientError, Security
+from streambus_protocol import ErrorCode, LinkFetchRequest, LinkFetchResponse, LinkPosition
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_broker.controller.link_records import LinkRecord
+    from streambus_broker.partitions.node import Node
+    from streambus_protocol import LinkData, LinkTopicsResponse, SourceTopic
+
+TIMEOUT_S = 5.0
+FAILURES = (ClientError, PeerError, RefusedError, UncertainError)
+"""Errors of either cluster that the link reports and retries."""
+
+
+def open_source(node: Node, link: LinkRecord) -> AsyncLinkClient:
+    """Make a client of a link's source; the caller closes it.
+
+    Raises:
+        ClientError: The addresses or the profile's files cannot be used.
+        RefusedError: This broker lacks the profile.
+    """
+    security = None
+    if link.profile:
+        config = node.config
+        profiles = config.link_profiles or os.path.join(config.data_dir, "link-profiles")
+        folder = os.path.join(profiles, link.profile)
+        if not os.path.isdir(folder):
+            detail = f"broker {config.node_id} lacks the profile: copy its folder to {folder}"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+        security = Security.from_profile(folder)
+    return AsyncLinkClient(
+        (link.source, *link.brokers), link.cluster_id, security=security, random=node.random
+    )
+
+
+def address_text(host: str, port: int) -> str:
+    """Write an address as clients take it."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+class Listing:
+    """The source's answer to LINK_TOPICS, arranged for look-ups.
+
+    Attributes:
+        topics: By name.
+        addresses: The addresses of the source's brokers, by id.
+        coordinators: The leader of each partition of its coordination log.
+    """
+
+    def __init__(self, answer: LinkTopicsResponse) -> None:
+        self.topics = {each.name: each for each in answer.topics}
+        self.addresses = {one.broker_id: address_text(one.host, one.port) for one in answer.brokers}
+        self.coordinators = answer.coordinators
+
+    def address(self, leader: int) -> str:
+        """The address of a leader.
+
+        Raises:
+            RefusedError: The partition has none.
+        """
+        if leader not in self.addresses:
+            raise RefusedError(ErrorCode.LEADER_NOT_AVAILABLE, "the source has offline partitions")
+        return self.addresses[leader]
+
+    async def ends(
+        self, client: AsyncLinkClient, partitions: Iterable[tuple[SourceTopic, int]]
+    ) -> dict[tuple[str, int], LinkData]:
+        """Ask the source's leaders where partitions begin and end now.
+
+        Raises:
+            ClientError, RefusedError: A leader does not tell.
+        """
+        by_leader: dict[str, list[LinkPosition]] = {}
+        for topic, number in partitions:
+            position = LinkPosition(topic.name, topic.topic_id, number, 0, -1)
+            by_leader.setdefault(self.address(topic.leaders[number]), []).append(position)
+        found = {}
+        for address, positions in by_leader.items():
+            request = LinkFetchRequest(0, 0, tuple(positions))
+            answer = await client.ask(request, LinkFetchResponse, TIMEOUT_S, address)
+            for asked, data in zip(positions, answer.partitions, strict=True):
+                if data.error:
+                    detail = f"{asked.topic}[{asked.partition}] of the source: {data.detail}"
+                    raise RefusedError(ErrorCode.LEADER_NOT_AVAILABLE, detail)
+                found[asked.topic, asked.partition] = data
+        return found

@@ -1,0 +1,54 @@
+"""The controller finalizes an upgrade some time after the last broker got the new release."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.commands import LEVEL_MAX, SetLevel
+from streambus_broker.controller.levels import highest
+from streambus_broker.controller.settings import in_force
+from streambus_broker.errors import RefusedError, UncertainError
+
+if TYPE_CHECKING:
+    from streambus_broker.partitions.node import Node
+
+_KEY = "finalize_upgrade_after_ms"
+NEVER = -1
+
+
+class Finalizing:
+    """Raises the cluster's level automatically.
+
+    The time runs from when this controller first saw that every broker could go to a higher level.
+    A new controller restarts the timer: an upgrade is finalized later rather than sooner.
+
+    Args:
+        node: This broker.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._since_s: float | None = None
+
+    def left(self) -> None:
+        """Reset the timer: this broker is no longer the controller."""
+        self._since_s = None
+
+    async def look(self, now_s: float) -> None:
+        """Raise the level, if it is time; where that fails, the next look tries again."""
+        node = self._node
+        level = min(highest(node.state), LEVEL_MAX)
+        if level <= node.state.cluster.level:
+            self._since_s = None
+            return
+        if self._since_s is None:
+            self._since_s = now_s
+        after_ms = in_force(node.state.settings, node.config, _KEY)
+        if after_ms == NEVER or now_s - self._since_s < after_ms / 1000:
+            return
+        try:
+            await node.propose(SetLevel(level))
+        except (RefusedError, UncertainError) as error:
+            node.cluster_logger.warning("upgrade", str(error), category="cluster", sparse=True)
+            return
+        node.cluster_logger.info("upgrade", "the upgrade is final", level=level)

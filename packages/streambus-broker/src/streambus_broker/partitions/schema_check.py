@@ -1,0 +1,89 @@
+"""Whether records name schemas that their topic takes.
+
+Serializers begin a key or value with a zero and the schema's id in four bytes. Only these five
+bytes are looked at: whether the rest fits the schema is for the reader to find out.
+
+A schema may have been registered at another broker a moment ago. So an id that is unknown here
+first gets a retriable error, and a final one only after `PATIENCE_S`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.errors import RefusedError
+from streambus_protocol import ErrorCode, decode_columns
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from streambus_broker.controller.state import ClusterState
+    from streambus_broker.log.partition import PartitionLog
+
+HEAD_BYTES = 5
+PATIENCE_S = 2.0
+FORGOTTEN_S = 30.0
+_MISSED_MAX = 1_000
+
+
+class SchemaCheck:
+    """Validates the schema ids in produced batches.
+
+    Args:
+        state: The metadata, with the schemas.
+        steady_s: The clock.
+    """
+
+    def __init__(self, state: ClusterState, steady_s: Callable[[], float]) -> None:
+        self._state = state
+        self._steady_s = steady_s
+        self._missed_s: dict[int, float] = {}
+
+    def check(self, log: PartitionLog, batch: bytes | memoryview) -> None:
+        """Refuse a batch with a record whose schema the topic does not take.
+
+        Raises:
+            RefusedError: A record has no schema id, or an id that the topic does not accept.
+
+        Cost: the batch is opened; then about 0.1 µs for each record.
+        """
+        columns = decode_columns(bytes(batch), verify=False)
+        by_subject = log.settings.schema_validation == "subject"
+        values = f"{log.topic}-value" if by_subject else None
+        self._check(log.topic, "value", values, columns.values)
+        if columns.keys is not None and by_subject:
+            subject = self._state.schemas.subjects.get(f"{log.topic}-key")
+            if subject is not None and subject.living:
+                self._check(log.topic, "key", f"{log.topic}-key", columns.keys)
+
+    def _check(
+        self, topic: str, part: str, subject: str | None, payloads: Iterable[bytes | None]
+    ) -> None:
+        for head in {each[:HEAD_BYTES] for each in payloads if each is not None}:
+            if len(head) < HEAD_BYTES or head[0]:
+                detail = f"topic {topic!r} takes only records whose {part} names a schema"
+                raise RefusedError(ErrorCode.UNKNOWN_SCHEMA, f"{detail}: use a serializer")
+            self._judge(topic, part, subject, int.from_bytes(head[1:], "big"))
+
+    def _judge(self, topic: str, part: str, subject: str | None, schema_id: int) -> None:
+        schemas = self._state.schemas
+        if subject is None:
+            fits = schema_id in schemas.records and bool(schemas.records[schema_id].text)
+            wanted = "is no schema of the registry"
+        else:
+            record = schemas.subjects.get(subject)
+            fits = record is not None and any(e.schema_id == schema_id for e in record.living)
+            wanted = f"is no version of {subject}"
+        if fits:
+            return
+        now_s = self._steady_s()
+        if len(self._missed_s) >= _MISSED_MAX:
+            self._missed_s.clear()
+        since_s = now_s - self._missed_s.setdefault(schema_id, now_s)
+        if since_s > FORGOTTEN_S:  # it may have been given to a schema meanwhile
+            self._missed_s[schema_id], since_s = now_s, 0.0
+        code = ErrorCode.TOO_BUSY if since_s < PATIENCE_S else ErrorCode.UNKNOWN_SCHEMA
+        detail = (
+            f"topic {topic!r} has schema_validation, and schema {schema_id} of a {part} {wanted}"
+        )
+        raise RefusedError(code, detail)

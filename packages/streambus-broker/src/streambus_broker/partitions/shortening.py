@@ -1,0 +1,64 @@
+"""Deleting the beginning of a log on demand: the deletion survives a change of leader."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from streambus_broker.errors import RefusedError
+from streambus_broker.log.keys import deleted_key
+from streambus_protocol import ErrorCode
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    from streambus_broker.log.partition import PartitionLog
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
+
+_CHECK_S = 0.005
+
+
+def shorten(node: Node, log: PartitionLog, offset: int) -> None:
+    """Delete the batches before an offset, and hide the earlier records of the batch that holds it.
+
+    Raises:
+        StorageError: Whole batches may be deleted, and the rest not hidden.
+    """
+    node.store.cut_head(log, offset)
+    if offset > log.earliest_offset:
+        node.store.tree.put(deleted_key(log.partition_id), offset.to_bytes(8))
+        log.deleted_to = offset
+
+
+async def shortened(node: Node, replica: Replica, stop_s: float) -> None:
+    """Wait until a log begins where its leader has it begin, on the disks of the in-sync set.
+
+    Args:
+        node: This broker.
+        replica: A partition that it leads, and has shortened.
+        stop_s: By the loop's clock: until when to wait.
+
+    Raises:
+        RefusedError: The time is over, the disk fails, or another broker leads. The beginning may
+            be deleted or not.
+    """
+    leading, log_start = replica.leading, replica.stored.log.earliest_offset
+    durable: asyncio.Future[Exception | None] = node.loop.create_future()
+
+    def told(error: Exception | None) -> None:
+        if not durable.done():
+            durable.set_result(error)
+
+    node.durability.when_durable(node.store.tree.last_sequence, told)
+    error = await durable
+    if error is not None:
+        assert isinstance(error, StorageError)
+        raise RefusedError(*node.storage.failed("shorten", error))
+    node.sessions.shortened(replica.partition_id)
+    while leading is None or not leading.all_begin_at(log_start):
+        if leading is None or replica.leading is not leading:
+            raise RefusedError(*node.why_not(replica.topic, replica.partition))
+        if node.loop.time() >= stop_s:
+            detail = "not all replicas have deleted the records yet; try again"
+            raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, detail)
+        await asyncio.sleep(_CHECK_S)

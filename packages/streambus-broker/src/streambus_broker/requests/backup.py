@@ -1,0 +1,133 @@
+"""The requests by which operators have a cluster backed up, and fill an empty one from a backup."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.backup.conducting import behind
+from streambus_broker.backup.store import check_url
+from streambus_broker.controller.commands import Restore, SetBackup
+from streambus_broker.controller.state import ClusterState
+from streambus_broker.errors import BackupError, RefusedError
+from streambus_protocol import (
+    BackupRequest,
+    BackupResponse,
+    BackupTopic,
+    ErrorCode,
+    RestoreRequest,
+    RestoreResponse,
+)
+
+if TYPE_CHECKING:
+    from streambus_broker.backup.conducting import Conductor
+    from streambus_broker.network.calls import Call
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.metadata import MetadataQuorum
+
+_KEEP_MS_MIN = 60_000
+
+
+class BackupApi:
+    """The handlers.
+
+    Args:
+        node: This broker.
+        quorum: The metadata quorum.
+        conductor: Knows the backup where this broker is the controller.
+    """
+
+    def __init__(self, node: Node, quorum: MetadataQuorum, conductor: Conductor) -> None:
+        self._node = node
+        self._quorum = quorum
+        self._conductor = conductor
+
+    async def backup(self, call: Call, request: BackupRequest) -> BackupResponse:
+        """BACKUP."""
+        del call
+        try:
+            if not self._quorum.is_controller:
+                detail = f"broker {self._quorum.controller} is the controller; ask there"
+                raise RefusedError(ErrorCode.NOT_CONTROLLER, detail)
+            if request.action == "start":
+                await self._start(request)
+            elif request.action == "stop":
+                await self._quorum.propose(SetBackup(""))
+            elif request.action != "status":
+                detail = f"action {request.action[:40]!r} is unknown"
+                raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+        except RefusedError as error:
+            return BackupResponse(error.code, error.detail, "", -1, -1, -1, -1, None, ())
+        return self._status()
+
+    async def _start(self, request: BackupRequest) -> None:
+        """Start the backup, after checking that its location is usable.
+
+        Raises:
+            RefusedError: The settings or the location are unusable, or the metadata cannot change
+                now.
+        """
+        if request.keep_ms != -1 and request.keep_ms < _KEEP_MS_MIN:
+            detail = f"a backup keeps {_KEEP_MS_MIN // 1000} s at least, or -1 for everything"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+        try:
+            url = check_url(request.url)
+            await self._conductor.open_place(url).claim(self._node.state.cluster.cluster_id)
+        except BackupError as error:
+            raise RefusedError(ErrorCode.INVALID_REQUEST, str(error)) from error
+        throttle = max(-1, request.throttle_bytes_per_s)
+        await self._quorum.propose(SetBackup(url, request.keep_ms, throttle))
+
+    def _status(self) -> BackupResponse:
+        state, conductor = self._node.state, self._conductor
+        if state.backup is None:
+            return BackupResponse(0, None, "", -1, -1, -1, -1, None, ())
+        ledger = conductor.ledger
+        names = {
+            record.partition_id: topic.name
+            for topic in state.topics.values()
+            for record in topic.partitions
+        }
+        missing = {} if ledger is None else behind(ledger, names)
+        topics = tuple(
+            BackupTopic(topic.name, len(topic.partitions), missing.get(topic.name, -1))
+            for topic in sorted(state.topics.values(), key=lambda each: each.name)
+        )
+        first_ms, last_ms = (-1, -1) if ledger is None else (ledger.first_ms, ledger.last_ms)
+        url, keep_ms, _ = state.backup
+        return BackupResponse(
+            0, None, url, keep_ms, first_ms, last_ms, conductor.verified_ms, conductor.problem,
+            topics,
+        )  # fmt: skip
+
+    # --- restore -------------------------------------------------------------------------------
+
+    async def restore(self, call: Call, request: RestoreRequest) -> RestoreResponse:
+        """RESTORE."""
+        del call
+        try:
+            if request.action == "begin":
+                await self._quorum.propose(Restore(request.metadata))
+            elif request.action == "end":
+                await self._quorum.propose(Restore(b"", _opened(request.metadata)))
+            else:
+                detail = f"action {request.action[:40]!r} is unknown"
+                raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+        except RefusedError as error:
+            return RestoreResponse(error.code, error.detail)
+        return RestoreResponse(0, None)
+
+
+def _opened(metadata: bytes) -> tuple[str, ...]:
+    """The saved topics that everybody could write to.
+
+    Raises:
+        RefusedError: The metadata cannot be read.
+    """
+    saved = ClusterState()
+    try:
+        saved.load(metadata)
+    except ValueError as exc:
+        raise RefusedError(ErrorCode.INVALID_REQUEST, f"the saved metadata: {exc}") from exc
+    return tuple(
+        topic.name for topic in saved.topics.values() if not topic.overrides.get("importing")
+    )

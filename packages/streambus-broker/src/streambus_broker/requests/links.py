@@ -1,0 +1,77 @@
+"""The door to `streambus_broker.links`, which a broker without links never imports."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.errors import RefusedError
+from streambus_protocol import DescribeLinksResponse, ErrorCode
+
+if TYPE_CHECKING:
+    from streambus_broker.coordinators.office import Coordinators
+    from streambus_broker.doors import Doors
+    from streambus_broker.jobs import Jobs
+    from streambus_broker.links.service import LinkService
+    from streambus_broker.network.calls import Call
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.metadata import MetadataQuorum
+    from streambus_protocol import DescribeLinksRequest
+
+_LOOK_S, _REST_S = 0.05, 3600.0
+_FRESH_S = 0.5
+
+
+class LinksApi:
+    """The handlers, and the job that starts links.
+
+    Args:
+        node: This broker.
+        quorum: The metadata quorum.
+        coordinators: Those of this broker.
+        doors: The outside world.
+
+    Attributes:
+        service: Does the work; None until it is needed.
+    """
+
+    def __init__(
+        self, node: Node, quorum: MetadataQuorum, coordinators: Coordinators, doors: Doors
+    ) -> None:
+        self.service: LinkService | None = None
+        self._node = node
+        self._quorum = quorum
+        self._coordinators = coordinators
+        self._doors = doors
+        self._jobs: Jobs | None = None
+
+    def begin(self, jobs: Jobs) -> None:
+        """Look at the links after each change of the metadata."""
+        self._jobs = jobs
+        jobs.every(_LOOK_S, "links", self._look)
+
+    async def handle(self, call: Call, request: Any) -> Any:
+        """Serve any request about links."""
+        return await (self.service or await self._load()).serve(call, request)
+
+    async def describe(self, call: Call, request: DescribeLinksRequest) -> Any:
+        """DESCRIBE_LINKS; also answered without a controller, from the metadata at hand."""
+        await self._quorum.catch_up(_FRESH_S)
+        if not self._node.state.links:
+            return DescribeLinksResponse(())
+        return await self.handle(call, request)
+
+    async def _look(self) -> float:
+        if self.service is not None or (self._node.state.links and self._node.knows_latest):
+            (self.service or await self._load()).arrange()
+        return _REST_S
+
+    async def _load(self) -> LinkService:
+        if self._jobs is None:
+            raise RefusedError(ErrorCode.NO_QUORUM, "the broker is starting")
+        module = await self._doors.aside(import_module, "streambus_broker.links.service")
+        service: LinkService = self.service or module.LinkService(
+            self._node, self._quorum, self._coordinators, self._doors, self._jobs
+        )
+        self.service = service
+        return service

@@ -1,0 +1,51 @@
+"""SCHEMAS: the registry over StreamBus's own protocol, as the command line uses it."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING
+from urllib.parse import parse_qsl, unquote
+
+from streambus_broker.errors import RefusedError
+from streambus_protocol import ErrorCode, SchemasResponse
+
+if TYPE_CHECKING:
+    from streambus_broker.network.calls import Call
+    from streambus_broker.schemas.registry import Registry
+    from streambus_protocol import SchemasRequest
+
+_FORBIDDEN = 403
+
+
+class SchemasApi:
+    """The handler.
+
+    Args:
+        registry: The schema registry.
+    """
+
+    def __init__(self, registry: Registry) -> None:
+        self._registry = registry
+
+    async def ask(self, call: Call, request: SchemasRequest) -> SchemasResponse:
+        """SCHEMAS; the registry judges what the caller may do.
+
+        Raises:
+            RefusedError: The caller may not do this.
+        """
+        from streambus_broker.schemas.paths import Ask, answer  # most brokers are never asked
+
+        path, _, query = request.path.partition("?")
+        connection = call.connection
+        ask = Ask(
+            request.method,
+            tuple(unquote(part) for part in path.strip("/").split("/")),
+            dict(parse_qsl(query)),
+            request.body,
+            connection.principal,
+            connection.address,
+        )
+        status, body = await answer(self._registry, ask)
+        if status == _FORBIDDEN:
+            raise RefusedError(ErrorCode.NOT_ALLOWED, body["message"])
+        return SchemasResponse(0, None, status, json.dumps(body).encode())

@@ -1,0 +1,292 @@
+"""Changes of the registry: the current schemas and a request in, a `ChangeSchemas` out. Pure.
+
+A deletion only hides a version. A permanent deletion needs a hidden version that no schema refers
+to. Even then the id stays taken: the same schema gets it back, and old records are readable again.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.commands import ChangeSchemas
+from streambus_broker.controller.schemas import (
+    BACKWARD,
+    ID_MAX,
+    READWRITE,
+    SchemaRecord,
+    SubjectRecord,
+    VersionRecord,
+)
+from streambus_broker.errors import SchemaError
+from streambus_broker.schemas.contents import (
+    Sent,
+    find_subject,
+    find_version,
+    referring,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_broker.controller.schemas import Schemas
+
+DIRECTIONS = {
+    "NONE": "", "BACKWARD": "B", "FORWARD": "F", "FULL": "BF", "BACKWARD_TRANSITIVE": "B",
+    "FORWARD_TRANSITIVE": "F", "FULL_TRANSITIVE": "BF",
+}  # fmt: skip
+"""Directions: with ``B`` the new schema reads older records, with ``F`` older ones read new."""
+IMPORT, READONLY = "IMPORT", "READONLY"
+MODES = (READWRITE, READONLY, IMPORT, "READONLY_OVERRIDE")
+SIZE_BYTES_MAX = 256 * 1024 * 1024
+"""All texts together: every broker holds them in memory."""
+SUBJECT_CHARACTERS_MAX = 1_000
+
+NOT_PERMITTED, REFERRED_TO = 42205, 42206
+
+
+def rule_of(schemas: Schemas, subject: str) -> str:
+    """The compatibility rule for a subject's new versions."""
+    record = schemas.subjects.get(subject)
+    return (record.compatibility if record else "") or schemas.compatibility
+
+
+def mode_of(schemas: Schemas, subject: str) -> str:
+    """A subject's write mode; a closed registry closes all subjects."""
+    if schemas.mode == "READONLY_OVERRIDE":
+        return READONLY
+    record = schemas.subjects.get(subject)
+    return (record.mode if record else "") or schemas.mode
+
+
+def earlier(schemas: Schemas, subject: str) -> tuple[VersionRecord, ...]:
+    """The versions that a new one has to fit, newest first."""
+    record, rule = schemas.subjects.get(subject), rule_of(schemas, subject)
+    if record is None or rule == "NONE":
+        return ()
+    newest = record.living[::-1]
+    return newest if rule.endswith("_TRANSITIVE") else newest[:1]
+
+
+def known(
+    schemas: Schemas, subject: str, digest: bytes, *, deleted: bool = False
+) -> VersionRecord | None:
+    """Find the newest version of a subject with this digest."""
+    record = schemas.subjects.get(subject)
+    versions = record.versions if record else ()
+    return next(
+        (
+            each for each in reversed(versions)
+            if schemas.records[each.schema_id].digest == digest and (deleted or not each.deleted)
+        ),
+        None,
+    )  # fmt: skip
+
+
+def check_writable(schemas: Schemas, subject: str, sent: Sent | None = None) -> None:
+    """See that a subject may be changed.
+
+    Raises:
+        SchemaError: It may not, or not this way.
+    """
+    mode = mode_of(schemas, subject)
+    if mode in (READONLY, "READONLY_OVERRIDE"):
+        raise SchemaError(NOT_PERMITTED, f"Subject {subject} is in read-only mode")
+    if sent is not None and bool(sent.schema_id) != (mode == IMPORT):
+        detail = (
+            f"Subject {subject} is not in import mode: only there a schema brings its id"
+            if sent.schema_id
+            else f"Subject {subject} is in import mode: every schema has to bring its id"
+        )
+        raise SchemaError(NOT_PERMITTED, detail)
+
+
+def _check_name(subject: str) -> None:
+    """See that a subject can have this name.
+
+    Raises:
+        SchemaError: It cannot.
+    """
+    if not subject.strip() or len(subject) > SUBJECT_CHARACTERS_MAX or not subject.isprintable():
+        detail = f"a subject has 1 to {SUBJECT_CHARACTERS_MAX:,} printable characters"
+        raise SchemaError(42208, detail)
+
+
+def register(
+    schemas: Schemas, subject: str, sent: Sent, digest: bytes, text: str
+) -> tuple[ChangeSchemas, int]:
+    """Add a version; give the change and the schema's id.
+
+    Args:
+        schemas: As they are.
+        subject: Its name.
+        sent: The schema, with fixed references. It fits the earlier versions, and is none of them.
+        digest: Its digest.
+        text: The schema's text, as it is stored.
+
+    Raises:
+        SchemaError: There is no room, or the id or version has another meaning already.
+    """
+    _check_name(subject)
+    if schemas.size_bytes + len(text) > SIZE_BYTES_MAX:
+        detail = f"all schemas together have {SIZE_BYTES_MAX:,} bytes: delete some for good first"
+        raise SchemaError(42209, detail)
+    schema_id = sent.schema_id or schemas.ids.get(digest) or schemas.next_id
+    if schema_id > ID_MAX:
+        raise SchemaError(NOT_PERMITTED, "there are no more ids")
+    record = schemas.records.get(schema_id)
+    if record is not None and record.digest != digest:
+        detail = f"Overwrite new schema with id {schema_id} is not permitted."
+        raise SchemaError(NOT_PERMITTED, detail)
+    if record is None or not record.text:
+        record = SchemaRecord(schema_id, sent.kind, digest, text, sent.references, sent.more)
+    before = schemas.subjects.get(subject) or SubjectRecord()
+    number = sent.version or before.next_version
+    if any(each.number == number for each in before.versions):
+        detail = f"version {number} of {subject} has another schema already"
+        raise SchemaError(NOT_PERMITTED, detail)
+    versions = sorted((*before.versions, VersionRecord(number, schema_id)))
+    after = before._replace(
+        versions=tuple(versions), next_version=max(before.next_version, number + 1)
+    )
+    next_id = max(schemas.next_id, schema_id + 1)
+    change = ChangeSchemas(schemas.revision, (record,), {subject: after}, next_id)
+    return change, schema_id
+
+
+def delete_subject(
+    schemas: Schemas, name: str, *, permanent: bool
+) -> tuple[ChangeSchemas, list[int]]:
+    """Hide all versions of a subject, or delete it for good; give the change and the versions.
+
+    Raises:
+        SchemaError: There is none, it was not hidden before, or others refer to it.
+    """
+    subject = find_subject(schemas, name, deleted=True)
+    check_writable(schemas, name)
+    if permanent:
+        if subject.living:
+            detail = f"Subject '{name}' was not deleted first before being permanently deleted"
+            raise SchemaError(40405, detail)
+        chosen = subject.versions
+    else:
+        chosen = subject.living
+        if not chosen:
+            detail = f"Subject '{name}' was soft deleted.Set permanent=true to delete permanently"
+            raise SchemaError(40404, detail)
+    _check_unreferred(schemas, name, chosen, permanent=permanent)
+    numbers = [each.number for each in chosen]
+    if permanent:
+        return _forget(schemas, name, None, chosen), numbers
+    hidden = tuple(each._replace(deleted=True) for each in subject.versions)
+    after = SubjectRecord(hidden, subject.next_version)  # its rules go with it
+    return ChangeSchemas(schemas.revision, (), {name: after}), numbers
+
+
+def delete_version(
+    schemas: Schemas, name: str, number: int, *, permanent: bool
+) -> tuple[ChangeSchemas, int]:
+    """Hide a version, or delete it for good; give the change and the version.
+
+    Raises:
+        SchemaError: There is none, it was not hidden before, or others refer to it.
+    """
+    subject = find_subject(schemas, name, deleted=True)
+    version = find_version(schemas, name, number, deleted=True)
+    check_writable(schemas, name)
+    number = version.number
+    if permanent and not version.deleted:
+        detail = (
+            f"Subject '{name}' Version {number} was not deleted first before being permanently"
+            " deleted"
+        )
+        raise SchemaError(40407, detail)
+    if version.deleted and not permanent:
+        detail = (
+            f"Subject '{name}' Version {number} was soft deleted.Set permanent=true to delete"
+            " permanently"
+        )
+        raise SchemaError(40406, detail)
+    _check_unreferred(schemas, name, (version,), permanent=permanent)
+    others = tuple(each for each in subject.versions if each != version)
+    if permanent:
+        after = subject._replace(versions=others) if others else None
+        return _forget(schemas, name, after, (version,)), number
+    hidden = tuple(sorted((*others, version._replace(deleted=True))))
+    after = subject._replace(versions=hidden)
+    return ChangeSchemas(schemas.revision, (), {name: after}), number
+
+
+def _check_unreferred(
+    schemas: Schemas, name: str, versions: Iterable[VersionRecord], *, permanent: bool
+) -> None:
+    """Refuse to delete a schema that other schemas refer to."""
+    for each in versions:
+        users = referring(schemas, name, each.number, deleted=permanent)
+        if users:
+            detail = (
+                "One or more references exist to the schema"
+                f" {{subject={name},version={each.number}}}: schema ids {users[:10]}"
+            )
+            raise SchemaError(REFERRED_TO, detail)
+
+
+def _forget(
+    schemas: Schemas, name: str, after: SubjectRecord | None, gone: Iterable[VersionRecord]
+) -> ChangeSchemas:
+    """Take versions out for good, with the texts that no other version has; ids stay taken."""
+    left = {each.schema_id for each in after.versions} if after else set()
+    bare = [
+        schemas.records[schema_id]._replace(text="", references=(), more="")
+        for schema_id in sorted({each.schema_id for each in gone} - left)
+        if schemas.uses[schema_id] == {name}
+    ]
+    return ChangeSchemas(schemas.revision, tuple(bare), {name: after})
+
+
+def set_rule(schemas: Schemas, subject: str | None, rule: str) -> ChangeSchemas:
+    """Set the compatibility rule; an empty rule resets it.
+
+    Raises:
+        SchemaError: There is no such rule.
+    """
+    if rule and rule not in DIRECTIONS:
+        detail = (
+            f"Invalid compatibility level {rule!r:.60}. Valid values are {', '.join(DIRECTIONS)}"
+        )
+        raise SchemaError(42203, detail)
+    if subject is None:
+        return ChangeSchemas(schemas.revision, compatibility=rule or BACKWARD)
+    before = schemas.subjects.get(subject) or SubjectRecord()
+    return _with_rules(schemas, subject, before._replace(compatibility=rule))
+
+
+def set_mode(schemas: Schemas, subject: str | None, mode: str, *, force: bool) -> ChangeSchemas:
+    """Set the write mode; an empty mode resets it.
+
+    Args:
+        schemas: As they are.
+        subject: Which one; None for all without a mode.
+        mode: One of `MODES`.
+        force: Allow imports even if schemas exist already.
+
+    Raises:
+        SchemaError: There is no such mode, or importing might mix ids up.
+    """
+    if mode and mode not in MODES:
+        raise SchemaError(42204, f"Invalid mode {mode!r:.60}. Valid values are {', '.join(MODES)}")
+    before = schemas.subjects.get(subject) if subject is not None else None
+    has_some = any(e.versions for e in schemas.subjects.values()) if subject is None else (
+        before is not None and bool(before.living)
+    )  # fmt: skip
+    if mode == IMPORT and has_some and not force:
+        detail = "Cannot import since found existing subjects; with force=true ids are compared"
+        raise SchemaError(NOT_PERMITTED, detail)
+    if subject is None:
+        return ChangeSchemas(schemas.revision, mode=mode or READWRITE)
+    return _with_rules(schemas, subject, (before or SubjectRecord())._replace(mode=mode))
+
+
+def _with_rules(schemas: Schemas, name: str, after: SubjectRecord) -> ChangeSchemas:
+    _check_name(name)
+    is_nothing = not (after.versions or after.compatibility or after.mode)
+    return ChangeSchemas(schemas.revision, (), {name: None if is_nothing else after})

@@ -1,0 +1,245 @@
+"""The parts of a schema, and how a schema is looked up. Pure.
+
+Equal schemas have equal digests, however they are written. A digest covers the normal form, the ids
+of the schemas that it uses, and the fields that are kept for clients.
+"""
+
+from __future__ import annotations
+
+import json
+from hashlib import sha256
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from streambus_broker.controller.schemas import Reference, SchemaRecord, VersionRecord
+from streambus_broker.errors import SchemaError
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from streambus_broker.controller.schemas import Schemas, SubjectRecord
+
+KINDS = ("AVRO", "JSON", "PROTOBUF")
+TEXT_BYTES_MAX = 1024 * 1024
+OTHERS_MAX = 1_000
+"""Schemas that one may use, directly or not."""
+OTHERS_BYTES_MAX = 8 * 1024 * 1024
+LATEST = -1
+_KEPT = ("metadata", "ruleSet")
+
+INVALID_SCHEMA = 42201
+INVALID_VERSION = 42202
+NO_SUBJECT, NO_VERSION, NO_SCHEMA = 40401, 40402, 40403
+
+Source = tuple[str, tuple[tuple[str, str], ...]]
+"""A text, and (name, text) of its references, each after its own dependencies."""
+
+
+class Sent(NamedTuple):
+    """A schema as a client sends it.
+
+    Attributes:
+        kind: ``AVRO``, ``JSON`` or ``PROTOBUF``.
+        text: The schema.
+        references: Others that it uses; a version may be `LATEST`.
+        more: As `SchemaRecord.more`.
+        schema_id: The id that an import gives it; 0 for none.
+        version: The version to register; 0 for the next one.
+    """
+
+    kind: str
+    text: str
+    references: tuple[Reference, ...] = ()
+    more: str = ""
+    schema_id: int = 0
+    version: int = 0
+
+
+def read_sent(body: Mapping[str, Any]) -> Sent:
+    """Read a schema out of a request; unknown fields are ignored.
+
+    Raises:
+        SchemaError: Something is missing, of a wrong type, or too large.
+    """
+    kind, text = body.get("schemaType") or "AVRO", body.get("schema")
+    if kind not in KINDS:
+        raise SchemaError(INVALID_SCHEMA, f"schemaType is {kind!r:.60}: use {', '.join(KINDS)}")
+    if not isinstance(text, str) or not text.strip():
+        raise SchemaError(INVALID_SCHEMA, "schema is missing: give it as a text")
+    if len(text.encode("utf-8", "replace")) > TEXT_BYTES_MAX:
+        raise SchemaError(42209, f"the schema has more than {TEXT_BYTES_MAX:,} bytes")
+    try:
+        references = tuple(
+            Reference(_text(each["name"]), _text(each["subject"]), _number(each["version"]))
+            for each in body.get("references") or ()
+        )
+        schema_id, version = (_number(body.get(key) or 0) for key in ("id", "version"))
+    except (TypeError, KeyError, AttributeError) as error:
+        detail = "references need name, subject and version; id and version are numbers"
+        raise SchemaError(INVALID_SCHEMA, detail) from error
+    if not 0 <= max(schema_id, version) < 2**31:
+        raise SchemaError(INVALID_VERSION, "id and version are numbers from 1 to 2,147,483,647")
+    kept = {key: body[key] for key in _KEPT if body.get(key)}
+    more = json.dumps(kept, sort_keys=True) if kept else ""
+    if len(more) > TEXT_BYTES_MAX:
+        raise SchemaError(42209, f"metadata and ruleSet have more than {TEXT_BYTES_MAX:,} bytes")
+    # Clients send what a lookup gave them: -1 is as good as nothing.
+    return Sent(kind, text, references, more, max(schema_id, 0), max(version, 0))
+
+
+def _text(value: Any) -> str:
+    if not isinstance(value, str):
+        raise TypeError("no text")
+    return value
+
+
+def _number(value: Any) -> int:
+    if type(value) is not int:
+        raise TypeError("no number")
+    return value
+
+
+def find_subject(schemas: Schemas, name: str, *, deleted: bool = False) -> SubjectRecord:
+    """Find a subject that has versions.
+
+    Args:
+        schemas: All of them.
+        name: The subject's.
+        deleted: Whether to include a subject whose versions are all deleted.
+
+    Raises:
+        SchemaError: There is none.
+    """
+    subject = schemas.subjects.get(name)
+    if subject is None or not (subject.versions if deleted else subject.living):
+        raise SchemaError(NO_SUBJECT, f"Subject '{name:.300}' not found.")
+    return subject
+
+
+def find_version(
+    schemas: Schemas, name: str, number: int, *, deleted: bool = False
+) -> VersionRecord:
+    """Find a version of a subject; `LATEST` is the newest that is not deleted.
+
+    Raises:
+        SchemaError: There is none.
+    """
+    subject = find_subject(schemas, name, deleted=deleted)
+    versions = subject.versions if deleted else subject.living
+    if number == LATEST:
+        return (subject.living or versions)[-1]
+    found = next((each for each in versions if each.number == number), None)
+    if found is None:
+        raise SchemaError(NO_VERSION, f"Version {number} not found.")
+    return found
+
+
+def record_of(schemas: Schemas, schema_id: int) -> SchemaRecord:
+    """Find a schema by its id, whatever was deleted but for good.
+
+    Raises:
+        SchemaError: There is none.
+    """
+    record = schemas.records.get(schema_id)
+    if record is None or not record.text:
+        raise SchemaError(NO_SCHEMA, f"Schema {schema_id} not found")
+    return record
+
+
+def fixed(schemas: Schemas, references: tuple[Reference, ...]) -> tuple[Reference, ...]:
+    """Give references with the versions that they mean now.
+
+    Raises:
+        SchemaError: A reference names a version that does not exist.
+    """
+    found = []
+    for each in references:
+        try:
+            version = find_version(schemas, each.subject, each.version)
+        except SchemaError as error:
+            detail = (
+                f"reference {each.name!r:.200} is to version {each.version} of {each.subject:.200},"
+                " which is not there: register that first"
+            )
+            raise SchemaError(INVALID_SCHEMA, detail) from error
+        found.append(each._replace(version=version.number))
+    return tuple(found)
+
+
+def source_of(schemas: Schemas, text: str, references: tuple[Reference, ...]) -> Source:
+    """Put a schema together with everything that it uses.
+
+    Where two of them use different schemas by one name, the nearest to the schema itself counts.
+
+    Raises:
+        SchemaError: That is more than a schema may use.
+    """
+    chosen: dict[str, SchemaRecord] = {}
+    level, size = references, 0
+    while level:
+        further: list[Reference] = []
+        for each in level:
+            if each.name in chosen:
+                continue
+            version = find_version(schemas, each.subject, each.version, deleted=True)
+            record = chosen[each.name] = record_of(schemas, version.schema_id)
+            size += len(record.text)
+            if len(chosen) > OTHERS_MAX or size > OTHERS_BYTES_MAX:
+                raise SchemaError(INVALID_SCHEMA, "the schema refers to too many others")
+            further += record.references
+        level = tuple(further)
+    ordered: dict[str, str] = {}
+    waiting = [(each.name, False) for each in reversed(references)]
+    entered: set[str] = set()
+    while waiting:  # a schema's dependencies come before it
+        name, is_done = waiting.pop()
+        if is_done:
+            ordered.setdefault(name, chosen[name].text)
+        elif name not in entered:
+            entered.add(name)
+            waiting.append((name, True))
+            waiting += [(each.name, False) for each in reversed(chosen[name].references)]
+    return text, tuple(ordered.items())
+
+
+def digest_of(schemas: Schemas, sent: Sent, normal: bytes) -> bytes:
+    """Compute a digest that is equal for equal schemas.
+
+    Args:
+        schemas: All of them.
+        sent: The schema, with fixed references.
+        normal: Its normal form.
+    """
+    used = [
+        (each.name, find_version(schemas, each.subject, each.version, deleted=True).schema_id)
+        for each in sent.references
+    ]
+    facts = json.dumps([sent.kind, sorted(used), sent.more])
+    return sha256(facts.encode() + b"\0" + normal).digest()
+
+
+def referring(schemas: Schemas, subject: str, number: int, *, deleted: bool) -> list[int]:
+    """Give the ids of the schemas that use a version.
+
+    Args:
+        schemas: All of them.
+        subject: The subject of the version that is referred to.
+        number: The number of that version.
+        deleted: Whether schemas count of which all versions are deleted.
+
+    Cost: one look at each schema.
+    """
+    return sorted(
+        record.schema_id
+        for record in schemas.records.values()
+        if any(each.subject == subject and each.version == number for each in record.references)
+        and _is_used(schemas, record.schema_id, deleted=deleted)
+    )
+
+
+def _is_used(schemas: Schemas, schema_id: int, *, deleted: bool) -> bool:
+    """Whether a subject has a version of a schema."""
+    return any(
+        each.schema_id == schema_id and (deleted or not each.deleted)
+        for name in schemas.uses.get(schema_id, ())
+        for each in schemas.subjects[name].versions
+    )

@@ -1,0 +1,217 @@
+"""Whether a reader's JSON Schema admits everything that a writer's schema admits.
+
+Syntax cannot always show that. So the answer errs on the safe side: what cannot be shown to fit
+counts as a difference, and the reason names the keyword.
+
+Why not a library: `jsoncompat` 0.5 knows draft 2020-12 alone, gives no reasons, and takes one
+pattern for another.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.schemas.formats.json_parts import (
+    BOUNDS,
+    Node,
+    Way,
+    is_same,
+    matches,
+    types_of,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+_SAME_ONLY = (
+    "not", "if", "contains", "minContains", "maxContains", "propertyNames", "dependentSchemas",
+    "dependencies", "unevaluatedProperties", "unevaluatedItems",
+)  # fmt: skip
+"""Keywords that a writer has to have just so."""
+_OPEN = (
+    "the property is new, and old records may have anything under its name: close the schema with"
+    ' "additionalProperties": false before properties are added'
+)
+_PAIRS_MAX = 20_000
+"""Pairs of parts that are compared; schemas that need more are taken for different."""
+
+_Found = list[tuple[str, str]]
+
+
+def unread(reader: Node, writer: Node) -> list[str]:
+    """List the values that the writer allows and the reader refuses; empty if compatible."""
+    return [f"{why} (at {path or '/'})" for path, why in _Comparison().check(reader, (writer,), "")]
+
+
+def _text(value: Any) -> str:
+    shown = json.dumps(value, sort_keys=True)
+    return shown if len(shown) <= 100 else f"{shown[:97]}..."
+
+
+class _Comparison:
+    """Goes through two schemas side by side; every method gives (path, why) of differences."""
+
+    def __init__(self) -> None:
+        self._seen: set[tuple[int, ...]] = set()
+        self._kept: list[object] = []  # so that no other object gets the same id
+        self._left = _PAIRS_MAX
+
+    def check(self, reader: Node, writer: tuple[Node, ...], path: str) -> _Found:
+        """Compare a reader's schema with the parts that all constrain the writer's data."""
+        if reader.is_open or any(each.contents is False for each in writer):
+            return []
+        if reader.contents is False:
+            return [(path, "nothing is allowed here any more")]
+        # With empty parts removed, a schema that contains itself leads to the same pair again.
+        said = {id(each.contents): each for each in writer if not each.is_open}
+        writer = tuple(said.values())
+        pair = (id(reader.contents), *said)
+        if pair in self._seen:
+            return []
+        self._seen.add(pair)
+        self._kept.append((reader, writer))
+        for way in self._ways(writer):
+            self._left -= 1
+            if self._left < 0:
+                return [(path, "the schemas are too large to be compared")]
+            found = [each for part in reader.conjuncts() for each in self._admits(part, way, path)]
+            if found:
+                return found
+        return []
+
+    def _ways(self, writer: tuple[Node, ...]) -> Iterator[Way]:
+        """The alternatives of a writer: each ``anyOf`` and ``oneOf`` is a choice."""
+        parts = tuple(part for each in writer for part in each.conjuncts() if part.contents)
+        for place, part in enumerate(parts):
+            for key in ("anyOf", "oneOf"):
+                if key in part.contents:
+                    rest = part.part({k: v for k, v in part.contents.items() if k != key})
+                    others = (*parts[:place], rest, *parts[place + 1 :])
+                    for branch in part.contents[key]:
+                        yield from self._ways((*others, part.part(branch)))
+                    return
+        yield Way(parts)
+
+    # --- one part of the reader, one way of the writer -------------------------------------------
+
+    def _admits(self, reader: Node, way: Way, path: str) -> _Found:
+        types = way.types()
+        if not types:
+            return []  # nothing can be written
+        found = [(path, why) for why in self._simple(reader, way, types)]
+        found = found or self._alternatives(reader, way, types, path)
+        if not found and "object" in types:
+            found = self._objects(reader, way, path)
+        if not found and "array" in types:
+            found = self._arrays(reader, way, path)
+        return found
+
+    def _alternatives(self, reader: Node, way: Way, types: frozenset[str], path: str) -> _Found:
+        """One branch of the reader has to admit all that is written of a type."""
+        kinds = types - {"integer"} if "number" in types else types
+        for key in ("anyOf", "oneOf"):
+            branches = [reader.part(each) for each in reader.contents.get(key, ())]
+            for kind in sorted(kinds) if branches else ():
+                written = (*way.parts, reader.part({"type": kind}))
+                tried = [self._try(branch, written, path) for branch in branches]
+                if all(tried):
+                    why = f"no branch of {key} admits every {kind} that was allowed"
+                    return tried[0] if len(tried) == 1 else [(path, why)]
+        return []
+
+    def _try(self, reader: Node, writer: tuple[Node, ...], path: str) -> _Found:
+        """Check a branch. If it fails, forget the pairs met in it: they prove nothing."""
+        before = set(self._seen)
+        found = self.check(reader, writer, path)
+        if found:
+            self._seen = before
+        return found
+
+    def _simple(self, reader: Node, way: Way, types: frozenset[str]) -> Iterator[str]:
+        """The checks that involve neither properties nor items."""
+        wanted, values = reader.contents, way.values()
+        if "type" in wanted and types - types_of(wanted["type"]):
+            gone = ", ".join(sorted(types - types_of(wanted["type"])))
+            yield f"type is {_text(wanted['type'])}, and {gone} was allowed"
+        listed = wanted.get("enum", [wanted["const"]] if "const" in wanted else None)
+        if listed is not None:
+            lost = None if values is None else [each for each in values if each not in listed]
+            if lost is None:
+                yield f"only {_text(listed)} is allowed, and other values were"
+            elif lost:
+                yield f"{_text(lost)} is allowed no more"
+        for key, (kind, _) in BOUNDS.items():
+            limit = wanted.get(key)
+            counts = kind in types or (kind == "number" and "integer" in types)
+            if counts and type(limit) in (int, float) and not way.keeps(key, limit):
+                yield f"{key} is {limit}, which is stricter than before"
+        pattern = wanted.get("pattern")
+        if "string" in types and pattern is not None and pattern not in way.all("pattern"):
+            texts = [each for each in values or () if isinstance(each, str)]
+            if values is None or not all(matches(pattern, each) for each in texts):
+                yield f"pattern is {_text(pattern)}, and was not"
+        step = wanted.get("multipleOf")
+        if step and types & {"number", "integer"}:
+            steps = way.all("multipleOf") + [1] * ("number" not in types)
+            if not any(abs(each / step - round(each / step)) < 1e-9 for each in steps):
+                yield f"multipleOf is {step}, and was not"
+        if "array" in types and wanted.get("uniqueItems") and True not in way.all("uniqueItems"):
+            yield "items have to be unique now"
+        for key in _SAME_ONLY:
+            if key in wanted:
+                said = reader.part({k: wanted[k] for k in (key, "then", "else") if k in wanted})
+                if not any(
+                    is_same(said, each.part({k: each.contents.get(k) for k in said.contents}))
+                    for each in way.parts
+                ):
+                    yield f"{key} is new or has changed, which may exclude old records"
+
+    def _objects(self, reader: Node, way: Way, path: str) -> _Found:
+        wanted = reader.contents
+        properties = wanted.get("properties", {})
+        always = {name for each in way.all("required") for name in each}
+        found = [
+            (f"{path}/required", f"{name!r} has to be there now, and has no default")
+            for name in wanted.get("required", ())
+            if name not in always and "default" not in _object(properties.get(name))
+        ]
+        for name, needed in wanted.get("dependentRequired", {}).items():
+            said = [each.get(name, ()) for each in way.all("dependentRequired")]
+            if not any(set(needed) <= {*always, *each} for each in [*said, ()]):
+                found.append((path, f"{name!r} needs {_text(needed)} beside it now"))
+        known = {name for each in way.all("properties") for name in each}
+        for name in dict.fromkeys([*properties, *sorted(known)]):
+            mine, theirs = reader.property(name), tuple(e.property(name) for e in way.parts)
+            place = f"{path}/properties/{name}"
+            if not mine.is_open and name not in known and all(each.is_open for each in theirs):
+                found.append((place, _OPEN))
+            elif mine.contents is False and not any(each.contents is False for each in theirs):
+                found.append((place, "the property is gone, and additionalProperties is false"))
+            else:
+                found += self.check(mine, theirs, place)
+        for pattern, inner in wanted.get("patternProperties", {}).items():
+            same = (
+                is_same(reader.part(inner), part.part(part.contents["patternProperties"][pattern]))
+                for part in way.parts
+                if pattern in part.contents.get("patternProperties", {})
+            )
+            closed = False in way.all("additionalProperties") and not way.all("patternProperties")
+            if not closed and not any(same):
+                found.append((path, f"patternProperties {pattern!r} is new or has changed"))
+        rest = reader.part(wanted.get("additionalProperties", True))
+        others = tuple(e.part(e.contents.get("additionalProperties", True)) for e in way.parts)
+        return found + self.check(rest, others, f"{path}/additionalProperties")
+
+    def _arrays(self, reader: Node, way: Way, path: str) -> _Found:
+        found: _Found = []
+        count = max(len(e.contents.get("prefixItems", ())) for e in (reader, *way.parts))
+        for number in range(count + 1):  # the last one stands for all behind it
+            theirs = tuple(each.item(number) for each in way.parts)
+            place = f"{path}/items" if number == count else f"{path}/items/{number}"
+            found += self.check(reader.item(number), theirs, place)
+        return found
+
+
+def _object(schema: Any) -> dict[str, Any]:
+    return schema if isinstance(schema, dict) else {}

@@ -1,0 +1,209 @@
+"""Parts of JSON Schemas, as the comparison of two schemas needs them. Pure."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+REFERENCES_MAX = 100
+"""References that one part follows; more lead in a circle."""
+BOUNDS = {
+    "maximum": ("number", -1), "exclusiveMaximum": ("number", -1), "minimum": ("number", 1),
+    "exclusiveMinimum": ("number", 1), "maxLength": ("string", -1), "minLength": ("string", 1),
+    "maxItems": ("array", -1), "minItems": ("array", 1), "maxProperties": ("object", -1),
+    "minProperties": ("object", 1),
+}  # fmt: skip
+"""For which type each bound counts, and whether a larger one is stricter (1) or a smaller (-1)."""
+_TYPES = frozenset({"null", "boolean", "integer", "number", "string", "array", "object"})
+"""``number`` stands for numbers that are not integers."""
+_SILENT = frozenset({
+    "$schema", "$id", "id", "$anchor", "$comment", "$defs", "definitions", "title", "description",
+    "default", "examples", "deprecated", "readOnly", "writeOnly", "format", "contentEncoding",
+    "contentMediaType",
+})  # fmt: skip
+"""Keywords that exclude nothing."""
+
+
+class Node(NamedTuple):
+    """A part of a schema.
+
+    Attributes:
+        contents: An object, or true for anything, or false for nothing.
+        resolver: Resolves its references.
+    """
+
+    contents: Any
+    resolver: Any
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it admits anything."""
+        return self.contents is True or self.contents == {}
+
+    def part(self, contents: Any) -> Node:
+        """A part of this one."""
+        return Node(contents, self.resolver)
+
+    def target(self) -> Node | None:
+        """The target of this part's reference."""
+        ref = self.contents.get("$ref") if isinstance(self.contents, dict) else None
+        if not isinstance(ref, str):
+            return None
+        found = self.resolver.lookup(ref)
+        return Node(found.contents, found.resolver)
+
+    def conjuncts(self) -> Iterator[Node]:
+        """The parts that hold all at once, without references, in today's words."""
+        waiting, left = [self], REFERENCES_MAX
+        while waiting:
+            each = waiting.pop()
+            if isinstance(each.contents, bool):
+                yield each.part({} if each.contents else {"enum": []})
+                continue
+            target = each.target()
+            if target is not None and left:
+                left -= 1
+                waiting.append(target)
+            waiting += map(each.part, each.contents.get("allOf", ()))
+            yield each.part(_modern(each.contents))
+
+    def property(self, name: str) -> Node:
+        """This part's constraints on a property."""
+        contents = self.contents
+        if name in contents.get("properties", {}):
+            return self.part(contents["properties"][name])
+        for pattern, inner in contents.get("patternProperties", {}).items():
+            if matches(pattern, name):
+                return self.part(inner)
+        return self.part(contents.get("additionalProperties", True))
+
+    def item(self, number: int) -> Node:
+        """This part's constraints on an array item."""
+        first = self.contents.get("prefixItems", ())
+        return self.part(first[number] if number < len(first) else self.contents.get("items", True))
+
+
+def _modern(schema: dict[str, Any]) -> dict[str, Any]:
+    """Rewrite keywords of older drafts as in draft 2020-12; omit keywords without effect."""
+    made = {key: value for key, value in schema.items() if key not in _SILENT}
+    made.pop("allOf", None)
+    made.pop("$ref", None)
+    if isinstance(made.get("items"), list):
+        made["prefixItems"] = made.pop("items")
+        if "additionalItems" in made:
+            made["items"] = made["additionalItems"]
+    made.pop("additionalItems", None)
+    for bound, exclusive in (("minimum", "exclusiveMinimum"), ("maximum", "exclusiveMaximum")):
+        if isinstance(made.get(exclusive), bool) and made.pop(exclusive) and bound in made:
+            made[exclusive] = made.pop(bound)
+    needed = made.get("dependencies")
+    if needed and all(isinstance(each, list) for each in needed.values()):
+        made["dependentRequired"] = made.pop("dependencies")
+    return made
+
+
+def is_same(one: Node, other: Node, seen: frozenset[tuple[int, int]] = frozenset()) -> bool:
+    """Whether two parts are equal, following their references."""
+    mine, theirs = one.contents, other.contents
+    if type(mine) is not type(theirs):
+        return False
+    if isinstance(mine, list):
+        return len(mine) == len(theirs) and all(
+            is_same(one.part(left), other.part(right), seen)
+            for left, right in zip(mine, theirs, strict=True)
+        )
+    if not isinstance(mine, dict):
+        return bool(mine == theirs)
+    pair = (id(mine), id(theirs))
+    if pair in seen:
+        return True
+    seen |= {pair}
+    if mine.keys() != theirs.keys():
+        return False
+    left, right = one.target(), other.target()
+    if left is not None and right is not None and not is_same(left, right, seen):
+        return False
+    return all(
+        key == "$ref" or is_same(one.part(value), other.part(theirs[key]), seen)
+        for key, value in mine.items()
+    )
+
+
+class Way(NamedTuple):
+    """One way to write a value: all parts hold at once.
+
+    Attributes:
+        parts: Without references, ``allOf`` and alternatives.
+    """
+
+    parts: tuple[Node, ...]
+
+    def all(self, key: str) -> list[Any]:
+        """The values of a keyword in all parts."""
+        return [each.contents[key] for each in self.parts if key in each.contents]
+
+    def values(self) -> list[Any] | None:
+        """The only values there are; None where they are not listed."""
+        lists = self.all("enum") + [[each] for each in self.all("const")]
+        return min(lists, key=len) if lists else None
+
+    def types(self) -> frozenset[str]:
+        """The types that it may write."""
+        values = self.values()
+        found = _TYPES if values is None else frozenset(map(type_of, values))
+        for wanted in self.all("type"):
+            found &= types_of(wanted)
+        return found
+
+    def keeps(self, key: str, limit: float) -> bool:
+        """Whether all that is written keeps a reader's bound."""
+        kind, sign = BOUNDS[key]
+        if kind != "number" and sign > 0 and limit <= 0:
+            return True
+        other = {"minimum": "exclusiveMinimum", "maximum": "exclusiveMaximum"}
+        inclusive = {strict: bound for bound, strict in other.items()}.get(key)
+        least = [(each - limit) * sign for each in self.all(key) if type(each) in (int, float)]
+        if key in other:
+            least += [(each - limit) * sign for each in self.all(other[key])]
+        if any(each >= 0 for each in least):
+            return True
+        values = self.values()
+        if values is not None:
+            sizes = [e if kind == "number" else len(e) for e in values if _is(e, kind)]
+            return all((e - limit) * sign > (-1 if inclusive is None else 0) for e in sizes) and (
+                inclusive is not None or all((e - limit) * sign >= 0 for e in sizes)
+            )
+        return inclusive is not None and any((e - limit) * sign > 0 for e in self.all(inclusive))
+
+
+def type_of(value: Any) -> str:
+    """The type of a value; a float without a fraction is an integer, as of draft 6."""
+    if value is None:
+        return "null"
+    if isinstance(value, bool):
+        return "boolean"
+    if isinstance(value, float):
+        return "integer" if value.is_integer() else "number"
+    return {int: "integer", str: "string", list: "array", dict: "object"}[type(value)]
+
+
+def types_of(named: Any) -> frozenset[str]:
+    """The types that ``type`` names."""
+    found = frozenset({named} if isinstance(named, str) else named)
+    return found | {"integer"} if "number" in found else found
+
+
+def _is(value: Any, kind: str) -> bool:
+    found = type_of(value)
+    return found == kind or (found == "integer" and kind == "number")
+
+
+def matches(pattern: str, text: str) -> bool:
+    """Whether a pattern is found in a text; False if Python cannot compile it."""
+    try:
+        return re.search(pattern, text) is not None
+    except re.error:
+        return False

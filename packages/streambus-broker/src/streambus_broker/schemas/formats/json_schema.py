@@ -1,0 +1,135 @@
+"""JSON Schema, drafts 4 to 2020-12: nothing that a schema refers to is ever fetched."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import urljoin
+
+from jsonschema.exceptions import SchemaError
+from jsonschema.validators import Draft7Validator, validator_for
+from referencing import Registry, Resource
+from referencing.exceptions import Unresolvable
+from referencing.jsonschema import DRAFT7, specification_with
+
+from streambus_broker.schemas.formats import InvalidSchemaError
+from streambus_broker.schemas.formats.json_compatibility import unread
+from streambus_broker.schemas.formats.json_parts import Node
+
+if TYPE_CHECKING:
+    from referencing.jsonschema import SchemaResource
+
+    from streambus_broker.schemas.formats import Source
+
+_UNORDERED = frozenset({"required", "enum", "type"})
+"""Lists whose order says nothing."""
+
+
+class JsonSchema(NamedTuple):
+    """A schema as it was written, with the resolver of its references."""
+
+    written: Any
+    node: Node
+
+
+def parse(source: Source) -> JsonSchema:
+    """See `Format`."""
+    try:
+        return _parse(source)
+    except RecursionError:
+        raise InvalidSchemaError("the schema is nested too deeply") from None
+
+
+def _parse(source: Source) -> JsonSchema:
+    root = _resource(source.text)
+    others = [(name, _resource(text)) for name, text in source.others]
+    registry: Registry[Any] = Registry().with_resources(others)
+    registry = registry.with_resources((own, each) for _, each in others if (own := each.id()))
+    base = root.id()
+    if base:  # a relative reference is looked for beside the schema itself
+        registry = registry.with_resources((urljoin(base, name), each) for name, each in others)
+    resolver = registry.resolver_with_root(root)
+    _check_references(root, resolver)
+    return JsonSchema(root.contents, Node(root.contents, resolver))
+
+
+def _resource(text: str) -> SchemaResource:
+    """Read one text."""
+    try:
+        written = json.loads(text)
+    except ValueError as error:
+        raise InvalidSchemaError(f"no JSON: {error}") from error
+    if not isinstance(written, (dict, bool)):
+        raise InvalidSchemaError("a JSON Schema is an object, true or false")
+    dialect = written.get("$schema") if isinstance(written, dict) else None
+    validator = validator_for(written, default=Draft7Validator)
+    try:
+        validator.check_schema(written)
+        return Resource(written, specification_with(dialect) if dialect else DRAFT7)
+    except SchemaError as error:
+        raise InvalidSchemaError(f"{error.message} (at {error.json_path})") from error
+    except (ValueError, LookupError, TypeError, AttributeError) as error:
+        known = "drafts 4, 6, 7, 2019-09 and 2020-12 are known"
+        raise InvalidSchemaError(f"$schema is {dialect!r:.200}; {known}") from error
+
+
+def _check_references(root: SchemaResource, resolver: Any) -> None:
+    """See that everything that a schema refers to is there."""
+    waiting = [(root, resolver)]
+    while waiting:
+        resource, base = waiting.pop()
+        contents = resource.contents
+        wanted = contents.get("$ref") if isinstance(contents, dict) else None
+        if isinstance(wanted, str):
+            try:
+                base.lookup(wanted)
+            except (Unresolvable, ValueError) as error:
+                detail = f"$ref {wanted!r:.300} leads nowhere"
+                if not wanted.startswith("#"):
+                    detail += (
+                        ": nothing is fetched; register that schema, and name it in the"
+                        " references of this one"
+                    )
+                raise InvalidSchemaError(detail) from error
+        waiting += [(each, base.in_subresource(each)) for each in resource.subresources()]
+
+
+def normal(parsed: JsonSchema) -> bytes:
+    """See `Format`."""
+    plain = _normal(parsed.written, is_schema=True)
+    return json.dumps(plain, sort_keys=True, separators=(",", ":")).encode()
+
+
+def _normal(value: Any, *, is_schema: bool) -> Any:
+    """Put lists in order where that says nothing; names of properties are no keywords."""
+    if isinstance(value, list):
+        return [_normal(each, is_schema=is_schema) for each in value]
+    if not isinstance(value, dict):
+        return value
+    made = {}
+    for key, each in value.items():
+        if is_schema and key in _UNORDERED and isinstance(each, list):
+            made[key] = sorted(each, key=lambda one: json.dumps(one, sort_keys=True))
+        elif is_schema and key in ("const", "default", "examples"):
+            made[key] = each
+        else:
+            named = is_schema and key in ("properties", "patternProperties", "definitions", "$defs")
+            made[key] = _normal(each, is_schema=not named)
+    return made
+
+
+def shown(parsed: JsonSchema, text: str) -> str:
+    """See `Format`."""
+    del parsed
+    return text
+
+
+def differences(reader: JsonSchema, writer: JsonSchema) -> list[str]:
+    """See `Format`."""
+    return unread(reader.node, writer.node)
+
+
+def decode(parsed: JsonSchema, data: bytes) -> str:
+    """See `Format`: the record is JSON, and shown also where it does not fit."""
+    del parsed
+    return json.dumps(json.loads(data), ensure_ascii=False)

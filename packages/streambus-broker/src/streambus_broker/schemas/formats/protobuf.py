@@ -1,0 +1,242 @@
+"""Protobuf: schemas are compiled by Google's own compiler, out of a folder that holds only them.
+
+Python's serializer sends descriptors in base64 instead of text, and Java's and Go's want text. So a
+descriptor is kept as the text that compiles to it (`protobuf_text`).
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import os
+import re
+import sys
+import tempfile
+from typing import TYPE_CHECKING, NamedTuple
+
+import grpc_tools
+from google.protobuf import json_format, message_factory
+from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
+from google.protobuf.descriptor_pool import DescriptorPool
+from google.protobuf.message import DecodeError
+from grpc_tools import _protoc_compiler
+
+from streambus_broker.schemas.formats import InvalidSchemaError
+from streambus_broker.schemas.formats.protobuf_compatibility import unread
+from streambus_broker.schemas.formats.protobuf_text import to_text
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from google.protobuf.descriptor import Descriptor
+
+    from streambus_broker.schemas.formats import Source
+
+MAIN = "__schema__.proto"
+"""The schema's file name while it is compiled; no other file may import it."""
+_GOOGLE = os.path.join(os.path.dirname(grpc_tools.__file__), "_proto")
+_BASE64 = re.compile(r"[A-Za-z0-9+/\s]+={0,2}\s*")
+_NAME = re.compile(r"[A-Za-z0-9_.-]+(?:/[A-Za-z0-9_.-]+)*\.proto")
+_NOISE = re.compile(r"WARNING: All log|W\d{4} |.*: warning: ")
+"""Compiler output that is not an error."""
+_CONFLUENT = {
+    "confluent/meta.proto": """\
+syntax = "proto3";
+package confluent;
+import "google/protobuf/descriptor.proto";
+message Meta {
+  string doc = 1;
+  map<string, string> params = 2;
+  repeated string tags = 3;
+}
+extend google.protobuf.FileOptions { Meta file_meta = 1088; }
+extend google.protobuf.MessageOptions { Meta message_meta = 1088; }
+extend google.protobuf.FieldOptions { Meta field_meta = 1088; }
+extend google.protobuf.EnumOptions { Meta enum_meta = 1088; }
+extend google.protobuf.EnumValueOptions { Meta enum_value_meta = 1088; }
+""",
+    "confluent/type/decimal.proto": """\
+syntax = "proto3";
+package confluent.type;
+message Decimal {
+  bytes value = 1;
+  uint32 precision = 2;
+  int32 scale = 3;
+}
+""",
+}
+"""Files that Confluent's serializers take for known, and never register."""
+
+
+class ProtobufSchema(NamedTuple):
+    """A compiled schema.
+
+    Attributes:
+        file: Its descriptor.
+        others: The descriptors of all imported files, each after its own imports.
+        text: The source text that was compiled.
+    """
+
+    file: FileDescriptorProto
+    others: Sequence[FileDescriptorProto]
+    text: str
+
+    def pool(self) -> DescriptorPool:
+        """Put all descriptors together."""
+        pool = DescriptorPool()
+        for each in (*self.others, self.file):
+            pool.Add(each)
+        return pool
+
+
+def parse(source: Source) -> ProtobufSchema:
+    """See `Format`."""
+    sent = _descriptor(source.text)
+    if sent is None:
+        return _compile(source.text, source.others)
+    # The compiler judges the descriptor by way of its text.
+    return _compile(to_text(_with_options(sent, source.others)), source.others)
+
+
+def _with_options(
+    sent: FileDescriptorProto, others: Sequence[tuple[str, str]]
+) -> FileDescriptorProto:
+    """Read the options that other files define; without these they are only numbers."""
+    known = FileDescriptorProto()
+    known.CopyFrom(sent)
+    known.DiscardUnknownFields()
+    if known.ByteSize() == sent.ByteSize():
+        return sent
+    imports = "".join(f'import "{name}";\n' for name in sent.dependency)
+    pool = _compile(f'syntax = "proto3";\n{imports}', others).pool()
+    sent.name = f"sent-{MAIN}"
+    try:
+        pool.Add(sent)
+        kind = pool.FindMessageTypeByName("google.protobuf.FileDescriptorProto")
+    except (TypeError, KeyError) as error:
+        raise InvalidSchemaError(f"the descriptor does not fit its imports: {error}") from error
+    read: FileDescriptorProto = message_factory.GetMessageClass(kind).FromString(
+        sent.SerializeToString()
+    )
+    return read
+
+
+def _descriptor(text: str) -> FileDescriptorProto | None:
+    """Read a descriptor in base64; None for anything else."""
+    if not _BASE64.fullmatch(text):
+        return None
+    try:
+        return FileDescriptorProto.FromString(base64.b64decode(text, validate=False))
+    except (binascii.Error, DecodeError):
+        return None
+
+
+def _compile(text: str, others: Iterable[tuple[str, str]]) -> ProtobufSchema:
+    with tempfile.TemporaryDirectory(prefix="streambus-") as folder:
+        known = _CONFLUENT.items() if "confluent/" in f"{text}{others}" else ()
+        for name, content in (*known, *others, (MAIN, text)):
+            if not _NAME.fullmatch(name) or ".." in name:
+                raise InvalidSchemaError(f"{name!r:.200} is no name to import: use a/b.proto")
+            descriptor = _descriptor(content)
+            path = os.path.join(folder, name)
+            os.makedirs(os.path.dirname(path), exist_ok=True)
+            with open(path, "w", encoding="utf-8") as file:
+                file.write(content if descriptor is None else to_text(descriptor))
+        out = os.path.join(folder, "out")
+        arguments = ["protoc", f"-I{folder}", f"-I{_GOOGLE}", f"-o{out}", "--include_imports", MAIN]
+        said = _run(arguments, os.path.join(folder, "said"))
+        if said is not None:
+            raise InvalidSchemaError(said)
+        with open(out, "rb") as file:
+            *imported, own = FileDescriptorSet.FromString(file.read()).file
+    return ProtobufSchema(own, imported, text)
+
+
+def _run(arguments: list[str], path: str) -> str | None:
+    """Run the compiler in this process; return its error messages, or None."""
+    sys.stderr.flush()
+    stderr = os.dup(2)
+    with open(path, "wb+") as said:
+        os.dup2(said.fileno(), 2)
+        try:
+            code = _protoc_compiler.run_main([each.encode() for each in arguments])
+        finally:
+            os.dup2(stderr, 2)
+            os.close(stderr)
+        if code == 0:
+            return None
+        said.seek(0)
+        text = said.read(4000).decode("utf-8", "replace")
+    text = text.replace(f"{os.path.dirname(path)}/", "").replace(f"{MAIN}:", "")
+    lines = [each for each in text.splitlines() if not _NOISE.match(each)]
+    return "; ".join(lines[:5]) or "the compiler refuses it"
+
+
+def normal(parsed: ProtobufSchema) -> bytes:
+    """See `Format`: the descriptor, without differences between text and generated code."""
+    plain = FileDescriptorProto()
+    plain.CopyFrom(parsed.file)
+    for field in ("name", "source_code_info"):
+        plain.ClearField(field)
+    return bytes(plain.SerializeToString(deterministic=True))
+
+
+def shown(parsed: ProtobufSchema, text: str) -> str:
+    """See `Format`."""
+    del text
+    return parsed.text
+
+
+def serialized(parsed: ProtobufSchema) -> str:
+    """Give the descriptor in base64, as Python's deserializer wants it."""
+    return base64.b64encode(parsed.file.SerializeToString()).decode()
+
+
+def differences(reader: ProtobufSchema, writer: ProtobufSchema) -> list[str]:
+    """See `Format`."""
+    return unread((reader.file, *reader.others), (writer.file, *writer.others))
+
+
+def decode(parsed: ProtobufSchema, data: bytes) -> str:
+    """See `Format`: before the message stands which of the schema's messages it is."""
+    place, indexes = _indexes(data)
+    kind: Descriptor
+    file = parsed.pool().FindFileByName(parsed.file.name)
+    messages = list(file.message_types_by_name.values())
+    try:
+        for index in indexes:
+            kind = messages[index]
+            messages = list(kind.nested_types)
+        message = message_factory.GetMessageClass(kind)()
+        message.ParseFromString(data[place:])
+    except (IndexError, DecodeError) as error:
+        raise ValueError(f"the bytes are no such message: {error}") from error
+    return str(json_format.MessageToJson(message, indent=None, preserving_proto_field_name=True))
+
+
+def _indexes(data: bytes) -> tuple[int, list[int]]:
+    """Read where a message stands in its file; a single 0 is the first one."""
+    place, count = _varint(data, 0)
+    if not 0 <= count <= len(data):
+        raise ValueError("the bytes do not say which message they are")
+    found = []
+    for _ in range(count):
+        place, index = _varint(data, place)
+        if index < 0:
+            raise ValueError("the bytes do not say which message they are")
+        found.append(index)
+    return place, found or [0]
+
+
+def _varint(data: bytes, place: int) -> tuple[int, int]:
+    """Read a zigzag number of up to 10 bytes."""
+    value = 0
+    for shift in range(0, 70, 7):
+        if place >= len(data):
+            break
+        byte = data[place]
+        place += 1
+        value |= (byte & 0x7F) << shift
+        if byte < 0x80:
+            return place, value >> 1 ^ -(value & 1)
+    raise ValueError("the bytes do not say which message they are")

@@ -1,0 +1,414 @@
+"""The calls of Confluent's REST API, without HTTP: method and path in, status and JSON out.
+
+Source: docs.confluent.io, "Schema Registry API Reference", and what clients of Python, Go and Java
+send. Fields that are unknown here are no mistake.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import json
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from streambus_broker.errors import SchemaError
+from streambus_broker.schemas import changing, contents
+from streambus_broker.schemas.contents import KINDS, LATEST, read_sent
+from streambus_broker.schemas.registry import Author, schema_id_of
+from streambus_broker.schemas.rights import FORBIDDEN, Rights
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from streambus_broker.controller.commands import ChangeSchemas
+    from streambus_broker.controller.schemas import SchemaRecord, Schemas, VersionRecord
+    from streambus_broker.schemas.contents import Sent
+    from streambus_broker.schemas.registry import Registry
+    from streambus_broker.security.principal import Principal
+
+ROOTS = ("subjects", "schemas", "config", "mode", "compatibility", "contexts", "decode")
+"""The first segments of the registry's paths."""
+_LISTED_MAX = 10_000
+
+
+class Ask(NamedTuple):
+    """One request.
+
+    Attributes:
+        method: ``GET``, ``POST``, ``PUT`` or ``DELETE``.
+        path: Its parts, decoded.
+        query: The parameters of the query string.
+        body: As it was sent.
+        caller: The caller; None on a broker without authentication.
+        address: Where the caller is.
+    """
+
+    method: str
+    path: tuple[str, ...]
+    query: Mapping[str, str] = {}
+    body: bytes = b""
+    caller: Principal | None = None
+    address: str = ""
+
+
+class Answer(NamedTuple):
+    """The response to a request.
+
+    Attributes:
+        status: As over HTTP.
+        body: A value that JSON has.
+    """
+
+    status: int
+    body: Any
+
+
+async def answer(registry: Registry, ask: Ask) -> Answer:
+    """Answer a request; errors become answers, too."""
+    try:
+        body = await _Call(registry, ask).run()
+    except SchemaError as error:
+        audit = registry.node.server.audit
+        if error.code == FORBIDDEN and audit is not None:
+            what = f"schemas {ask.method.lower()} {'/'.join(ask.path[:3]):.300}"
+            audit.note("refusal", ask.caller, ask.address, what)
+        return Answer(error.status, {"error_code": error.code, "message": error.detail})
+    return Answer(200, body)
+
+
+class _Call:
+    """Serves one request; a method for each path, named after it."""
+
+    def __init__(self, registry: Registry, ask: Ask) -> None:
+        self._registry = registry
+        self._ask = ask
+        self._rights = Rights(registry.node.state, ask.caller)
+
+    async def run(self) -> Any:
+        """Find the method that serves the path, and call it."""
+        ask = self._ask
+        if ask.method != "GET" or ask.path[:2] != ("schemas", "ids"):
+            await self._registry.refresh()
+        match ask.method, ask.path:
+            case "GET", ("schemas", "types"):
+                return list(KINDS)
+            case "GET", ("contexts",):
+                return ["."]
+            case "GET", ("schemas",):
+                return self._schemas()
+            case "GET", ("schemas", "ids", schema_id, *part) if len(part) <= 1:
+                return await self._by_id(_number(schema_id, contents.NO_SCHEMA), "".join(part))
+            case "GET", ("subjects",):
+                return self._page(self._subjects())
+            case method, ("subjects", subject, *rest):
+                return await self._subject(method, subject, tuple(rest))
+            case "POST", ("compatibility", "subjects", subject, "versions", *version) if (
+                len(version) <= 1
+            ):
+                return await self._compatibility(subject, "".join(version))
+            case method, ("config" | "mode" as kind, *subject) if len(subject) <= 1:
+                return await self._rules(method, kind, "".join(subject) or None)
+            case "POST", ("decode",):
+                return await self._decode()
+        known = ask.path and ask.path[0] in ROOTS
+        code = 405 if known and ask.method not in ("GET", "POST", "PUT", "DELETE") else 404
+        raise SchemaError(code, f"HTTP {code}: {ask.method} /{'/'.join(ask.path):.300} is no call")
+
+    async def _subject(self, method: str, subject: str, rest: tuple[str, ...]) -> Any:
+        """Serve the paths below ``/subjects/{subject}``."""
+        match method, rest:
+            case "POST", ():
+                return await self._look_up(subject)
+            case "DELETE", ():
+                return await self._delete(subject, None)
+            case "GET", ("versions",):
+                return self._versions(subject)
+            case "POST", ("versions",):
+                return await self._register(subject)
+            case "GET", ("metadata",):
+                return await self._version(subject, "latest", "")
+            case "GET", ("versions", version, *part) if len(part) <= 1:
+                return await self._version(subject, version, "".join(part))
+            case "DELETE", ("versions", version):
+                return await self._delete(subject, _version(version))
+        raise SchemaError(404, f"HTTP 404: {method} /subjects/…/{'/'.join(rest):.300} is no call")
+
+    # --- reading ---------------------------------------------------------------------------------
+
+    def _subjects(self) -> list[str]:
+        prefix = self._ask.query.get("subjectPrefix", "").removeprefix(":*:")
+        hidden, only = self._flag("deleted"), self._flag("deletedOnly")
+        return sorted(
+            name
+            for name, each in self._registry.schemas.subjects.items()
+            if each.versions
+            and name.startswith(prefix)
+            and (not each.living if only else hidden or each.living)
+            and self._rights.may("describe", name)
+        )
+
+    def _schemas(self) -> list[dict[str, Any]]:
+        schemas, found = self._registry.schemas, []
+        for name in self._subjects():
+            subject = schemas.subjects[name]
+            versions = subject.versions if self._flag("deleted") else subject.living
+            chosen = versions[-1:] if self._flag("latestOnly") else versions
+            found += [self._shown(name, each) for each in chosen]
+        return self._page(found)
+
+    def _page(self, found: list[Any]) -> list[Any]:
+        try:
+            first, count = (int(self._ask.query.get(key) or -1) for key in ("offset", "limit"))
+        except ValueError as error:
+            raise SchemaError(400, "offset and limit are numbers") from error
+        found = found[max(first, 0) :]
+        return found[:count] if count >= 0 else found
+
+    def _versions(self, subject: str) -> list[int]:
+        self._rights.check("describe", subject)
+        hidden, only = self._flag("deleted"), self._flag("deletedOnly")
+        found = contents.find_subject(self._registry.schemas, subject, deleted=hidden or only)
+        return [
+            each.number for each in found.versions
+            if (each.deleted if only else hidden or not each.deleted)
+        ]  # fmt: skip
+
+    async def _version(self, subject: str, version: str, part: str) -> Any:
+        self._rights.check("describe", subject)
+        schemas, number = self._registry.schemas, _version(version)
+        hidden = self._flag("deleted") or part == "referencedby"
+        found = contents.find_version(schemas, subject, number, deleted=hidden)
+        if part == "referencedby":
+            return contents.referring(schemas, subject, found.number, deleted=False)
+        if part == "schema":
+            return Text(schemas.records[found.schema_id].text)
+        if part:
+            raise SchemaError(404, f"HTTP 404: …/{part:.100} is no call")
+        return await self._formatted(self._shown(subject, found), schemas.records[found.schema_id])
+
+    async def _by_id(self, schema_id: int, part: str) -> Any:
+        registry = self._registry
+        record = registry.schemas.records.get(schema_id)
+        if record is None or not record.text:
+            await registry.refresh()  # another broker may have given the id a moment ago
+            record = contents.record_of(registry.schemas, schema_id)
+        schemas = registry.schemas
+        if not self._rights.may_read(schemas, schema_id):
+            assert self._ask.caller is not None
+            name = self._ask.caller.name
+            # The subject is not named: ids are easy to guess, and subjects are named after topics.
+            detail = f"{name} may not read schema {schema_id}: `streambus grant {name} read TOPIC`"
+            raise SchemaError(FORBIDDEN, detail)
+        uses = [
+            (name, each.number)
+            for name in sorted(schemas.uses.get(schema_id, ()))
+            for each in schemas.subjects[name].versions
+            if each.schema_id == schema_id
+            and (self._flag("deleted") or not each.deleted)
+            and self._rights.may("describe", name)
+        ]
+        if part == "subjects":
+            return self._page(list(dict.fromkeys(name for name, _ in uses)))
+        if part == "versions":
+            return self._page([{"subject": name, "version": number} for name, number in uses])
+        if part == "schema":
+            return Text(record.text)
+        if part:
+            raise SchemaError(404, f"HTTP 404: …/{part:.100} is no call")
+        return await self._formatted(_described(record), record)
+
+    async def _formatted(self, shown: dict[str, Any], record: SchemaRecord) -> dict[str, Any]:
+        if self._ask.query.get("format") == "serialized":
+            shown["schema"] = await self._registry.serialized(record)
+        return shown
+
+    def _shown(self, subject: str, version: VersionRecord) -> dict[str, Any]:
+        record = self._registry.schemas.records[version.schema_id]
+        where = {"subject": subject, "version": version.number, "id": version.schema_id}
+        return where | _described(record)
+
+    async def _look_up(self, subject: str) -> dict[str, Any]:
+        self._rights.check("describe", subject)
+        schemas, hidden = self._registry.schemas, self._flag("deleted")
+        contents.find_subject(schemas, subject, deleted=hidden)
+        _, digest, _ = await self._registry.read(self._sent())
+        found = changing.known(schemas, subject, digest, deleted=hidden)
+        if found is None:
+            raise SchemaError(contents.NO_SCHEMA, "Schema not found")
+        return self._shown(subject, found)
+
+    async def _compatibility(self, subject: str, version: str) -> dict[str, Any]:
+        self._rights.check("describe", subject)
+        registry, schemas = self._registry, self._registry.schemas
+        read, _, _ = await registry.read(self._sent())
+        rule = changing.rule_of(schemas, subject)
+        if version:
+            earlier = [contents.find_version(schemas, subject, _version(version))]
+        else:
+            earlier = list(changing.earlier(schemas, subject))
+        pairs = [(each.number, each.schema_id) for each in earlier]
+        found = await registry.differences(read, pairs, rule)
+        told: dict[str, Any] = {"is_compatible": not found}
+        return told | ({"messages": found} if self._flag("verbose") else {})
+
+    async def _decode(self) -> list[Any]:
+        """Decode records: a call of this registry alone. ``{"records": [base64, …]}``."""
+        records = self._body().get("records")
+        if not isinstance(records, list) or len(records) > _LISTED_MAX:
+            raise SchemaError(400, f"records is a list of up to {_LISTED_MAX:,} texts in base64")
+        try:
+            payloads = [None if each is None else base64.b64decode(each) for each in records]
+        except (binascii.Error, TypeError, ValueError) as error:
+            raise SchemaError(400, f"records: no base64: {error}") from error
+        schemas = self._registry.schemas
+        allowed = [
+            payload if self._rights.may_read(schemas, schema_id_of(payload) or 0) else None
+            for payload in payloads
+        ]
+        found = await self._registry.decode(allowed)
+        return [None if each is None else each._asdict() for each in found]
+
+    # --- changing --------------------------------------------------------------------------------
+
+    async def _register(self, subject: str) -> dict[str, int]:
+        self._rights.check("write", subject)
+        sent = self._sent()
+        author = self._author("register_schema", subject=subject, type=sent.kind)
+        return {"id": await self._registry.register(author, subject, sent)}
+
+    async def _delete(self, subject: str, version: int | None) -> Any:
+        self._rights.check("manage", subject)
+        permanent = self._flag("permanent")
+        author = self._author("delete_schema", subject=subject, version=version, for_good=permanent)
+
+        def decide(schemas: Schemas) -> tuple[ChangeSchemas, Any]:
+            if version is None:
+                return changing.delete_subject(schemas, subject, permanent=permanent)
+            return changing.delete_version(schemas, subject, version, permanent=permanent)
+
+        return await self._registry.change(author, decide)
+
+    async def _rules(self, method: str, kind: str, subject: str | None) -> dict[str, str]:
+        """``/config`` and ``/mode``: of all subjects, or of one."""
+        if method == "GET":
+            if subject is not None:
+                self._rights.check("describe", subject)
+                if not self._own(kind, subject) and not self._flag("defaultToGlobal"):
+                    raise _no_rule(kind, subject)
+            return self._told(kind, subject)
+        if subject is None:
+            self._rights.check_all("operate")
+        else:
+            self._rights.check("manage", subject)
+        before, wanted, force = self._told(kind, subject), "", self._flag("force")
+        key = "compatibility" if kind == "config" else "mode"
+        if method == "PUT":
+            wanted = self._said(key)
+        elif method != "DELETE":
+            raise SchemaError(405, f"HTTP 405: {method} /{kind} is no call")
+        elif subject is not None and not self._own(kind, subject):
+            raise _no_rule(kind, subject)
+
+        def decide(schemas: Schemas) -> tuple[ChangeSchemas, None]:
+            if kind == "config":
+                return changing.set_rule(schemas, subject, wanted), None
+            return changing.set_mode(schemas, subject, wanted, force=force), None
+
+        about = {"subject": subject or "*", "before": before, "wanted": wanted}
+        await self._registry.change(self._author(f"set_schema_{key}", **about), decide)
+        return before if method == "DELETE" else {key: wanted}
+
+    def _author(self, what: str, **about: object) -> Author:
+        return Author(self._ask.caller, self._ask.address, what, about)
+
+    def _said(self, key: str) -> str:
+        found = self._body().get(key)
+        if not isinstance(found, str) or not found:
+            code = 42203 if key == "compatibility" else 42204
+            raise SchemaError(code, f"{key} is missing: give it as a text")
+        return found.upper()
+
+    def _own(self, kind: str, subject: str) -> str:
+        record = self._registry.schemas.subjects.get(subject)
+        if record is None:
+            return ""
+        return record.compatibility if kind == "config" else record.mode
+
+    def _told(self, kind: str, subject: str | None) -> dict[str, str]:
+        """The rule or mode in force."""
+        schemas = self._registry.schemas
+        own = "" if subject is None else self._own(kind, subject)
+        if kind == "config":
+            return {"compatibilityLevel": own or schemas.compatibility}
+        return {"mode": own or schemas.mode}
+
+    # --- the request -----------------------------------------------------------------------------
+
+    def _flag(self, name: str) -> bool:
+        return self._ask.query.get(name, "").lower() == "true"
+
+    def _sent(self) -> Sent:
+        """The schema in the request; an error about it may quote the schemas that it refers to.
+
+        Raises:
+            SchemaError: It is none, or the caller may not see one of those.
+        """
+        sent = read_sent(self._body())
+        for each in sent.references:
+            self._rights.check("describe", each.subject)
+        return sent
+
+    def _body(self) -> dict[str, Any]:
+        try:
+            found = json.loads(self._ask.body)
+        except (ValueError, RecursionError) as error:
+            raise SchemaError(400, f"the request is no JSON: {error}") from error
+        if not isinstance(found, dict):
+            raise SchemaError(400, "the request is no JSON object")
+        if b"\\ud" in self._ask.body.lower():  # only so can JSON hold half a character
+            try:
+                json.dumps(found, ensure_ascii=False).encode()
+            except UnicodeEncodeError as error:
+                half = error.object[error.start]
+                detail = f"the request has half a character, {half!a}: no answer could hold it"
+                raise SchemaError(400, detail) from error
+        return found
+
+
+class Text(str):
+    """A schema's text that is the whole answer: sent as it is."""
+
+    __slots__ = ()
+
+
+def _described(record: SchemaRecord) -> dict[str, Any]:
+    """A schema as clients know it; default values are left out."""
+    shown: dict[str, Any] = {"schema": record.text}
+    if record.kind != "AVRO":
+        shown["schemaType"] = record.kind
+    if record.references:
+        shown["references"] = [each._asdict() for each in record.references]
+    return shown | (json.loads(record.more) if record.more else {})
+
+
+def _no_rule(kind: str, subject: str) -> SchemaError:
+    if kind == "config":
+        detail = f"Subject '{subject}' does not have subject-level compatibility configured"
+        return SchemaError(40408, detail)
+    detail = f"Subject '{subject}' does not have subject-level mode configured"
+    return SchemaError(40409, detail)
+
+
+def _version(text: str) -> int:
+    if text in ("latest", "-1"):
+        return LATEST
+    return _number(text, contents.INVALID_VERSION)
+
+
+def _number(text: str, code: int) -> int:
+    if text.isascii() and text.isdigit() and 0 < int(text[:11]) < 2**31:
+        return int(text[:11])
+    detail = f"{text!r:.60} is no number from 1 to 2,147,483,647"
+    if code == contents.INVALID_VERSION:
+        detail += ', nor "latest"'
+    raise SchemaError(code, detail)

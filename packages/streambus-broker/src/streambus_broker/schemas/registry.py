@@ -1,0 +1,347 @@
+"""The registry on one broker: every broker answers, and proposes changes to the metadata quorum.
+
+This module decides each change, based on this broker's view of the schemas. The quorum accepts it
+only if these are still the newest. Otherwise it is decided again, so that two brokers never give
+one id to two schemas, or two ids to one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
+
+from streambus_broker.errors import RefusedError, SchemaError, UncertainError
+from streambus_broker.schemas import changing, contents
+from streambus_broker.schemas.judge import Judge
+from streambus_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from streambus_broker.controller.commands import ChangeSchemas
+    from streambus_broker.controller.schemas import SchemaRecord, Schemas
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.metadata import MetadataQuorum
+    from streambus_broker.schemas.contents import Sent, Source
+    from streambus_broker.security.principal import Principal
+
+    Decide = Callable[[Schemas], tuple[ChangeSchemas | None, "_T"]]
+
+_T = TypeVar("_T")
+
+CHANGE_S = 15.0
+"""How long a change may take, elections included."""
+CATCH_UP_S = 1.0
+_AGAIN_S = 0.1
+_TRIES_MAX = 20
+_KNOWN_MAX, _KNOWN_BYTES_MAX = 10_000, 32 * 1024 * 1024
+"""Texts whose digests are remembered, so that serializers need no second look at theirs."""
+_MAGIC = 0
+_HEAD_BYTES = 5
+_DECODED_BYTES_MAX = 16 * 1024 * 1024
+
+
+class Decoded(NamedTuple):
+    """A record's key or value that names a schema.
+
+    Attributes:
+        schema_id: The schema's id.
+        kind: ``AVRO``, ``JSON`` or ``PROTOBUF``.
+        text: The value as JSON text; empty where it cannot be decoded.
+        problem: Why it cannot; else empty.
+    """
+
+    schema_id: int
+    kind: str
+    text: str
+    problem: str
+
+
+class Author(NamedTuple):
+    """The author of a change, for the audit log.
+
+    Attributes:
+        caller: The authenticated caller; None if the broker does not authenticate.
+        address: Where the caller is.
+        what: The caller's action.
+        about: The target of the action.
+    """
+
+    caller: Principal | None
+    address: str
+    what: str
+    about: Mapping[str, object]
+
+
+class Registry:
+    """Answers requests to the schema registry.
+
+    Args:
+        node: This broker.
+        quorum: The metadata quorum.
+    """
+
+    def __init__(self, node: Node, quorum: MetadataQuorum) -> None:
+        self.node = node
+        self._quorum = quorum
+        self._judge = Judge()
+        self._known: dict[tuple[object, ...], tuple[bytes, str]] = {}
+        self._known_bytes = 0
+        self._changing = asyncio.Lock()
+
+    @property
+    def schemas(self) -> Schemas:
+        """All schemas, as this broker knows them."""
+        return self.node.state.schemas
+
+    def close(self) -> None:
+        """Stop the worker process that parses schemas."""
+        self._judge.close()
+
+    async def refresh(self) -> None:
+        """Know everything that another broker has acknowledged, where a controller can be asked."""
+        if not self._quorum.is_alone and self._quorum.has_quorum:
+            await self._quorum.catch_up(CATCH_UP_S)
+
+    # --- reading ---------------------------------------------------------------------------------
+
+    async def read(self, sent: Sent) -> tuple[Sent, bytes, str]:
+        """Understand a schema; give it with fixed references, its digest, and the text to keep.
+
+        Raises:
+            SchemaError: It is none.
+        """
+        schemas = self.schemas
+        sent = sent._replace(references=contents.fixed(schemas, sent.references))
+        source = contents.source_of(schemas, sent.text, sent.references)
+        key = (sent.kind, source)
+        known = self._known.get(key)
+        if known is None:
+            known = await self._judge.ask([sent.kind], "read", sent.kind, source)
+            if len(self._known) >= _KNOWN_MAX or self._known_bytes > _KNOWN_BYTES_MAX:
+                self._known, self._known_bytes = {}, 0
+            self._known[key] = known
+            self._known_bytes += len(sent.text) + sum(map(len, known))
+        normal, text = known
+        return sent, contents.digest_of(schemas, sent, normal), text
+
+    def source(self, record: SchemaRecord) -> Source:
+        """A registered schema with everything that it uses."""
+        return contents.source_of(self.schemas, record.text, record.references)
+
+    async def serialized(self, record: SchemaRecord) -> str:
+        """A Protobuf schema as its descriptor in base64; the text of any other kind."""
+        if record.kind != "PROTOBUF":
+            return record.text
+        answer: str = await self._judge.ask([record.kind], "serialize", self.source(record))
+        return answer
+
+    async def differences(
+        self, sent: Sent, earlier: Sequence[tuple[int, int]], rule: str
+    ) -> list[str]:
+        """Say why a schema does not fit earlier ones.
+
+        Args:
+            sent: The schema, with fixed references.
+            earlier: (version, schema id) of those.
+            rule: A compatibility rule.
+
+        Raises:
+            SchemaError: The schema is none.
+        """
+        directions, schemas = changing.DIRECTIONS[rule], self.schemas
+        records = [(number, schemas.records[schema_id]) for number, schema_id in earlier]
+        others = [number for number, record in records if record.kind != sent.kind]
+        if not directions or not records:
+            return []
+        if others:
+            return [f"version {others[0]} has another schemaType, and {rule} counts"]
+        source = contents.source_of(schemas, sent.text, sent.references)
+        found = await self._judge.ask(
+            [sent.kind],
+            "compare",
+            sent.kind,
+            source,
+            [self.source(each) for _, each in records],
+            directions,
+        )
+        return [
+            f"{why} (version {number}, rule {rule})"
+            for (number, _), told in zip(records, found, strict=True)
+            for why in told
+        ]
+
+    async def decode(self, payloads: Sequence[bytes | None]) -> list[Decoded | None]:
+        """Decode keys or values of records, as serializers for this registry write them.
+
+        It never raises, and loads nothing before the first payload that names a schema. Give it a
+        whole page at once: all of them take one way to the process that decodes.
+
+        Args:
+            payloads: Keys or values as they were read.
+
+        Returns:
+            One for each payload; None where it names no schema that is known here.
+        """
+        found: list[Decoded | None] = [None] * len(payloads)
+        chosen: dict[int, tuple[int, bytes]] = {}
+        sources: dict[int, tuple[str, Source]] = {}
+        size = 0
+        for place, payload in enumerate(payloads):
+            schema_id = schema_id_of(payload)
+            if schema_id is None or payload is None:
+                continue
+            record = self.schemas.records.get(schema_id)
+            if record is None or not record.text:
+                continue
+            size += len(payload)
+            found[place] = Decoded(schema_id, record.kind, "", "too much for one page")
+            if size <= _DECODED_BYTES_MAX:
+                chosen[place] = (schema_id, payload[_HEAD_BYTES:])
+                sources[schema_id] = (record.kind, self.source(record))
+        if not chosen:
+            return found
+        try:
+            kinds = {kind for kind, _ in sources.values()}
+            answers = await self._judge.ask(kinds, "decode", sources, list(chosen.values()))
+        except SchemaError as error:
+            answers = [("", error.detail)] * len(chosen)
+        for (place, (schema_id, _)), (text, problem) in zip(chosen.items(), answers, strict=True):
+            found[place] = Decoded(schema_id, sources[schema_id][0], text, problem)
+        return found
+
+    # --- changing --------------------------------------------------------------------------------
+
+    async def change(self, author: Author, decide: Decide[_T]) -> _T:
+        """Apply a change; return the answer of ``decide``.
+
+        Args:
+            author: The caller and the action, written to the audit log before anything changes.
+            decide: Gives the change on the schemas as they are, and the answer. None for no change.
+                It is called again where another change came first.
+
+        Raises:
+            SchemaError: As ``decide`` does, or the metadata cannot change now.
+        """
+        async with self._changing:
+            change, answer = decide(self.schemas)
+            if change is None:
+                return answer
+            audit = self.node.server.audit
+            if audit is None:
+                return await self._make(decide)
+            result = "it has failed"
+            try:
+                number = audit.begin_change(*author)
+                await audit.sync()
+            except RefusedError as error:
+                raise SchemaError(50001, error.detail) from error
+            try:
+                made = await self._make(decide)
+                result = "ok"
+                return made
+            except SchemaError as error:
+                result = error.detail
+                raise
+            finally:
+                audit.end_change(number, result, {})
+
+    async def _make(self, decide: Decide[_T]) -> _T:
+        """Propose a change until it is made, or until its time is over."""
+        loop, problem = self.node.server.loop, "the registry is busy"
+        ends_s = loop.time() + CHANGE_S
+        while loop.time() < ends_s:
+            change, answer = decide(self.schemas)
+            if change is None:
+                return answer
+            try:
+                if await self._quorum.propose(change):
+                    return answer
+            except (RefusedError, UncertainError) as error:
+                problem = str(error)
+                if isinstance(error, RefusedError) and error.code != ErrorCode.NO_QUORUM:
+                    raise SchemaError(50001, problem) from error
+                await asyncio.sleep(_AGAIN_S)
+            await self._quorum.catch_up(CATCH_UP_S)
+            if self._is_made(change):  # by a proposal whose answer was lost
+                return answer
+        raise SchemaError(50301, f"the schemas cannot change now: {problem}")
+
+    def _is_made(self, change: ChangeSchemas) -> bool:
+        """Whether the schemas are as a change wanted them."""
+        schemas = self.schemas
+        return (
+            schemas.revision > change.revision
+            and all(schemas.subjects.get(name) == each for name, each in change.subjects.items())
+            and all(schemas.records.get(each[0]) == each for each in change.records)
+            and change.compatibility in ("", schemas.compatibility)
+            and change.mode in ("", schemas.mode)
+        )
+
+    async def register(self, author: Author, subject: str, sent: Sent) -> int:
+        """Add a version to a subject, or find it there; give the schema's id.
+
+        Raises:
+            SchemaError: It is no schema, does not fit the earlier ones, or may not be added.
+        """
+        for _ in range(_TRIES_MAX):
+            schemas = self.schemas
+            before = schemas.subjects.get(subject)
+            rules = changing.rule_of(schemas, subject), changing.mode_of(schemas, subject)
+            read, digest, text = await self.read(sent)
+            found = _same(schemas, subject, sent, digest)
+            if found is not None:
+                return found
+            changing.check_writable(schemas, subject, sent)
+            if not sent.schema_id:
+                await self._check_fits(subject, read)
+
+            def decide(
+                now: Schemas, read: Sent = read, digest: bytes = digest, text: str = text,
+                judged: object = (before, *rules),
+            ) -> tuple[ChangeSchemas | None, int]:  # fmt: skip
+                there = _same(now, subject, read, digest)
+                if there is not None:
+                    return None, there
+                rules = changing.rule_of(now, subject), changing.mode_of(now, subject)
+                if (now.subjects.get(subject), *rules) != judged:
+                    return None, 0  # it may not fit any more
+                contents.fixed(now, read.references)
+                return changing.register(now, subject, read, digest, text)
+
+            schema_id = await self.change(author, decide)
+            if schema_id:
+                return schema_id
+        raise SchemaError(50301, f"subject {subject} changes too often: try again")
+
+    async def _check_fits(self, subject: str, sent: Sent) -> None:
+        """Refuse a schema that does not fit the earlier versions.
+
+        Raises:
+            SchemaError: It does not.
+        """
+        schemas = self.schemas
+        rule = changing.rule_of(schemas, subject)
+        earlier = [(each.number, each.schema_id) for each in changing.earlier(schemas, subject)]
+        found = await self.differences(sent, earlier, rule)
+        if found:
+            detail = (
+                "Schema being registered is incompatible with an earlier schema for subject"
+                f' "{subject}": {"; ".join(found[:20])}'
+            )
+            raise SchemaError(409, detail)
+
+
+def _same(schemas: Schemas, subject: str, sent: Sent, digest: bytes) -> int | None:
+    """The id of the version that a client wants to add, where it is there already."""
+    found = changing.known(schemas, subject, digest)
+    if found is None or sent.schema_id not in (0, found.schema_id):
+        return None
+    return found.schema_id if sent.version in (0, found.number) else None
+
+
+def schema_id_of(payload: bytes | None) -> int | None:
+    """The id at the beginning of a key or value; None where there is none."""
+    if payload is None or len(payload) < _HEAD_BYTES or payload[0] != _MAGIC:
+        return None
+    return int.from_bytes(payload[1:_HEAD_BYTES], "big")

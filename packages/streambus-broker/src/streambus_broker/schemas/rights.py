@@ -1,0 +1,84 @@
+"""The rights to see and to change subjects. Pure.
+
+A right on a topic also covers the subjects of its keys and values, ``TOPIC-key`` and
+``TOPIC-value``. Producers may register the schemas, and consumers may read them. Subjects with
+other names are granted by themselves: ``read``, ``write`` or ``manage subject:NAME``.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.grants import may, may_also
+from streambus_broker.errors import SchemaError
+
+if TYPE_CHECKING:
+    from streambus_broker.controller.schemas import Schemas
+    from streambus_broker.controller.state import ClusterState
+    from streambus_broker.security.principal import Principal
+
+FORBIDDEN = 40301
+_SUFFIXES = ("-key", "-value")
+
+
+def topic_of(subject: str) -> str | None:
+    """The topic whose keys or values a subject describes by its name, if any."""
+    for suffix in _SUFFIXES:
+        if subject.endswith(suffix):
+            return subject.removesuffix(suffix) or None
+    return None
+
+
+class Rights:
+    """One caller's rights in the registry.
+
+    Args:
+        state: The metadata, with the grants.
+        caller: The caller; None on a broker without authentication, which allows everything.
+    """
+
+    def __init__(self, state: ClusterState, caller: Principal | None) -> None:
+        self._grants = state.grants
+        self._caller = caller
+
+    def may(self, operation: str, subject: str) -> bool:
+        """Whether the caller may ``describe``, ``write`` or ``manage`` a subject."""
+        caller = self._caller
+        if caller is None or may(self._grants, caller, operation, "subject", subject):
+            return True
+        topic = topic_of(subject)
+        return topic is not None and may(self._grants, caller, operation, "topic", topic)
+
+    def check(self, operation: str, subject: str) -> None:
+        """Refuse what the caller may not do.
+
+        Raises:
+            SchemaError: It may not.
+        """
+        if not self.may(operation, subject):
+            assert self._caller is not None
+            name, right = self._caller.name, "read" if operation == "describe" else operation
+            detail = (
+                f"{name} may not {operation} subject {subject}:"
+                f" `streambus grant {name} '{right} subject:{subject}'`"
+            )
+            raise SchemaError(FORBIDDEN, detail)
+
+    def check_all(self, operation: str) -> None:
+        """Refuse what concerns all subjects, unless the caller may see or operate the cluster.
+
+        Raises:
+            SchemaError: It may not.
+        """
+        if not may_also(self._grants, self._caller, operation, "cluster", ""):
+            assert self._caller is not None
+            name = self._caller.name
+            right = "monitor" if operation == "describe" else operation
+            detail = f"{name} may not {operation} the registry: `streambus grant {name} {right}`"
+            raise SchemaError(FORBIDDEN, detail)
+
+    def may_read(self, schemas: Schemas, schema_id: int) -> bool:
+        """Whether the caller may read a schema by its id: through any subject that has it."""
+        if self._caller is None:
+            return True
+        return any(self.may("describe", each) for each in schemas.uses.get(schema_id, ()))

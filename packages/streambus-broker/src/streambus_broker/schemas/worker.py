@@ -1,0 +1,168 @@
+"""The process that reads schemas.
+
+A parser of untrusted text may crash, exhaust memory or never finish. Here that costs one request.
+The broker ends the process, and starts another one.
+
+Each message is a length in 4 bytes and msgpack: ``[task, ...]`` comes in by standard input, and
+``[0, answer]``, ``[1, why the schema is refused]`` or ``[2, what is missing]`` goes out.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import sys
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, BinaryIO
+
+import msgpack
+
+from streambus_broker.schemas.formats import InvalidSchemaError, Source, format_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+DONE, INVALID, MISSING = 0, 1, 2
+MEMORY_BYTES_MAX = 2 * 1024**3
+_PARSED_MAX = 200
+"""Schemas that are kept as they were read."""
+
+
+def main(limit_s: float) -> None:
+    """Answer until the broker is gone.
+
+    Args:
+        limit_s: The process exits if a task takes longer, because the broker that would kill it may
+            be gone.
+    """
+    _limit()
+    requests, answers = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
+    os.dup2(2, 1)  # nothing else may write there
+    while True:
+        request = receive(requests)
+        if request is None:
+            return
+        task, *arguments = request
+        _end_in(limit_s)
+        answer = _answer(_TASKS[task], arguments)
+        _end_in(0)
+        send(answers, answer)
+
+
+def _answer(task: Callable[..., Any], arguments: Sequence[Any]) -> list[Any]:
+    try:
+        return [DONE, task(*arguments)]
+    except (InvalidSchemaError, RecursionError) as error:
+        return [INVALID, str(error)]
+    except ImportError as error:
+        return [MISSING, str(error)]
+    except Exception as error:  # noqa: BLE001 - a library that trips over a text costs one request
+        return [INVALID, f"it cannot be read: {error!r:.500}"]
+
+
+def _end_in(seconds: float) -> None:
+    """End this process after a time, whatever it does then; 0 for never."""
+    if hasattr(signal, "setitimer"):  # not every system has this
+        signal.setitimer(signal.ITIMER_REAL, seconds)
+
+
+def _limit() -> None:
+    """Take no more memory than a schema can need, and leave no memory on disk after a crash."""
+    with contextlib.suppress(ImportError, ValueError, OSError):  # not every system has this
+        import resource
+
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+        resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
+
+
+def receive(stream: BinaryIO) -> Any:
+    """Read one message; None at the end."""
+    head = stream.read(4)
+    if len(head) < 4:
+        return None
+    packed = stream.read(int.from_bytes(head, "big"))
+    return msgpack.unpackb(packed, use_list=False, strict_map_key=False)
+
+
+def send(stream: BinaryIO, message: Any) -> None:
+    """Write one message.
+
+    JSON can hold half a character, which UTF-8 cannot: it goes as JSON writes it.
+    """
+    packed = msgpack.packb(message, unicode_errors="backslashreplace")
+    stream.write(len(packed).to_bytes(4, "big") + packed)
+    stream.flush()
+
+
+# --- the tasks ---------------------------------------------------------------------------------
+
+
+@lru_cache(maxsize=_PARSED_MAX)
+def _parse(kind: str, source: Source) -> Any:
+    return format_of(kind).parse(source)
+
+
+def _load(kind: str) -> None:
+    """Load the parser for a kind of schema."""
+    format_of(kind)
+
+
+def _read(kind: str, source: Any) -> tuple[bytes, str]:
+    """Give a schema's normal form and the text to keep."""
+    form, parsed = format_of(kind), _parse(kind, Source(*source))
+    return form.normal(parsed), form.shown(parsed, source[0])
+
+
+def _compare(kind: str, source: Any, earlier: Any, directions: str) -> list[list[str]]:
+    """Compare a schema with earlier ones; give the differences of each.
+
+    Args:
+        kind: The format of all these schemas.
+        source: The new schema.
+        earlier: The others.
+        directions: ``B`` where the new one reads what the others wrote, ``F`` the other way round.
+    """
+    form, new = format_of(kind), _parse(kind, Source(*source))
+    found = []
+    for each in earlier:
+        old = _parse(kind, Source(*each))
+        told = form.differences(new, old) if "B" in directions else []
+        if "F" in directions:
+            told += form.differences(old, new)
+        found.append(told)
+    return found
+
+
+def _serialize(source: Any) -> str:
+    """Give a Protobuf schema as a descriptor in base64."""
+    from streambus_broker.schemas.formats import protobuf
+
+    return protobuf.serialized(_parse("PROTOBUF", Source(*source)))
+
+
+def _decode(schemas: dict[int, Any], records: Any) -> list[tuple[str, str]]:
+    """Decode records; give (JSON text, error) of each.
+
+    Args:
+        schemas: (kind, source) by id.
+        records: (schema id, the bytes behind the id).
+    """
+    found = []
+    for schema_id, data in records:
+        kind, source = schemas[schema_id]
+        try:
+            parsed = _parse(kind, Source(*source))
+            found.append((format_of(kind).decode(parsed, data), ""))
+        except (ValueError, RecursionError) as error:
+            found.append(("", str(error) or type(error).__name__))
+    return found
+
+
+_TASKS: dict[str, Callable[..., Any]] = {
+    "load": _load,
+    "read": _read,
+    "compare": _compare,
+    "serialize": _serialize,
+    "decode": _decode,
+}

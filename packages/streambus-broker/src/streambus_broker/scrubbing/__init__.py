@@ -1,0 +1,1 @@
+"""Damage on disks: found by reading everything, repaired from other brokers."""

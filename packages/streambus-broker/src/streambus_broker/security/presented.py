@@ -1,0 +1,28 @@
+"""Fetches the certificates that a cluster's brokers present to clients."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from streambus_broker.security.authority import Authority
+
+_ANSWER_S = 10.0
+
+
+def is_accepted(authority: Authority, host: str, port: int) -> bool:
+    """Whether a broker shows a certificate that this authority accepts.
+
+    Raises:
+        OSError: It does not answer.
+    """
+    context = ssl.create_default_context(cadata=authority.trusted.decode())
+    context.check_hostname = False  # only the issuer matters here, not the name
+    with socket.create_connection((host, port), _ANSWER_S) as plain:
+        try:
+            context.wrap_socket(plain).close()
+        except ssl.SSLCertVerificationError:
+            return False
+    return True

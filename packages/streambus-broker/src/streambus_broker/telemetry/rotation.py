@@ -1,0 +1,41 @@
+"""The log as a file that is rotated by size, with a few older files beside it."""
+
+from __future__ import annotations
+
+import io
+import logging
+from logging.handlers import RotatingFileHandler
+
+
+class _Lines(RotatingFileHandler):
+    def handleError(self, record: logging.LogRecord) -> None:  # noqa: N802 - of the library
+        """Raise the error, so that the writer can count the lost line."""
+        del record
+        raise
+
+
+class RotatingLog(io.TextIOBase):
+    """A stream of lines into ``broker.log``; the previous file is ``broker.log.1``.
+
+    Args:
+        path: The file; its directory must exist.
+        bytes_max: Size at which it is rotated.
+        files_max: How many older ones stay.
+
+    Raises:
+        OSError: It cannot be opened (here); a line cannot be written (from `write`).
+    """
+
+    def __init__(self, path: str, bytes_max: int, files_max: int) -> None:
+        self._handler = _Lines(path, maxBytes=bytes_max, backupCount=files_max, encoding="utf-8")
+
+    def write(self, text: str) -> int:
+        """Write one line, whole, into one file."""
+        line = text.removesuffix("\n")
+        self._handler.emit(logging.LogRecord("", logging.INFO, "", 0, line, None, None))
+        return len(text)
+
+    def close(self) -> None:
+        """Close the file."""
+        self._handler.close()
+        super().close()

@@ -1,0 +1,88 @@
+"""The client by which a broker reaches the source of a link."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from streambus_client._addresses import parse_addresses
+from streambus_client._aio._driver import AsyncClient
+from streambus_client._operations import Call, ask_any
+from streambus_client._options import ClientOptions
+from streambus_client._waits import Waits
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from random import Random
+
+    from streambus_client._security import Security
+
+_REQUEST_MS_MAX = 60_000
+_ResponseT = TypeVar("_ResponseT", bound=tuple[Any, ...])
+
+
+class AsyncLinkClient(AsyncClient):
+    """Sends messages of ``streambus_protocol`` to one cluster, with TLS and login.
+
+    Brokers use it for links, on asyncio. Programs manage links through ``Admin``.
+
+    Args:
+        brokers: addresses of the cluster.
+        cluster_id: brokers of any other cluster are refused; empty accepts any.
+        security: for an encrypted cluster; None connects without TLS.
+        random: the source of jitter.
+
+    Raises:
+        InvalidArgumentError: a value cannot be used. Nothing is connected before the first call.
+    """
+
+    def __init__(
+        self, brokers: Sequence[str], cluster_id: str, *, security: Security | None, random: Random
+    ) -> None:
+        super().__init__(
+            ClientOptions.make(
+                brokers,
+                client_id="streambus-link",
+                request_timeout_ms=_REQUEST_MS_MAX,
+                random=random,
+                security=security,
+            )
+        )
+        self._session.cluster.cluster_id = cluster_id or None
+        self._session.waits = Waits(self._session.clock, lambda _: None)  # the broker has its log
+
+    async def ask(
+        self,
+        request: tuple[Any, ...],
+        response: type[_ResponseT],
+        timeout_s: float,
+        address: str | None = None,
+    ) -> _ResponseT:
+        """Send a request, and give its answer.
+
+        Args:
+            request: a message that may be sent twice.
+            response: the type of the answer.
+            timeout_s: how long to wait, in seconds.
+            address: the broker to ask, once; None tries the brokers in turn.
+
+        Raises:
+            ClientError: no answer came in time, or the broker refused the request as a whole.
+        """
+        self._check_open()
+        try:
+            if address is None:
+                answer, _ = await self._run(
+                    ask_any(self._session, request, self._deadline(timeout_s))
+                )
+            else:
+                answer = await self._pool.call(
+                    Call(parse_addresses(address)[0], request, timeout_s)
+                )
+        finally:
+            # A timeout of anyio swallows a ``Task.cancel`` that comes in the same turn of the loop.
+            task = asyncio.current_task()
+            if task is not None and task.cancelling():
+                raise asyncio.CancelledError
+        assert isinstance(answer, response)
+        return answer

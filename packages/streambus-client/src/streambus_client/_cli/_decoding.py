@@ -1,0 +1,65 @@
+"""Keys and values that name a schema, as JSON: the cluster's registry decodes them."""
+
+from __future__ import annotations
+
+import base64
+from typing import TYPE_CHECKING
+
+from streambus_client._cli._json_records import Json
+from streambus_client._cli._running import say
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from streambus_client import Admin, RecordColumns
+
+_MARK = b"\0"
+"""The magic byte before a schema's id."""
+_PIECE_BYTES = 1024 * 1024
+"""So much is decoded with one request, or a single value that is larger."""
+_PIECE_COUNT = 1_000
+
+
+def decoded(batches: Iterable[RecordColumns], admin: Admin) -> Iterator[RecordColumns]:
+    """Decode the items that name a schema; leave other and undecodable items unchanged."""
+    told: set[str] = set()
+    for columns in batches:
+        found: list[bytes | None] = []
+        for piece in _pieces([*columns.keys, *columns.values]):
+            found += _decode(piece, admin, told)
+        count = len(columns.values)
+        yield columns._replace(keys=found[:count], values=found[count:])
+
+
+def _pieces(payloads: Sequence[bytes | None]) -> Iterator[list[bytes | None]]:
+    """Split payloads into pieces that fit one request."""
+    piece: list[bytes | None] = []
+    size = 0
+    for each in payloads:
+        size += len(each or b"")
+        if piece and (size > _PIECE_BYTES or len(piece) >= _PIECE_COUNT):
+            yield piece
+            piece, size = [], len(each or b"")
+        piece.append(each)
+    yield piece
+
+
+def _decode(piece: list[bytes | None], admin: Admin, told: set[str]) -> list[bytes | None]:
+    """Decode one piece; each problem is told once."""
+    if not any(each is not None and each.startswith(_MARK) for each in piece):
+        return piece
+    records = [
+        base64.b64encode(each).decode() if each is not None and each.startswith(_MARK) else None
+        for each in piece
+    ]
+    answers = admin.schema_registry("POST", "/decode", {"records": records})
+    found = list(piece)
+    for place, answer in enumerate(answers):
+        if answer is None:
+            continue
+        if not answer["problem"]:
+            found[place] = Json(answer["text"].encode())
+        elif answer["problem"] not in told:
+            told.add(answer["problem"])
+            say(f"not decoded (schema {answer['schema_id']}): {answer['problem']}")
+    return found

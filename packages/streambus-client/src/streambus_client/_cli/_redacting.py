@@ -1,0 +1,41 @@
+"""Takes secrets and records out of text that goes to others. Pure.
+
+It errs on the side of redacting too much: the reader of a diagnosis can ask for more.
+"""
+
+from __future__ import annotations
+
+import re
+
+LEFT_OUT = "(left out)"
+_NAMES = r"[\w.-]*(?:password|passwd|secret|token|credential|authorization|api_?key|private)[\w.-]*"
+_VALUE = r"""(?:"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|\([^)]*\)|[^\s,;}\]]+)"""
+_RULES = (
+    # A key or certificate, also where a log line holds its line breaks as \n.
+    (re.compile(r"-----BEGIN [^-]+-----.*?(?:-----END [^-]+-----|\Z)", re.DOTALL), LEFT_OUT),
+    (re.compile(r"(?i)\b(basic|bearer)\s+[\w.+/=~-]{6,}"), rf"\1 {LEFT_OUT}"),
+    (re.compile(rf"(?i)(\b{_NAMES}[\"']?\s*[:=]\s*){_VALUE}"), rf'\1"{LEFT_OUT}"'),
+    (re.compile(rf"(?i)(--{_NAMES}\s+){_VALUE}"), rf"\1{LEFT_OUT}"),
+    (re.compile(r"(\w+://)[^/\s:@\"']*:[^/\s@\"']*@"), rf"\1{LEFT_OUT}@"),
+    # Bytes as Python writes them: parts of records.
+    (re.compile(r"""\bb(?:'(?:[^'\\]|\\.)*'|\\?"(?:[^"\\]|\\.)*?\\?")"""), f"b{LEFT_OUT}"),
+)
+_RANDOM = re.compile(r"[A-Za-z0-9+/_=.-]{32,}")
+
+
+def redact(text: str) -> str:
+    """Replace anything that may be a secret, or a part of a record."""
+    for pattern, instead in _RULES:
+        text = pattern.sub(instead, text)
+    return _RANDOM.sub(_unless_words, text)
+
+
+def _unless_words(found: re.Match[str]) -> str:
+    """Keep a long word that people made, as a path or a metric's name; else it may be a key."""
+    word = found.group()
+    pieces = re.split(r"[/_.=-]", word)
+    random = any(
+        len(piece) >= 20 and re.search(r"\d", piece) and re.search(r"[A-Za-z]", piece)
+        for piece in pieces
+    )
+    return LEFT_OUT if random else word

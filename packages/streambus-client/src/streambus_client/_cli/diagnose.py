@@ -1,0 +1,144 @@
+"""``streambus diagnose``: one file with the facts that a support request needs."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import platform
+import sys
+import tarfile
+import time
+import urllib.request
+from contextlib import closing
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from streambus_client._cli._admin import admin_of
+from streambus_client._cli._options import DEFAULT_BROKERS, Brokers, TimeoutS
+from streambus_client._cli._redacting import redact
+from streambus_client._cli._running import say
+from streambus_client._version import __version__
+from streambus_client.errors import ClientError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from streambus_client import Admin
+
+LOG_BYTES_MAX = 20 << 20
+"""Only the end of each log file is included."""
+_PAGES = ("health", "metrics", "metrics/detail", "metrics/kafka")
+
+
+def diagnose(
+    file: Annotated[
+        Path | None,
+        typer.Argument(metavar="[FILE]", help="Write it here; streambus-DATE.tar.gz without."),
+    ] = None,
+    log: Annotated[
+        list[Path] | None,
+        typer.Option(
+            "--log", "-l", metavar="LOG", help="Log of a broker, with older ones; repeatable."
+        ),
+    ] = None,
+    config: Annotated[
+        list[Path] | None,
+        typer.Option("--config", "-c", metavar="TOML", help="Settings of a broker; repeatable."),
+    ] = None,
+    http: Annotated[
+        list[str] | None,
+        typer.Option("--http", metavar="HOST:PORT", help="Metrics of a broker; repeatable."),
+    ] = None,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = 10.0,
+) -> None:
+    """Pack logs, settings and metrics for a support request.
+
+    State of the cluster, settings, metrics and logs. Secrets and records are left out; look into
+    the file before you send it.
+    """
+    target = file or Path(time.strftime("streambus-%Y%m%d-%H%M%S.tar.gz"))
+    # Nobody else on this machine shall read it, and no older file is lost.
+    handle = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    count = 0
+    with os.fdopen(handle, "wb") as raw, closing(tarfile.open(fileobj=raw, mode="w:gz")) as packed:
+        for name, text in _parts(brokers, timeout_s, log or [], config or [], http or []):
+            data = redact(text).encode()
+            entry = tarfile.TarInfo(f"streambus/{name}")
+            entry.size, entry.mtime, entry.mode = len(data), int(time.time()), 0o600
+            packed.addfile(entry, io.BytesIO(data))
+            count += 1
+    say(
+        f"{target}: {count} files, {target.stat().st_size:,} bytes; look into it before you send it"
+    )
+
+
+def _parts(
+    brokers: str, timeout_s: float, logs: list[Path], configs: list[Path], http: list[str]
+) -> Iterator[tuple[str, str]]:
+    """Each file's name and text; an unavailable part becomes a file with the reason."""
+    about = {"client": __version__, "python": sys.version, "platform": platform.platform()}
+    yield "about.json", json.dumps(about, indent=2)
+    with admin_of(brokers, timeout_s) as admin:
+        for name, ask in _QUESTIONS.items():
+            try:
+                yield f"{name}.json", json.dumps(ask(admin), indent=2, default=str)
+            except ClientError as error:
+                yield f"{name}.error.txt", str(error)
+    for address in http:
+        for page in _PAGES:
+            name = f"{address.replace(':', '-')}/{page.replace('/', '-')}.txt"
+            try:
+                yield name, _page(f"http://{address}/{page}", timeout_s)
+            except OSError as error:
+                yield name, f"cannot be read: {error}"
+    for number, path in enumerate(configs, 1):
+        yield f"settings/{number}-{path.name}", path.read_text(encoding="utf-8", errors="replace")
+    for number, path in enumerate(logs, 1):
+        for each in (path, *sorted(path.parent.glob(f"{path.name}.[0-9]*"))):
+            yield f"logs/{number}-{each.name}", _end_of(each)
+
+
+def _page(url: str, timeout_s: float) -> str:
+    try:
+        with urllib.request.urlopen(url, timeout=timeout_s) as answer:  # noqa: S310 - http alone
+            text: str = answer.read().decode(errors="replace")
+    except urllib.error.HTTPError as answer:  # an unhealthy broker gives the reason here
+        with answer:
+            text = answer.read().decode(errors="replace")
+    return text
+
+
+def _end_of(path: Path) -> str:
+    """The last lines of a log, whole ones."""
+    with path.open("rb") as file:
+        beyond = path.stat().st_size - LOG_BYTES_MAX
+        if beyond > 0:
+            file.seek(beyond)
+            file.readline()
+        return file.read().decode(errors="replace")
+
+
+def _topics(admin: Admin) -> Any:
+    return [asdict(admin.describe_topic(each.name)) for each in admin.list_topics()]
+
+
+def _groups(admin: Admin) -> Any:
+    groups = [admin.describe_group(each.name) for each in admin.list_groups()]
+    return [
+        {"group": each.name, "state": each.state, "members": len(each.members), "lag": each.lag}
+        for each in groups
+    ]
+
+
+_QUESTIONS: dict[str, Callable[[Admin], Any]] = {
+    "cluster": lambda admin: asdict(admin.describe_cluster()),
+    "health": lambda admin: [asdict(each) for each in admin.health()],
+    "settings": lambda admin: [asdict(each) for each in admin.alter_cluster({})],
+    "topics": _topics,
+    "groups": _groups,
+}

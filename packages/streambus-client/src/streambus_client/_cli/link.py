@@ -1,0 +1,287 @@
+"""``streambus link``: create, list, status, alter, promote, reverse, delete."""
+
+from dataclasses import asdict, replace
+from typing import Annotated, Any
+
+import typer
+
+from streambus_client import Admin, LinkStatus, LinkTopic
+from streambus_client._cli._admin import admin_of
+from streambus_client._cli._options import (
+    DEFAULT_BROKERS,
+    Brokers,
+    Output,
+    OutputOption,
+    TimeoutS,
+    Yes,
+    confirm,
+)
+from streambus_client._cli._output import sized, write_one, write_rows
+from streambus_client._cli._running import ExitCode, say
+from streambus_client.errors import ProtocolViolationError, RequestTimedOutError
+
+app = typer.Typer(
+    help="Keep copies of another cluster's topics, and fail over to them.",
+    no_args_is_help=True,
+    add_completion=False,
+    rich_markup_mode=None,
+)
+
+_REQUEST_S = 30.0
+_FROM = typer.Option("--from", metavar="HOST:PORT,...", help="Brokers of the other cluster.")
+Name = Annotated[str, typer.Argument(metavar="LINK", help="The link's name.")]
+Source = Annotated[str, _FROM]
+Topics = Annotated[
+    list[str] | None,
+    typer.Option("--topics", metavar="PATTERN,...", help="Topics to copy; * stands for any text."),
+]
+Groups = Annotated[
+    list[str] | None,
+    typer.Option("--groups", metavar="PATTERN,...", help="Groups that follow; '' for none."),
+]
+Profile = Annotated[
+    str | None,
+    typer.Option(
+        "--source-profile",
+        metavar="NAME",
+        help="For a secured source: a folder in link_profiles of each broker.",
+    ),
+]
+
+
+@app.command()
+def create(
+    name: Name,
+    source: Source,
+    topics: Topics = None,
+    groups: Groups = None,
+    profile: Profile = None,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = _REQUEST_S,
+) -> None:
+    """Begin to copy topics into this cluster.
+
+    By default all topics and groups follow. The copies are read-only, and keep their offsets.
+    """
+    with admin_of(brokers, timeout_s) as admin:
+        admin.create_link(
+            name,
+            source,
+            topics=_split(topics or ["*"]),
+            groups=_split(groups or ["*"]),
+            profile=profile or "",
+        )
+    say(f"link {name!r} copies from {source}; `streambus link status {name}` shows how far it is")
+
+
+@app.command(name="list")
+def list_(
+    output: OutputOption = Output.table,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = _REQUEST_S,
+) -> None:
+    """List the links of this cluster."""
+    with admin_of(brokers, timeout_s) as admin:
+        links = admin.list_links()
+    write_rows([_link_row(each) for each in links], output)
+
+
+@app.command()
+def status(
+    name: Annotated[
+        str | None, typer.Argument(metavar="[LINK]", help="The link's name; all by default.")
+    ] = None,
+    wait: Annotated[
+        bool, typer.Option("--wait", help="First wait until the copies have caught up.")
+    ] = False,
+    output: OutputOption = Output.table,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = 300.0,
+) -> None:
+    """Show how far each copy is behind.
+
+    Ends with exit code 8 if a link or one of its topics has a problem.
+    """
+    with admin_of(brokers, min(timeout_s, _REQUEST_S)) as admin:
+        links = admin.list_links() if name is None else [admin.link_status(name)]
+        if wait:
+            links = [admin.wait_for_link(each.name, timeout=timeout_s) for each in links]
+    if output is Output.table:
+        for link in links:
+            _show(link)
+        if not links:
+            say("this cluster has no links; a link belongs to the cluster that copies")
+    elif name is None:
+        write_rows([asdict(each) for each in links], output)
+    else:
+        write_one(asdict(links[0]), output)
+    if any(link.problems for link in links):
+        raise typer.Exit(int(ExitCode.CHECK_FAILED))
+
+
+@app.command()
+def alter(
+    name: Name,
+    source: Annotated[str | None, _FROM] = None,
+    topics: Topics = None,
+    groups: Groups = None,
+    profile: Profile = None,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = _REQUEST_S,
+) -> None:
+    """Change a link's addresses, patterns or profile."""
+    if not (source or topics or groups) and profile is None:
+        raise typer.BadParameter("give --from, --topics, --groups or --source-profile")
+    with admin_of(brokers, timeout_s) as admin:
+        admin.alter_link(
+            name, source=source, topics=_given(topics), groups=_given(groups), profile=profile
+        )
+    say(f"link {name!r} changed")
+
+
+@app.command()
+def promote(
+    name: Name,
+    now: Annotated[
+        bool, typer.Option("--now", help="Do not wait for the source; records may stay behind.")
+    ] = False,
+    cancel: Annotated[
+        bool, typer.Option("--cancel", help="Call off a promotion that still waits.")
+    ] = False,
+    yes: Yes = False,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = 300.0,
+) -> None:
+    """Open the copies to producers.
+
+    The link first closes the source's topics to producers and copies the rest, so no record is
+    lost. Use --now when the source is gone.
+    """
+    if now and cancel:
+        raise typer.BadParameter("cannot be combined with --now", param_hint="--cancel")
+    with admin_of(brokers, min(timeout_s, _REQUEST_S)) as admin:
+        if cancel:
+            admin.cancel_promotion(name)
+            say(
+                f"link {name!r} follows; where the source refuses producers, run there:"
+                " `streambus topic alter TOPIC --unset importing`"
+            )
+            return
+        before = admin.link_status(name)
+        _show(before)
+        if now:
+            confirm("Promote the copies, without the records that they lack?", yes=yes)
+        else:
+            confirm(f"Close the topics at {before.source} to producers, and promote?", yes=yes)
+        try:
+            after = admin.promote_link(name, now=now, timeout=timeout_s)
+        except RequestTimedOutError:
+            say("the brokers go on with a promotion until it ends, or you give --cancel")
+            raise
+    say(f"link {name!r} is promoted: producers may write to its {len(after.topics)} topic(s) here")
+    for problem in after.problems:
+        say(problem)
+
+
+@app.command()
+def reverse(
+    name: Name,
+    source: Source,
+    topics: Topics = None,
+    groups: Groups = None,
+    profile: Profile = None,
+    yes: Yes = False,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = _REQUEST_S,
+) -> None:
+    """Make a former source follow its promoted copies.
+
+    Run it against the former source. Its topics become read-only, and are truncated to the last
+    common record. Later records are kept in files, which `link status` names.
+    """
+    confirm(f"Truncate the topics at {brokers}, and have them follow {source}?", yes=yes)
+    with admin_of(brokers, timeout_s) as admin:
+        admin.reverse_link(
+            name, source, topics=_given(topics), groups=_given(groups), profile=profile or ""
+        )
+    say(f"link {name!r} copies from {source}; `streambus link status {name}` shows what was cut")
+
+
+@app.command()
+def delete(
+    name: Name,
+    yes: Yes = False,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = _REQUEST_S,
+) -> None:
+    """Delete a link, and keep its topics.
+
+    Copies that were not promoted stay read-only. A new link continues where they end.
+    """
+    confirm(f"Delete link {name!r}?", yes=yes)
+    with admin_of(brokers, timeout_s) as admin:
+        admin.delete_link(name)
+    say(f"link {name!r} deleted")
+
+
+def link_problems(admin: Admin, topics: list[str] | None) -> list[str]:
+    """The link problems that ``cluster check`` reports, optionally only for ``topics``."""
+    try:
+        links = admin.list_links()
+    except ProtocolViolationError:  # a broker of an earlier release, which has no links
+        return []
+    if topics:
+        links = [
+            replace(link, topics=chosen)
+            for link in links
+            if (chosen := tuple(each for each in link.topics if each.topic in topics))
+        ]
+    return [f"link {link.name!r}: {problem}" for link in links for problem in link.problems]
+
+
+def _split(options: list[str]) -> list[str]:
+    return [part.strip() for option in options for part in option.split(",") if part.strip()]
+
+
+def _given(options: list[str] | None) -> list[str] | None:
+    return _split(options) if options else None
+
+
+def _link_row(link: LinkStatus) -> dict[str, Any]:
+    return {
+        "link": link.name,
+        "state": link.state,
+        "source": link.source,
+        "patterns": link.topic_patterns,
+        "topics": len(link.topics),
+        "problems": len(link.problems),
+    }
+
+
+def _topic_row(topic: LinkTopic) -> dict[str, Any]:
+    return {
+        "topic": topic.topic,
+        "state": topic.state,
+        "partitions": topic.partition_count,
+        "lag_records": topic.lag_records,
+        "lag_bytes": None if topic.lag_bytes is None else sized(topic.lag_bytes),
+        "lag_seconds": None
+        if topic.lag_ms is None
+        else "~" * (not topic.measured) + f"{topic.lag_ms / 1000:.1f}",
+    }
+
+
+def _show(link: LinkStatus) -> None:
+    groups = "" if link.group_count is None else f", with {link.group_count} group(s)"
+    say(f"link {link.name!r} from {link.source}: {link.state}{groups}")
+    write_rows([_topic_row(each) for each in link.topics], Output.table)
+    if not link.topics:
+        say(f"no topic that the link may read matches {', '.join(link.topic_patterns)} so far")
+    for topic in link.topics:
+        if topic.state == "local":
+            say(f"topic {topic.topic!r} exists only here, and still takes records")
+        if topic.cut_records:
+            files = "".join(f"\n  {file}" for file in topic.cut_files)
+            say(f"{topic.cut_records} record(s) were cut from {topic.topic!r}, and kept:{files}")
+    for problem in link.problems:
+        say(problem)

@@ -1,0 +1,245 @@
+"""``streambus schema``: what records look like, as the cluster's registry keeps it."""
+
+import sys
+from pathlib import Path
+from typing import Annotated, Any
+from urllib.parse import quote
+
+import typer
+
+from streambus_client import Admin
+from streambus_client._cli._admin import admin_of
+from streambus_client._cli._options import (
+    DEFAULT_BROKERS,
+    Brokers,
+    Output,
+    OutputOption,
+    TimeoutS,
+    Yes,
+    confirm,
+)
+from streambus_client._cli._output import write_one, write_rows
+from streambus_client._cli._running import say
+from streambus_client.errors import SchemaNotFoundError
+
+EXIT_CHECK_FAILED = 8
+_HIDDEN = 40404, 40406
+"""The registry's codes for a subject and a version that are deleted already, but not for good."""
+_NOT_SET = 40408, 40409
+"""Its codes for a subject without a rule, and without a mode, of its own."""
+_KINDS = {".avsc": "AVRO", ".avro": "AVRO", ".json": "JSON", ".proto": "PROTOBUF"}
+
+app = typer.Typer(
+    help="Register schemas of records, check new ones, and show them.",
+    no_args_is_help=True,
+    add_completion=False,
+    rich_markup_mode=None,
+)
+
+Subject = Annotated[
+    str, typer.Argument(metavar="SUBJECT", help="Such as orders-value, for the topic orders.")
+]
+File = Annotated[
+    Path, typer.Argument(metavar="FILE", help="The schema: .avsc, .json or .proto; - reads input.")
+]
+Kind = Annotated[
+    str | None,
+    typer.Option("--type", metavar="avro|json|protobuf", help="Where the file's name says none."),
+]
+References = Annotated[
+    list[str] | None,
+    typer.Option(
+        *("--reference", "-r"),
+        metavar="NAME=SUBJECT:VERSION",
+        help="Another schema that this one uses by a name; repeatable.",
+    ),
+]
+
+
+@app.command(name="list")
+def list_(
+    prefix: Annotated[
+        str, typer.Argument(metavar="[PREFIX]", help="Only subjects that begin so.")
+    ] = "",
+    deleted: Annotated[bool, typer.Option("--deleted", help="Deleted ones as well.")] = False,
+    output: OutputOption = Output.table,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = 10.0,
+) -> None:
+    """Show the subjects with their newest versions."""
+    query = f"latestOnly=true&deleted={str(deleted).lower()}&subjectPrefix={quote(prefix, '')}"
+    with admin_of(brokers, timeout_s) as admin:
+        found = admin.schema_registry("GET", f"/schemas?{query}")
+    names = ("subject", "version", "id")
+    rows = [
+        {name: each[name] for name in names} | {"type": each.get("schemaType", "AVRO").lower()}
+        for each in found
+    ]
+    write_rows(rows, output)
+
+
+@app.command()
+def show(
+    subject: Annotated[
+        str, typer.Argument(metavar="SUBJECT|ID", help="A subject, or the id that records carry.")
+    ],
+    version: Annotated[
+        int | None, typer.Option(min=1, metavar="N", help="Which version. [the newest]")
+    ] = None,
+    output: OutputOption = Output.table,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = 10.0,
+) -> None:
+    """Print a schema as it was registered; with -o json all that is known of it."""
+    by_id = subject.isdigit() and version is None
+    path = (
+        f"/schemas/ids/{subject}" if by_id else f"{_path(subject)}/versions/{version or 'latest'}"
+    )
+    with admin_of(brokers, timeout_s) as admin:
+        found = admin.schema_registry("GET", path)
+    if output is Output.table:
+        sys.stdout.write(f"{found['schema']}\n")
+    else:
+        write_one(found, output)
+
+
+@app.command()
+def register(
+    subject: Subject,
+    file: File,
+    kind: Kind = None,
+    reference: References = None,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = 30.0,
+) -> None:
+    """Add a version, and print the schema's id; the same schema has its id already.
+
+    Ends with 8 where it does not fit the earlier versions.
+    """
+    with admin_of(brokers, timeout_s) as admin:
+        body = _read(file, kind, reference)
+        found = admin.schema_registry("POST", f"{_path(subject)}/versions", body)
+    sys.stdout.write(f"{found['id']}\n")
+
+
+@app.command()
+def check(
+    subject: Subject,
+    file: File,
+    kind: Kind = None,
+    reference: References = None,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = 30.0,
+) -> None:
+    """Report whether a schema could be registered; nothing changes.
+
+    Ends with 8 where it does not fit the earlier versions, and says why.
+    """
+    with admin_of(brokers, timeout_s) as admin:
+        path = f"/compatibility{_path(subject)}/versions?verbose=true"
+        found = admin.schema_registry("POST", path, _read(file, kind, reference))
+    if found["is_compatible"]:
+        say(f"{file} fits {subject}")
+        return
+    for each in found["messages"]:
+        say(each)
+    raise typer.Exit(EXIT_CHECK_FAILED)
+
+
+@app.command()
+def delete(
+    subject: Subject,
+    version: Annotated[
+        int | None, typer.Option(min=1, metavar="N", help="Only this version. [all]")
+    ] = None,
+    permanent: Annotated[
+        bool, typer.Option("--permanent", help="For good: records with its id cannot be decoded.")
+    ] = False,
+    yes: Yes = False,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = 30.0,
+) -> None:
+    """Hide a subject or a version. Records are still decoded, until it is deleted --permanent."""
+    what = subject if version is None else f"version {version} of {subject}"
+    path = _path(subject) + ("" if version is None else f"/versions/{version}")
+    with admin_of(brokers, timeout_s) as admin:
+        if permanent:
+            confirm(f"Delete {what} for good? Its records cannot be decoded then.", yes=yes)
+            _delete(admin, path, _HIDDEN)  # only that can be deleted for good
+            admin.schema_registry("DELETE", f"{path}?permanent=true")
+        else:
+            admin.schema_registry("DELETE", path)
+
+
+def _delete(admin: Admin, path: str, done: tuple[int, int]) -> None:
+    """Delete a resource; a missing resource counts as deleted."""
+    try:
+        admin.schema_registry("DELETE", path)
+    except SchemaNotFoundError as error:
+        if error.error_code not in done:
+            raise
+
+
+@app.command()
+def config(
+    subject: Annotated[
+        str | None, typer.Argument(metavar="[SUBJECT]", help="Which one. [all without a rule]")
+    ] = None,
+    compatibility: Annotated[
+        str | None,
+        typer.Option(
+            *("--compatibility", "-c"),
+            metavar="RULE",
+            help="none, backward, forward, full; or one of the last three with _transitive, which"
+            " looks at all earlier versions.",
+        ),
+    ] = None,
+    mode: Annotated[
+        str | None, typer.Option(metavar="MODE", help="readwrite, readonly or import.")
+    ] = None,
+    reset: Annotated[bool, typer.Option("--reset", help="Take both back.")] = False,
+    output: OutputOption = Output.table,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = 10.0,
+) -> None:
+    """Show or set the compatibility rule and the write mode."""
+    end = "" if subject is None else f"/{quote(subject, '')}"
+    with admin_of(brokers, timeout_s) as admin:
+        if reset:
+            for kind in ("config", "mode"):
+                _delete(admin, f"/{kind}{end}", _NOT_SET)
+        if compatibility is not None:
+            admin.schema_registry("PUT", f"/config{end}", {"compatibility": compatibility})
+        if mode is not None:
+            admin.schema_registry("PUT", f"/mode{end}", {"mode": mode})
+        rule, state = (
+            admin.schema_registry("GET", f"/{kind}{end}?defaultToGlobal=true")
+            for kind in ("config", "mode")
+        )
+    told = {"compatibility": rule["compatibilityLevel"].lower(), "mode": state["mode"].lower()}
+    write_one(told, output)
+
+
+def _path(subject: str) -> str:
+    return f"/subjects/{quote(subject, safe='')}"
+
+
+def _read(file: Path, kind: str | None, references: list[str] | None) -> dict[str, Any]:
+    """Make the request that brings a schema.
+
+    Raises:
+        typer.BadParameter: the schema's kind cannot be detected, or a reference is invalid.
+    """
+    found = kind.upper() if kind else _KINDS.get(file.suffix.lower())
+    if found is None:
+        raise typer.BadParameter(f"{file} has no name that says what it is", param_hint="--type")
+    text = sys.stdin.read() if str(file) == "-" else file.read_text(encoding="utf-8")
+    parsed = []
+    for each in references or ():
+        name, _, place = each.partition("=")
+        subject, _, version = place.rpartition(":")
+        if not name or not subject or not version.isdigit():
+            problem = f"{each!r} is not NAME=SUBJECT:VERSION"
+            raise typer.BadParameter(problem, param_hint="--reference")
+        parsed.append({"name": name, "subject": subject, "version": int(version)})
+    return {"schema": text, "schemaType": found, "references": parsed}

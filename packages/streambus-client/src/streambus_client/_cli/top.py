@@ -1,0 +1,216 @@
+"""``streambus top``: brokers, topics and groups, with what moves at the moment.
+
+A look is a sample of the cluster's state at one moment (`take_look`). Rates are the difference of
+two looks (`compare`), which is pure. The screen is built from them.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from streambus_client._cli._admin import admin_of
+from streambus_client._cli._options import (
+    DEFAULT_BROKERS,
+    Brokers,
+    Output,
+    OutputOption,
+    TimeoutS,
+)
+from streambus_client._cli._output import cell, write_one
+from streambus_client.errors import ClientError
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from rich.console import RenderableType
+
+    from streambus_client import Admin, ClusterDescription
+
+TOPICS_MAX = 200
+"""Only this many topics are sampled: each costs two requests per look."""
+Row = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Look:
+    """A sample of the cluster's state.
+
+    Attributes:
+        time_s: When, on a clock that never jumps.
+        cluster: Members and troubles.
+        ends: (topic, partition) → the offset that its next record gets.
+        leaders: (topic, partition) → who leads it.
+        groups: Group → members, and how many records it is behind.
+        topic_count: The number of all topics, sampled or not.
+    """
+
+    time_s: float
+    cluster: ClusterDescription
+    ends: Mapping[tuple[str, int], int]
+    leaders: Mapping[tuple[str, int], int]
+    groups: Mapping[str, tuple[int, int]]
+    topic_count: int
+
+
+@dataclass(frozen=True, slots=True)
+class Screen:
+    """The screen's contents: rows of tables, busiest first."""
+
+    summary: str
+    brokers: list[Row]
+    topics: list[Row] = field(default_factory=list)
+    groups: list[Row] = field(default_factory=list)
+
+
+def take_look(admin: Admin, pattern: str) -> Look:
+    """Ask the cluster.
+
+    Raises:
+        ClientError: It does not answer. A topic or group that has gone meanwhile is left out.
+    """
+    time_s, cluster = time.monotonic(), admin.describe_cluster()
+    hidden = "" if pattern.startswith("__") else "__"  # internal topics
+    names = [each.name for each in admin.list_topics() if not hidden or each.name[:2] != hidden]
+    ends: dict[tuple[str, int], int] = {}
+    leaders: dict[tuple[str, int], int] = {}
+    for name in [each for each in names if fnmatchcase(each, pattern)][:TOPICS_MAX]:
+        with suppress(ClientError):
+            for place in admin.describe_topic(name).partitions:
+                leaders[name, place.partition] = place.leader
+            for offsets in admin.offsets(name):
+                ends[name, offsets.partition] = offsets.latest
+    groups = {}
+    for listed in admin.list_groups():
+        with suppress(ClientError):
+            groups[listed.name] = listed.member_count, admin.describe_group(listed.name).lag
+    return Look(time_s, cluster, ends, leaders, groups, len(names))
+
+
+def compare(before: Look, now: Look) -> Screen:
+    """Turn two looks into a screen."""
+    passed_s = max(now.time_s - before.time_s, 1e-3)
+    by_broker: dict[int, float] = {}
+    by_topic: dict[str, float] = {}
+    parts: dict[str, int] = {}
+    for (topic, number), end in now.ends.items():
+        rate = max(0, end - before.ends.get((topic, number), end)) / passed_s
+        by_topic[topic] = by_topic.get(topic, 0.0) + rate
+        parts[topic] = parts.get(topic, 0) + 1
+        leader = now.leaders.get((topic, number), -1)
+        by_broker[leader] = by_broker.get(leader, 0.0) + rate
+    brokers = [
+        {
+            "node": each.node_id, "state": each.state, "leads": each.leaders,
+            "holds": each.replicas, "records/s": round(by_broker.get(each.node_id, 0.0)),
+        }
+        for each in now.cluster.members
+    ]  # fmt: skip
+    topics: list[Row] = [
+        {"topic": name, "partitions": parts[name], "records/s": round(rate)}
+        for name, rate in by_topic.items()
+    ]
+    groups: list[Row] = []
+    for name, (members, lag) in now.groups.items():
+        grown = (lag - before.groups.get(name, (0, lag))[1]) / passed_s
+        groups.append({"group": name, "members": members, "lag": lag, "lag/s": round(grown)})
+    topics.sort(key=lambda row: (-row["records/s"], row["topic"]))
+    groups.sort(key=lambda row: (-row["lag"], row["group"]))
+    return Screen(_summary(now, sum(by_topic.values())), brokers, topics, groups)
+
+
+def _summary(now: Look, rate: float) -> str:
+    troubles = sum(each.problem != "reassigning" for each in now.cluster.troubles)
+    away = sum(each.state == "fenced" for each in now.cluster.members)
+    state = "nothing needs you"
+    if troubles or away:
+        state = f"{troubles} partition(s) and {away} broker(s) need you: streambus cluster check"
+    looked = len({topic for topic, _ in now.ends})
+    topics = f"{looked} of {now.topic_count} topics" if looked < now.topic_count else "all topics"
+    return f"{rate:,.0f} records/s in {topics}; {state}"
+
+
+def top(
+    topic: Annotated[
+        str, typer.Option("--topic", "-t", metavar="PATTERN", help="Only these, as orders-*.")
+    ] = "*",
+    every_s: Annotated[
+        float, typer.Option("--every", min=0.2, metavar="SECONDS", help="Look so often.")
+    ] = 2.0,
+    once: Annotated[bool, typer.Option("--once", help="Print two looks' difference, end.")] = False,
+    output: OutputOption = Output.table,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = 10.0,
+) -> None:
+    """Watch brokers, topics and groups.
+
+    Shows the current write rates and the lag of groups. Ends with Ctrl-C.
+    """
+    from rich.console import Console
+
+    with admin_of(brokers, timeout_s) as admin:
+        before = take_look(admin, topic)
+        time.sleep(every_s)
+        now = take_look(admin, topic)
+        console = Console()
+        if output is not Output.table:
+            screen = compare(before, now)
+            rows = {"brokers": screen.brokers, "topics": screen.topics, "groups": screen.groups}
+            write_one({"summary": screen.summary, **rows}, output)
+        elif once or not console.is_terminal:
+            console.print(render(compare(before, now), None))
+        else:
+            _follow(admin, console, topic, every_s, before, now)
+
+
+def _follow(
+    admin: Admin, console: Any, topic: str, every_s: float, before: Look, now: Look
+) -> None:
+    """Refresh the screen repeatedly; report an unreachable cluster, and retry."""
+    from rich.live import Live
+    from rich.text import Text
+
+    with Live(console=console, screen=True, auto_refresh=False) as live:
+        while True:
+            live.update(render(compare(before, now), console.height), refresh=True)
+            time.sleep(every_s)
+            try:
+                before, now = now, take_look(admin, topic)
+            except ClientError as error:
+                live.update(Text(f"no answer: {error}", "red"), refresh=True)
+
+
+def render(screen: Screen, height: int | None) -> RenderableType:
+    """Lay a screen out.
+
+    Args:
+        screen: The screen to show.
+        height: Lines of the terminal; of longer tables the first rows are shown. None for no limit.
+    """
+    from rich.console import Group
+    from rich.text import Text
+
+    left = None if height is None else max(2, height - len(screen.brokers) - 9)
+    share = None if left is None else left // 2
+    parts: list[RenderableType] = [Text(screen.summary, "bold")]
+    for rows, rows_max in ((screen.brokers, None), (screen.topics, share), (screen.groups, share)):
+        if rows:
+            parts += [Text(""), _table(rows, rows_max)]
+    return Group(*parts)
+
+
+def _table(rows: Sequence[Row], rows_max: int | None) -> RenderableType:
+    from rich.table import Table
+
+    table = Table(box=None, header_style="dim", pad_edge=False)
+    for name, value in rows[0].items():
+        table.add_column(name.upper(), justify="right" if isinstance(value, int) else "left")
+    for row in rows[:rows_max]:
+        style = "red" if row.get("state") == "fenced" else None
+        table.add_row(*map(cell, row.values()), style=style)
+    return table
