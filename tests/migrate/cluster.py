@@ -6,7 +6,7 @@ import io
 import json
 import subprocess
 import sys
-from contextlib import redirect_stderr, redirect_stdout
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from typing import TYPE_CHECKING, Any
 
 from typer.main import get_command
@@ -20,6 +20,7 @@ from streambus_protocol.kafka.messages.produce import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
     from pathlib import Path
 
     from tests.support.kafka_client import KafkaClient
@@ -34,9 +35,11 @@ class Move:
         folder: Where the plan is.
         source: Address of a Kafka broker, or of a StreamBus that speaks as one.
         target: Address of StreamBus.
+        planning: Further arguments of ``plan``.
     """
 
-    def __init__(self, folder: Path, source: str, target: str) -> None:
+    def __init__(self, folder: Path, source: str, target: str, *planning: str) -> None:
+        self._planning = planning
         self.plan = folder / "plan.toml"
         self.source = source
         self.target = target
@@ -51,14 +54,26 @@ class Move:
             text=True,
         )
 
+    @contextmanager
+    def running(self, command: str, *arguments: str) -> Iterator[Callable[[], str]]:
+        """Run a command during a block, then kill it; give a function that reads its output."""
+        log = self.plan.with_suffix(".log")
+        whole = [*COMMAND, command, str(self.plan), *arguments]
+        with log.open("wb") as file, subprocess.Popen(whole, stdout=file, stderr=file) as process:
+            try:
+                yield log.read_text
+            finally:
+                process.kill()
+                print(log.read_text())
+
     def run(self, command: str, *arguments: str, code: int = 0) -> str:
         """Run a command to its end, which has to be the given one; give all that it said."""
         return run(command, str(self.plan), *arguments, code=code)
 
-    def make_plan(self, *arguments: str) -> None:
-        """Write the plan anew."""
+    def make_plan(self, *arguments: str) -> str:
+        """Write the plan again; give all that the command said."""
         given = ["--from", self.source, "-b", self.target, "--output", str(self.plan), "--yes"]
-        run("plan", *given, *arguments)
+        return run("plan", *given, "--watch", "0", *self._planning, *arguments)
 
     def move(self) -> None:
         """Plan, create, and copy everything that is there."""

@@ -66,8 +66,9 @@ def test_rules_with_a_counterpart_are_granted() -> None:
         (rule(ALTER), "`manage` allows"),
         (rule(DESCRIBE), "only to describe"),
         (rule(ALTER, "kafka-cluster", CLUSTER), "allow more"),
+        (rule(READ, "__consumer_offsets"), "read __coordination"),
     ],
-    ids=["host", "everybody", "part", "describe", "cluster"],
+    ids=["host", "everybody", "part", "describe", "cluster", "offsets"],
 )
 def test_rules_without_a_counterpart_are_left_to_a_person(given: Rule, said: str) -> None:
     rights = grants_of([given])

@@ -1,4 +1,4 @@
-"""The command: what is written where, and how it ends."""
+"""The command's output and exit codes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What becomes of each key: every entry ends in a finding, and nothing is dropped silently."""
+"""The outcome for each key: every entry ends in a finding, and nothing is dropped silently."""
 
 from __future__ import annotations
 
@@ -184,7 +184,7 @@ def test_consumer_settings(text: str, settings: dict[str, object]) -> None:
     ],
 )
 def test_fate_of_a_key(kind: str, text: str, expected: Fate) -> None:
-    if not text.isascii():  # a file has bytes; Java writes what lies beyond Latin-1 as escapes
+    if not text.isascii():  # Java escapes characters beyond Latin-1 in a file
         text = text.encode("ascii", "backslashreplace").decode()
     assert fate(text, kind) is expected
 

@@ -1,4 +1,4 @@
-"""What was closed in Kafka is not opened: by whatever key it was closed."""
+"""A listener that any Kafka setting protected is never exposed."""
 
 from __future__ import annotations
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import threading
 import time
+from subprocess import PIPE, Popen
 from typing import TYPE_CHECKING
 
 import pytest
@@ -11,12 +13,13 @@ import pytest
 from streambus_client import Admin, Consumer, Importer, Record, TopicPartition
 from streambus_migrate.checking.report import seal_of
 from streambus_protocol import Codec, iterate_batches, kafka
+from streambus_protocol.kafka.messages.api_versions import ApiVersionsRequest
 from streambus_protocol.kafka.messages.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsRequest,
     DeleteRecordsTopic,
 )
-from tests.migrate.cluster import Move, fill
+from tests.migrate.cluster import COMMAND, Move, fill
 
 if TYPE_CHECKING:
     from streambus_broker.embedded import EmbeddedBroker
@@ -58,18 +61,23 @@ def test_everything_of_a_record_arrives(
     assert read[0] == read[1]
 
 
-def test_one_changed_byte_is_found(
+def test_one_changed_byte_in_a_million_records_is_found(
     target: EmbeddedBroker, client: KafkaClient, move: Move, source: EmbeddedBroker
 ) -> None:
     with Admin(source.address) as admin:
         admin.create_topic("t", partitions=1)
-    for _ in range(50):
-        fill(client, "t", 0, *[b"v%d" % number for number in range(1_000)])
+    values = [b"v%d" % number for number in range(10_000)]
+    client.ask(ApiVersionsRequest(), 0)  # a first request has to be small
+    for _ in range(100):
+        fill(client, "t", 0, *values, flat_headers=None)
     move.make_plan()
     move.run("topics")
     where = TopicPartition("t", 0)
     with Importer(source.address) as reader, Importer(target.address) as importer:
-        batches = [bytes(batch) for _, batch in iterate_batches(reader.read(where, 0).batches)]
+        batches: list[bytes] = []
+        while len(batches) < 100:
+            found = reader.read(where, len(batches) * len(values))
+            batches += [bytes(batch) for _, batch in iterate_batches(found.batches)]
         came = bytearray(kafka.unwrap_record_batch(batches[30]))
         came[came.index(b"v777")] ^= 1
         columns = kafka.decode_record_batch(bytes(came), verify=False)
@@ -78,13 +86,13 @@ def test_one_changed_byte_is_found(
             flat_headers=columns.flat_headers, base_offset=columns.header.base_offset,
         )  # fmt: skip
         batches[30] = kafka.wrap_record_batch(changed)
-        importer.append(where, b"".join(batches), start=0, end=50_000)
+        importer.append(where, b"".join(batches), start=0, end=1_000_000)
     report = move.verify(code=8)
     [partition] = report["partitions"]
     assert not report["holds"]
-    assert partition["records"] == 49_999
+    assert partition["records"] == 999_999
     assert partition["differences"] == [
-        {"offset": 30_777, "problem": "has another value in the copy"}
+        {"offset": 300_777, "problem": "has another value in the copy"}
     ]
 
 
@@ -180,3 +188,31 @@ def test_records_that_the_source_deleted_too_early_are_no_silent_gap(
 def delete_before(client: KafkaClient, offset: int) -> None:
     topic = DeleteRecordsTopic("t", (DeleteRecordsPartition(0, offset),))
     client.ask(DeleteRecordsRequest((topic,), 5_000), 2)
+
+
+def test_a_plan_tells_how_fast_topics_are_written_to(
+    source: EmbeddedBroker, client: KafkaClient, move: Move
+) -> None:
+    with Admin(source.address) as admin:
+        for name in ("busy", "calm"):
+            admin.create_topic(name, partitions=1)
+    given = (
+        "--from",
+        move.source,
+        "--output",
+        str(move.plan),
+        "--yes",
+        "--watch",
+        "1",
+        "-o",
+        "json",
+    )
+    planning = Popen([*COMMAND, "plan", *given], stdout=PIPE, stderr=PIPE, text=True)
+    while planning.poll() is None:
+        fill(client, "busy", 0, b"1")
+    said, others = planning.communicate()
+    assert planning.returncode == 0, others
+    rates = {row["topic"]: row["records/s"] for row in json.loads(said) if row["moves"] == "yes"}
+    assert rates["busy"] > 0
+    assert rates["calm"] == 0
+    assert "`streambus migrate schemas` copies them" in others

@@ -1,4 +1,4 @@
-"""What counts of a fetch, and how the source is logged in to."""
+"""Filtering a fetch for committed records, and logging in to the source."""
 
 from __future__ import annotations
 

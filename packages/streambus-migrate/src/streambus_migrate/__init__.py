@@ -1,4 +1,4 @@
-"""Move from Apache Kafka to StreamBus: convert configurations, and say what became of each key."""
+"""Move from Apache Kafka to StreamBus: topics, groups, access rules, schemas, configuration."""
 
 from streambus_migrate._version import __version__
 

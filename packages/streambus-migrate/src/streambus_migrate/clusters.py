@@ -5,10 +5,11 @@ from __future__ import annotations
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_client import AsyncAdmin, AsyncImporter
+from streambus_client import AsyncAdmin, AsyncImporter, AsyncProducer
 from streambus_migrate.errors import StoppedError
 from streambus_migrate.source.access import read_access
 from streambus_migrate.source.cluster import KafkaCluster
+from streambus_migrate.switching.checkpoints import Checkpoints
 from streambus_migrate.target import target_security
 
 if TYPE_CHECKING:
@@ -18,16 +19,17 @@ if TYPE_CHECKING:
 
 
 class Clusters(NamedTuple):
-    """The source, and two clients of the target."""
+    """The source, two clients of the target, and the checkpoints that it keeps."""
 
     source: KafkaCluster
     importer: AsyncImporter
     admin: AsyncAdmin
+    checkpoints: Checkpoints
 
 
 @asynccontextmanager
 async def open_clusters(plan: Plan) -> AsyncIterator[Clusters]:
-    """Open the clusters of a plan, and see that the source is the one that was planned.
+    """Open the clusters of a plan, and check that the source is the planned cluster.
 
     Raises:
         StoppedError: It is another Kafka cluster.
@@ -38,9 +40,10 @@ async def open_clusters(plan: Plan) -> AsyncIterator[Clusters]:
         KafkaCluster(plan.source, read_access(plan.source_config)) as source,
         AsyncImporter(plan.target, security=security) as importer,
         AsyncAdmin(plan.target, security=security) as admin,
+        AsyncProducer(plan.target, security=security) as producer,
     ):
         await source.topics([topic.name for topic in plan.moving])
         if source.cluster_id != plan.source_cluster:
             problem = f"the plan is for Kafka cluster {plan.source_cluster}, this is"
             raise StoppedError("everything", f"{problem} {source.cluster_id}")
-        yield Clusters(source, importer, admin)
+        yield Clusters(source, importer, admin, Checkpoints(admin, importer, producer))

@@ -1,4 +1,4 @@
-"""The command that carries over what records mean: schemas."""
+"""The command that migrates schemas."""
 
 from __future__ import annotations
 
@@ -7,11 +7,10 @@ from typing import Annotated
 
 import typer
 
-from streambus_migrate.cli import app, say
 from streambus_migrate.errors import MigrateError
+from streambus_migrate.terminal import say
 
 
-@app.command()
 def schemas(
     source: Annotated[str, typer.Option("--from", metavar="URL", help="The registry to read.")],
     target: Annotated[str, typer.Option("--to", metavar="URL", help="The registry to write.")],

@@ -1,19 +1,26 @@
-"""Errors of the migration tool: one root; each names the file, what was wrong and what to do.
+"""Errors of the migration tool: one root; each names the file, the problem and a remedy.
 
 Nothing has been written where one of these is raised.
 """
 
 from __future__ import annotations
 
+import copyreg
+from typing import Any
+
 
 class MigrateError(Exception):
     """Root of everything that this distribution raises on purpose.
 
     Attributes:
-        exit_code: What the command line ends with.
+        exit_code: The command's exit code.
     """
 
     exit_code = 1
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Cross from one process to another whole: by the message and the facts."""
+        return copyreg.__newobj__, (type(self), *self.args), self.__dict__  # type: ignore[attr-defined]  # its stubs miss it
 
 
 class UnreadableFileError(MigrateError):
@@ -38,7 +45,7 @@ class NotPropertiesError(MigrateError):
 
 
 class UnknownKindError(MigrateError):
-    """Content that does not tell what it configures. Say so with ``--kind``."""
+    """The kind of a file cannot be detected from its content. Say so with ``--kind``."""
 
     exit_code = 2
 
@@ -69,11 +76,11 @@ class AccessError(MigrateError):
 
 
 class SourceError(MigrateError):
-    """Root of what goes wrong at the Kafka cluster. Nothing was changed there.
+    """The root of errors at the Kafka cluster. Nothing was changed there.
 
     Attributes:
         address: The broker, as ``host:port``.
-        problem: What it did or said.
+        problem: The source's failure or error message.
     """
 
     def __init__(self, address: str, problem: str) -> None:
@@ -120,17 +127,17 @@ class SourceRefusalError(SourceError):
 
 
 class PlanError(MigrateError):
-    """A plan cannot be used as it is. Write it anew, or correct the line."""
+    """A plan cannot be used as it is. Generate it again, or correct the line."""
 
     exit_code = 2
 
 
 class StoppedError(MigrateError):
-    """A topic cannot go on, because its copy would no longer be one. Nothing was skipped.
+    """A topic was stopped, because its copy would no longer match the source. Nothing was skipped.
 
     Attributes:
-        topic: Which.
-        reason: What is wrong, and what helps.
+        topic: The topic that was stopped.
+        reason: The problem and a remedy.
     """
 
     exit_code = 7
@@ -145,8 +152,8 @@ class RegistryError(MigrateError):
     """A schema registry does not answer, refuses, or holds something else.
 
     Attributes:
-        name: Of the registry, as ``host:port``.
-        problem: What it did or said.
+        name: The registry's address, as ``host:port``.
+        problem: The registry's failure or error message.
     """
 
     def __init__(self, name: str, problem: str, *, exit_code: int = 1) -> None:

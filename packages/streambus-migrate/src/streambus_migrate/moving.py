@@ -1,4 +1,4 @@
-"""The commands that move a living cluster: thin shells around plan, copy and check.
+"""The commands that move a running cluster: thin shells around plan, copy and check.
 
 Exit codes: 0 done, 1 failed, 2 usage, 3 a cluster does not answer, 4 not allowed, 7 some topics
 were stopped, 8 a check failed, 130 interrupted.
@@ -10,18 +10,21 @@ import asyncio
 import json
 import os
 import sys
+from contextlib import closing
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from streambus_migrate.cli import EXIT_CHECK_FAILED, EXIT_PARTLY, OutputFormat, app, say, write_new
-from streambus_migrate.errors import MigrateError, StoppedError
+from streambus_migrate.errors import MigrateError, SourceLoginError, SourceLostError, StoppedError
+from streambus_migrate.terminal import EXIT_CHECK_FAILED, EXIT_PARTLY, OutputFormat, say, write_new
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
 
-    from streambus_migrate.checking.verifier import PartitionProof
+    from streambus_migrate.source.cluster import KafkaCluster
 
+_UNWRAPPED = 10_000
+"""The width of a table in a pipe: a row stays on one line, whatever its topic is called."""
 
 PlanFile = Annotated[str, typer.Argument(metavar="PLAN", help="The plan, as `plan` wrote it.")]
 Topics = Annotated[
@@ -39,8 +42,16 @@ def run(work: Coroutine[Any, Any, int]) -> None:
     Raises:
         typer.Exit: Always.
     """
+    from streambus_client import errors
+
     try:
         code = asyncio.run(work)
+    except errors.ClientError as error:
+        say(f"streambus migrate: the target: {error}")
+        if isinstance(error, errors.NotAllowedError | errors.CertificateRefusedError):
+            raise typer.Exit(SourceLoginError.exit_code) from error
+        is_away = error.retriable or isinstance(error, errors.BrokerUnreachableError)
+        raise typer.Exit((SourceLostError if is_away else MigrateError).exit_code) from error
     except MigrateError as error:
         say(f"streambus migrate: {error}")
         raise typer.Exit(error.exit_code) from error
@@ -60,16 +71,26 @@ def show(rows: Sequence[dict[str, Any]], output_format: OutputFormat) -> None:
 
         table = Table(box=None, pad_edge=False, header_style="bold")
         for key, value in rows[0].items():
-            table.add_column(key, justify="right" if isinstance(value, int) else "left")
+            table.add_column(
+                key, overflow="fold", justify="right" if isinstance(value, int) else "left"
+            )
         for row in rows:
             table.add_row(
                 *(f"{each:,}" if type(each) is int else str(each) for each in row.values())
             )
-        width = None if sys.stdout.isatty() else 160
+        width = None if sys.stdout.isatty() else _UNWRAPPED
         Console(highlight=False, emoji=False, markup=False, width=width).print(table)
 
 
-@app.command()
+def show_tables(tables: dict[str, list[dict[str, Any]]], output_format: OutputFormat) -> None:
+    """Print several kinds of rows; as JSON they are one object, with an array for each kind."""
+    if output_format is OutputFormat.JSON:
+        print(json.dumps(tables, indent=2))
+    else:
+        for rows in tables.values():
+            show(rows, output_format)
+
+
 def plan(
     source: Annotated[str, typer.Option("--from", metavar="HOST:PORT", help="Kafka brokers.")],
     output: Annotated[str, typer.Option(metavar="FILE", help="Where the plan is written.")],
@@ -86,12 +107,20 @@ def plan(
         list[str] | None,
         typer.Option("--topic", "-t", metavar="PATTERN", help="Only such topics, as 'orders.*'."),
     ] = None,
+    registry: Annotated[
+        str, typer.Option(metavar="URL", help="A schema registry, to count its schemas.")
+    ] = "",
+    watch_s: Annotated[
+        float,
+        typer.Option("--watch", metavar="SECONDS", min=0, help="How long to measure its rates."),
+    ] = 2.0,
     output_format: Format = OutputFormat.TABLE,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Overwrite the plan.")] = False,
 ) -> None:
-    """Look at a Kafka cluster, and write a plan of what moves.
+    """Inspect a Kafka cluster, and write a migration plan.
 
-    Nothing is changed anywhere. The plan is a text: say there what shall not move.
+    Nothing is changed anywhere. Edit the plan to exclude topics. Users, access rules and quotas are
+    counted, with the command that moves them.
     """
     config = os.path.abspath(source_config) if source_config else ""
 
@@ -102,12 +131,14 @@ def plan(
         from streambus_migrate.source.cluster import KafkaCluster
 
         async with KafkaCluster(source, read_access(config)) as cluster:
-            made = await make_plan(cluster, source, config, brokers, topics or [])
+            made = await make_plan(cluster, source, config, brokers, topics or [], watch_s)
+            others = [*await _others(cluster), _schemas(registry)]
         write_new(output, encode_plan(made), overwrite=yes)
         rows = [
             {
                 "topic": each.name, "moves": "yes" if each.moves else "no",
-                "partitions": each.partitions, "bytes": each.size_bytes, "remarks": each.reason,
+                "partitions": each.partitions, "bytes": each.size_bytes,
+                "records/s": each.records_per_s, "remarks": each.reason,
             }
             for each in made.topics
         ]  # fmt: skip
@@ -118,12 +149,44 @@ def plan(
             f"{output}: {len(made.moving)} topics with {size_mb:,.0f} MB and {len(made.groups)}"
             f" groups move: about {minutes:,.1f} minutes at 100 MB/s"
         )
+        for line in others:
+            say(line)
         return 0
 
     run(work())
 
 
-@app.command()
+async def _others(cluster: KafkaCluster) -> list[str]:
+    """List the resources beside topics and groups, and the commands that move them."""
+    from streambus_migrate.errors import SourceRefusalError, SourceTooOldError
+    from streambus_migrate.source.rights import read_quotas, read_rules, read_users
+
+    lines = []
+    try:
+        if rules := await read_rules(cluster):
+            lines.append(f"{len(rules)} access rules: `streambus migrate acls` grants the same")
+        if users := await read_users(cluster):
+            lines.append(f"{len(users)} users with passwords: `streambus migrate users` lists them")
+        lines += await read_quotas(cluster)
+    except (SourceRefusalError, SourceTooOldError) as error:
+        lines.append(f"users, access rules and quotas are not known: {error}")
+    return lines
+
+
+def _schemas(url: str) -> str:
+    """Say how many schemas a registry has, and which command moves them."""
+    from streambus_migrate.schemas.copying import read_versions
+    from streambus_migrate.schemas.registry import Registry
+
+    found = "schemas are not counted without --registry"
+    if url:
+        with closing(Registry(url)) as registry:
+            versions = read_versions(registry)
+        subjects = {version.subject for version in versions}
+        found = f"{len(versions)} versions of schemas in {len(subjects)} subjects"
+    return f"{found}: `streambus migrate schemas` copies them"
+
+
 def topics(
     plan_file: PlanFile, only: Topics = None, output_format: Format = OutputFormat.TABLE
 ) -> None:
@@ -134,6 +197,7 @@ def topics(
 
     async def work() -> int:
         from streambus_client import AsyncAdmin
+        from streambus_client.errors import InvalidSettingError, InvalidTopicError
         from streambus_migrate.plan import read_plan
         from streambus_migrate.target import create_copy, target_security
 
@@ -145,20 +209,28 @@ def topics(
                     done = await create_copy(admin, chosen, topic)
                 except StoppedError as error:
                     done = f"stopped: {error.reason}"
+                except (InvalidSettingError, InvalidTopicError) as error:
+                    done = f"stopped: {error}"
                 settings = " ".join(f"{key}={value}" for key, value in topic.settings.items())
-                rows.append({"topic": topic.name, "outcome": done, "settings": settings})
+                rows.append(
+                    {
+                        "topic": topic.name,
+                        "outcome": done,
+                        "settings": settings,
+                        "not carried": topic.reason,
+                    }
+                )
         show(rows, output_format)
         return EXIT_PARTLY if any(row["outcome"].startswith("stopped") for row in rows) else 0
 
     run(work())
 
 
-@app.command()
 def copy(
     plan_file: PlanFile,
     only: Topics = None,
     until_caught_up: Annotated[
-        bool, typer.Option("--until-caught-up", help="End once the copies have everything.")
+        bool, typer.Option("--until-caught-up", help="End once all present records are copied.")
     ] = False,
     rate: Annotated[
         str, typer.Option(metavar="BYTES", help="Read no faster, as 20MB: for each second.")
@@ -166,28 +238,21 @@ def copy(
 ) -> None:
     """Copy records, and follow the source until interrupted.
 
-    Offsets, times, headers and compression stay. It may be killed at any moment: the next one goes
-    on exactly where it was.
+    Offsets, times, headers and compression stay. It may be killed at any moment: the next run
+    resumes exactly where it was.
     """
 
     async def work() -> int:
-        from streambus_client import AsyncImporter
+        from streambus_migrate.clusters import open_clusters
         from streambus_migrate.copying.copier import Copier
         from streambus_migrate.copying.report import Reporter, bytes_of
         from streambus_migrate.plan import read_plan
-        from streambus_migrate.source.access import read_access
-        from streambus_migrate.source.cluster import KafkaCluster
-        from streambus_migrate.target import target_security
 
         chosen = read_plan(plan_file)
-        async with (
-            KafkaCluster(chosen.source, read_access(chosen.source_config)) as cluster,
-            AsyncImporter(chosen.target, security=target_security()) as importer,
-        ):
+        async with open_clusters(chosen) as clusters:
             copier = Copier(
-                cluster, importer, chosen, chosen.chosen(only or []),
-                bytes_per_s=bytes_of(rate), warn=say,
-            )  # fmt: skip
+                clusters, chosen, chosen.chosen(only or []), bytes_per_s=bytes_of(rate), warn=say
+            )
             async with Reporter(copier, say):
                 await copier.run(until_caught_up=until_caught_up)
         return EXIT_PARTLY if copier.stopped else 0
@@ -195,48 +260,38 @@ def copy(
     run(work())
 
 
-@app.command()
 def verify(
     plan_file: PlanFile,
     only: Topics = None,
     report: Annotated[
-        str, typer.Option(metavar="FILE", help="Write what was found as JSON, with a seal.")
+        str, typer.Option(metavar="FILE", help="Write the findings as JSON, with a seal.")
     ] = "",
     output_format: Format = OutputFormat.TABLE,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Overwrite the report.")] = False,
 ) -> None:
     """Compare each record of the copies with its source, and the offsets of groups.
 
-    Ends with 8 if anything differs. Copies may be behind meanwhile; then they are compared as far
+    Ends with 8 if a record differs. Copies may be behind meanwhile; then they are compared as far
     as they go.
     """
 
     async def work() -> int:
         from datetime import UTC, datetime
 
-        from streambus_client import AsyncAdmin, AsyncImporter
         from streambus_migrate.checking.groups import compare_groups
         from streambus_migrate.checking.report import make_report
         from streambus_migrate.checking.verifier import verify_topic
+        from streambus_migrate.clusters import open_clusters
         from streambus_migrate.plan import read_plan
-        from streambus_migrate.source.access import read_access
-        from streambus_migrate.source.cluster import KafkaCluster
-        from streambus_migrate.target import target_security
 
         chosen = read_plan(plan_file)
-        security = target_security()
         chosen_topics = chosen.chosen(only or [])
-        async with (
-            KafkaCluster(chosen.source, read_access(chosen.source_config)) as cluster,
-            AsyncImporter(chosen.target, security=security) as importer,
-            AsyncAdmin(chosen.target, security=security) as admin,
-        ):
+        async with open_clusters(chosen) as clusters:
             proofs = []
-            await cluster.topics([topic.name for topic in chosen_topics])
             for topic in chosen_topics:
-                proofs += await verify_topic(cluster, importer, topic)
+                proofs += await verify_topic(clusters, chosen, topic)
             names = {topic.name for topic in chosen_topics}
-            groups = await compare_groups(cluster, admin, chosen, names)
+            groups = await compare_groups(clusters.source, clusters.admin, chosen, names)
         now = datetime.now(UTC).isoformat(timespec="seconds")
         found = make_report(chosen, proofs, groups, now)
         if report:
@@ -244,8 +299,9 @@ def verify(
         rows = [
             {
                 "partition": f"{each.topic}[{each.partition}]", "records": each.records,
-                "hash": each.source_hash[:16], "not copied yet": each.source_end - each.copy_end,
-                "result": "the same" if each.holds else _problem(each),
+                "hash": each.source_hash[:16],
+                "not copied yet": max(0, each.source_end - each.copy_end),
+                "result": each.result,
             }
             for each in proofs
         ]  # fmt: skip
@@ -256,11 +312,3 @@ def verify(
         return 0 if found["holds"] else EXIT_CHECK_FAILED
 
     run(work())
-
-
-def _problem(proof: PartitionProof) -> str:
-    """Say in a few words what is wrong with a copy."""
-    if proof.error:
-        return proof.error
-    first = proof.differences[0]
-    return f"{proof.difference_count} records differ; offset {first.offset} {first.problem}"

@@ -6,10 +6,12 @@ import tomllib
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from streambus_client import TopicPartition
 from streambus_migrate.errors import PlanError
 
 if TYPE_CHECKING:
     from streambus_migrate.config.values import Value
+    from streambus_protocol.kafka.messages.metadata import MetadataResponseTopic
 
 FORMAT = 1
 
@@ -20,12 +22,13 @@ class PlannedTopic:
 
     Attributes:
         name: The same on both sides.
-        id: What Kafka calls it, as 32 hexadecimal digits; a topic that is made anew has another.
+        id: Kafka's topic id, as 32 hexadecimal digits; a re-created topic has another.
         partitions: How many it has.
         moves: Whether it is moved; to be edited.
         reason: Why it is not, or what to know about it.
-        size_bytes: On the disk of the source; 0 where the source did not tell.
-        settings: What it is created with, under StreamBus's names; to be edited.
+        size_bytes: The size on the source's disks; 0 if the source did not report it.
+        records_per_s: How fast it was written to while the plan was made.
+        settings: The copy's settings, under StreamBus's names; the operator may edit them.
     """
 
     name: str
@@ -34,12 +37,36 @@ class PlannedTopic:
     moves: bool = True
     reason: str = ""
     size_bytes: int = 0
+    records_per_s: int = 0
     settings: dict[str, Value] = field(default_factory=dict)
+
+    @property
+    def places(self) -> list[TopicPartition]:
+        """Its partitions."""
+        return [TopicPartition(self.name, number) for number in range(self.partitions)]
+
+    @property
+    def compacts(self) -> bool:
+        """Whether a record supersedes the earlier ones with its key."""
+        return "compact" in str(self.settings.get("cleanup_policy"))
+
+    def change(self, found: MetadataResponseTopic | None) -> str:
+        """Say how Kafka's topic differs from the planned one; empty if it does not."""
+        if found is None:
+            return "it was deleted in the source, or the caller may no longer see it"
+        if found.topic_id.hex() != self.id:
+            return "it was deleted in the source and created again: delete its copy, and plan again"
+        if len(found.partitions) != self.partitions:
+            return (
+                f"it has {len(found.partitions)} partitions in the source by now, not"
+                f" {self.partitions}: plan again, then run `migrate topics`"
+            )
+        return ""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """See the module.
+    """A migration's source, target and contents.
 
     Attributes:
         source: Addresses of Kafka brokers, with commas between them.
@@ -48,6 +75,7 @@ class Plan:
         target: Addresses of StreamBus brokers.
         topics: All topics of the source that the plan knows.
         groups: Consumer groups to move.
+        groups_staying: Consumer groups that stay with Kafka, and do not hold up a cutover.
     """
 
     source: str
@@ -56,6 +84,7 @@ class Plan:
     target: str
     topics: tuple[PlannedTopic, ...] = ()
     groups: tuple[str, ...] = ()
+    groups_staying: tuple[str, ...] = ()
 
     @property
     def moving(self) -> tuple[PlannedTopic, ...]:
@@ -63,7 +92,7 @@ class Plan:
         return tuple(topic for topic in self.topics if topic.moves)
 
     def provenance(self, topic: PlannedTopic) -> str:
-        """What a copy says of where it comes from."""
+        """The text with which a copy records its origin."""
         return f"kafka:{self.source_cluster}/{topic.id}"
 
     def chosen(self, names: list[str]) -> tuple[PlannedTopic, ...]:
@@ -96,6 +125,7 @@ def encode_plan(plan: Plan) -> str:
         "source_cluster": plan.source_cluster,
         "target": plan.target,
         "groups": list(plan.groups),
+        "groups_staying": list(plan.groups_staying),
     }
     return tomli_w.dumps(head | {"topics": topics}, multiline_strings=False)
 
@@ -109,9 +139,11 @@ def decode_plan(path: str, content: str) -> Plan:
     try:
         given = tomllib.loads(content)
         if given.pop("format", None) != FORMAT:
-            raise PlanError(f"{path}: is no plan that this version reads; write it anew")
+            raise PlanError(f"{path}: is no plan that this version reads; plan again")
         topics = tuple(PlannedTopic(**topic) for topic in given.pop("topics", ()))
-        return Plan(topics=topics, groups=tuple(given.pop("groups", ())), **given)
+        staying = tuple(given.pop("groups_staying", ()))
+        groups = tuple(group for group in given.pop("groups", ()) if group not in staying)
+        return Plan(topics=topics, groups=groups, groups_staying=staying, **given)
     except (tomllib.TOMLDecodeError, TypeError) as error:
         raise PlanError(f"{path}: {error}") from error
 

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import fnmatch
+import math
+from collections import Counter
 from typing import TYPE_CHECKING
 
 from streambus_migrate.config.conversion import convert
@@ -11,20 +14,26 @@ from streambus_migrate.config.topic_keys import TOPIC
 from streambus_migrate.errors import SourceRefusalError, SourceTooOldError
 from streambus_migrate.plan import Plan, PlannedTopic
 from streambus_migrate.source.groups import list_groups
-from streambus_migrate.source.inventory import settings_of, sizes_of
+from streambus_migrate.source.inventory import LATEST, offsets_at, settings_of, sizes_of
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     from streambus_migrate.config.values import Value
     from streambus_migrate.source.cluster import KafkaCluster
+    from streambus_protocol.kafka.messages.metadata import MetadataResponseTopic
 
 _OF_KAFKA = "belongs to Kafka's brokers; its groups and transactions are moved by other means"
 _NOT_CHOSEN = "was not asked for"
 
 
 async def make_plan(
-    source: KafkaCluster, brokers: str, config: str, target: str, patterns: Sequence[str]
+    source: KafkaCluster,
+    brokers: str,
+    config: str,
+    target: str,
+    patterns: Sequence[str],
+    watch_s: float,
 ) -> Plan:
     """Plan a migration.
 
@@ -34,6 +43,7 @@ async def make_plan(
         config: The properties file with which it was reached; empty for none.
         target: Addresses of StreamBus.
         patterns: Names of topics to move, with ``*`` and ``?``; none for all.
+        watch_s: How long to measure the topics' write rates; 0 skips the measurement.
 
     Raises:
         SourceError: The cluster does not answer, or refuses to.
@@ -44,6 +54,7 @@ async def make_plan(
         sizes = await sizes_of(source)
     except (SourceRefusalError, SourceTooOldError):
         sizes = {}  # only the forecast needs them
+    rates = await _rates(source, known, watch_s)
     topics = []
     for name, found in sorted(known.items()):
         count = len(found.partitions)
@@ -55,14 +66,38 @@ async def make_plan(
             moves, reason = False, _NOT_CHOSEN
         size_bytes = sum(sizes.get((name, number), 0) for number in range(count))
         topics.append(
-            PlannedTopic(name, found.topic_id.hex(), count, moves, reason, size_bytes, converted)
+            PlannedTopic(
+                name,
+                found.topic_id.hex(),
+                count,
+                moves,
+                reason,
+                size_bytes,
+                rates.get(name, 0),
+                converted,
+            )
         )
     groups = tuple(sorted(await list_groups(source)))
     return Plan(brokers, config, source.cluster_id, target, tuple(topics), groups)
 
 
+async def _rates(
+    source: KafkaCluster, topics: Mapping[str, MetadataResponseTopic], watch_s: float
+) -> dict[str, int]:
+    """Each topic's records per second, rounded up; idle topics are omitted."""
+    places = [(name, one.partition_index) for name in topics for one in topics[name].partitions]
+    if not watch_s or not places:
+        return {}
+    before = await offsets_at(source, places, LATEST)
+    await asyncio.sleep(watch_s)
+    grown: Counter[str] = Counter()
+    for (name, number), end in (await offsets_at(source, places, LATEST)).items():
+        grown[name] += end - before[name, number]
+    return {name: math.ceil(count / watch_s) for name, count in grown.items() if count > 0}
+
+
 def planned_settings(name: str, given: dict[str, str]) -> tuple[dict[str, Value], list[str]]:
-    """Convert what was set for a topic on purpose; say what has no counterpart. Pure."""
+    """Convert a topic's explicit settings; list those without a counterpart. Pure."""
     entries = tuple(Entry(0, key, value) for key, value in sorted(given.items()))
     conversion = convert(Section(name, "topic", entries), TOPIC)
     lost = [f"{each.key}: {each.reason}" for each in conversion.findings if each.fate.lost]

@@ -1,4 +1,4 @@
-"""The commands that carry over who may do what: acls, users."""
+"""The commands that migrate access rights: acls, users."""
 
 from __future__ import annotations
 
@@ -6,11 +6,10 @@ from typing import Annotated
 
 import typer
 
-from streambus_migrate.cli import EXIT_PARTLY, OutputFormat, app, say
 from streambus_migrate.moving import Format, PlanFile, run, show
+from streambus_migrate.terminal import EXIT_PARTLY, OutputFormat, say
 
 
-@app.command()
 def acls(
     plan_file: PlanFile,
     dry_run: Annotated[
@@ -20,8 +19,8 @@ def acls(
 ) -> None:
     """Grant users what Kafka's access rules allow them.
 
-    Nobody may do more than before: rules that deny, or have no counterpart, are listed for you to
-    decide. Ends with 7 if there are any.
+    No user gains a right: rules that deny, or have no counterpart, are listed for you to decide.
+    Ends with 7 if there are any.
     """
 
     async def work() -> int:
@@ -51,12 +50,11 @@ def acls(
     run(work())
 
 
-@app.command()
 def users(plan_file: PlanFile, output_format: Format = OutputFormat.TABLE) -> None:
     """List the users of the source, and whether they are on the target.
 
-    Kafka gives nobody's password away, not even hashed: each user gets a new one, or a certificate.
-    Ends with 7 while some are missing.
+    Kafka exports no password, not even hashed: each user gets a new one, or a certificate. Ends
+    with 7 while some are missing.
     """
 
     async def work() -> int:

@@ -2,16 +2,91 @@
 
 from __future__ import annotations
 
-import os
+from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from streambus_client import Security
 from streambus_client.errors import TopicNotFoundError
 from streambus_migrate.errors import StoppedError
+from streambus_protocol import BatchFlags, check_batch, iterate_batches
 
 if TYPE_CHECKING:
-    from streambus_client import AsyncAdmin
+    from collections.abc import AsyncIterator
+
+    from streambus_client import AsyncAdmin, AsyncImporter, TopicPartition
     from streambus_migrate.plan import Plan, PlannedTopic
+    from streambus_protocol import BatchHeader
+
+
+class State(StrEnum):
+    """A target topic's state within a plan, as its settings record it."""
+
+    MISSING = "not created"
+    COPYING = "copying"
+    SWITCHED = "cut over"
+    ROLLED_BACK = "rolled back"
+    FOREIGN = "another topic"
+
+    @property
+    def obstacle(self) -> str:
+        """Why a topic in this state takes no records from Kafka; empty for a copy."""
+        return _OBSTACLES.get(self, "")
+
+
+_OBSTACLES = {
+    State.MISSING: "it is not on the target: `migrate topics` creates it",
+    State.SWITCHED: "it was cut over",
+    State.ROLLED_BACK: (
+        "a rollback has left other offsets in Kafka: let `migrate rollback` finish, and delete"
+        " the topic on the target before it is copied again"
+    ),
+    State.FOREIGN: "the target's topic of this name is no copy of this Kafka topic",
+}
+
+
+def rolled_back(provenance: str) -> str:
+    """Give the ``imported_from`` of a topic that a rollback has closed."""
+    return f"rollback:{provenance}"
+
+
+async def state_of(admin: AsyncAdmin, plan: Plan, topic: PlannedTopic) -> State:
+    """Find the state of a topic by its provenance.
+
+    Raises:
+        ClientError: The target does not answer.
+    """
+    try:
+        config = (await admin.describe_topic(topic.name)).config
+    except TopicNotFoundError:
+        return State.MISSING
+    origin, planned = config.get("imported_from"), plan.provenance(topic)
+    if origin != planned:
+        return State.ROLLED_BACK if origin == rolled_back(planned) else State.FOREIGN
+    return State.COPYING if config.get("importing") == "true" else State.SWITCHED
+
+
+async def read_batches(
+    importer: AsyncImporter, where: TopicPartition, start: int, stop: int, bytes_max: int = 8 << 20
+) -> AsyncIterator[tuple[list[tuple[BatchHeader, memoryview]], int]]:
+    """Yield the committed batches between two offsets in portions, each with the next offset.
+
+    The iteration ends early at an open transaction.
+
+    Raises:
+        ClientError: The target does not answer, or has deleted ``start``.
+        BatchError: A batch is damaged.
+    """
+    while start < stop:
+        found = await importer.read(where, start, bytes_max=bytes_max)
+        if found.next_offset <= start:
+            return
+        batches = []
+        for header, batch in iterate_batches(found.batches):
+            if header.base_offset < stop and not header.flags & BatchFlags.CONTROL:
+                check_batch(batch)
+                batches.append((header, batch))
+        start = min(stop, found.next_offset)
+        yield batches, start
 
 
 def target_security() -> Security | None:
@@ -20,17 +95,14 @@ def target_security() -> Security | None:
     Raises:
         InvalidArgumentError: The named profile does not exist.
     """
-    name = os.environ.get("STREAMBUS_PROFILE", "")
-    if name == "off" or (not name and not Security.folder_of("default").is_dir()):
-        return None
-    return Security.from_profile(name)
+    return Security.chosen()
 
 
 async def create_copy(admin: AsyncAdmin, plan: Plan, topic: PlannedTopic) -> str:
     """Create the topic that a copy goes to, or add the partitions that its source has got.
 
     Returns:
-        What was done: ``created``, ``N partitions added``, ``is there``.
+        The action taken: ``created``, ``N partitions added``, ``is there``.
 
     Raises:
         StoppedError: There is a topic of this name that is no copy of this one.
@@ -44,6 +116,8 @@ async def create_copy(admin: AsyncAdmin, plan: Plan, topic: PlannedTopic) -> str
         await admin.create_topic(topic.name, partitions=topic.partitions, config=config)
         return "created"
     known = found.config.get("imported_from", "")
+    if known == rolled_back(origin):
+        raise StoppedError(topic.name, State.ROLLED_BACK.obstacle)
     if known != origin:
         whose = f"is a copy of {known}" if known else "was not made by a migration"
         raise StoppedError(topic.name, f"the target has a topic of this name, which {whose}")

@@ -1,8 +1,11 @@
 """Compare a partition with its copy, record by record, and hash both sides. Pure.
 
-Batches that have the same bytes have the same records: their hashes are compared, and nobody opens
-them. Where batches differ, as after a compaction, they are opened, and each record is compared: its
-offset, timestamp, key, value and headers.
+Batches that have the same bytes have the same records: their hashes are compared, and they are not
+decoded. Where batches differ, as after a compaction, they are opened, and each record is compared:
+its offset, timestamp, key, value and headers.
+
+Each side compacts at its own time. So a record may be missing on a side that compacts. It must then
+be a tombstone, or be followed by another record with its key.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ if TYPE_CHECKING:
     from streambus_protocol import BatchHeader, Columns
 
 DIFFERENCES_MAX = 10
-_SECTION_FROM = 78  # of Kafka's records in a stored batch, see docs/formats/batch.md
+_SECTION_FROM = 78  # where Kafka's records start in a batch (docs/formats/batch.md)
 _FIELDS = ("timestamp", "key", "value", "headers")
 
 
@@ -40,7 +43,8 @@ class Piece(NamedTuple):
     """One batch of either side.
 
     Attributes:
-        facts: What a header says of its records; with the same bytes behind it, they are the same.
+        facts: The header's fields about the records. Equal facts and equal bytes mean equal
+            records.
         section: The records as they are encoded.
         record_count: How many they are.
         open: Decodes them.
@@ -96,9 +100,17 @@ class Difference:
 
 
 class _Side:
-    """What was read of one side, and is not compared yet."""
+    """The records read from one side that are not compared yet.
 
-    def __init__(self) -> None:
+    Args:
+        problem: Describes a record that only this side has.
+        other_compacts: Whether the other side may have removed superseded records.
+    """
+
+    def __init__(self, problem: str, *, other_compacts: bool) -> None:
+        self.problem = problem
+        self.other_compacts = other_compacts
+        self.unexplained: dict[bytes | None, int] = {}  # key → offset that only this side has
         self.pieces: deque[Piece] = deque()
         self.records: deque[Record] = deque()
         self.hash = xxh3_128()
@@ -111,25 +123,31 @@ class _Side:
 
 
 class Comparison:
-    """See the module.
+    """Compares one partition with its copy.
 
     Args:
         start: The first offset that is compared.
         stop: Where the comparison ends.
+        source_compacts: Whether the source may have removed superseded records.
+        copy_compacts: Whether the copy may have removed superseded records.
 
     Attributes:
         record_count: Records that are the same on both sides.
         differences: The first ones that are not.
-        difference_count: All of them.
+        difference_count: All records that differ.
+        compacted_count: Records that one side has removed by compaction.
     """
 
-    def __init__(self, start: int, stop: int) -> None:
-        self.record_count = 0
+    def __init__(
+        self, start: int, stop: int, *, source_compacts: bool = False, copy_compacts: bool = False
+    ) -> None:
+        self.record_count = self.compacted_count = 0
         self.differences: list[Difference] = []
         self.difference_count = 0
         self._start = start
         self._stop = stop
-        self._source, self._copy = _Side(), _Side()
+        self._source = _Side("is missing in the copy", other_compacts=copy_compacts)
+        self._copy = _Side("is in the copy alone", other_compacts=source_compacts)
 
     @property
     def hashes(self) -> tuple[str, str]:
@@ -137,7 +155,7 @@ class Comparison:
         return self._source.hash.hexdigest(), self._copy.hash.hexdigest()
 
     def add(self, source: Iterable[Piece], copy: Iterable[Piece]) -> None:
-        """Take what was read of either side, and compare what both have."""
+        """Add pieces from both sides, and compare as far as both have records."""
         self._source.pieces.extend(source)
         self._copy.pieces.extend(copy)
         ours, theirs = self._source, self._copy
@@ -148,18 +166,21 @@ class Comparison:
                         side.open_next(self._stop)
                 self._compare_records()
 
-    def finish(self) -> None:
-        """Both sides were read to the end: what is left of one is missing in the other."""
-        for side, problem in (
-            (self._source, "is missing in the copy"),
-            (self._copy, "is in the copy alone"),
-        ):
-            while side.pieces:
-                side.open_next(self._stop)
-            for record in side.records:
-                if record.offset >= self._start:
-                    self._differs(record.offset, problem)
-                    side.hash.update(_packed(record))
+    def drain(self) -> None:
+        """Count the waiting records as missing on the other side, which has ended."""
+        for side in (self._source, self._copy):
+            while side.pieces or side.records:
+                if side.records:
+                    self._alone(side)
+                else:
+                    side.open_next(self._stop)
+
+    def check_compacted(self) -> None:
+        """Count removed records that nothing supersedes; only if both logs end at ``stop``."""
+        for side in (self._source, self._copy):
+            for offset in side.unexplained.values():
+                self.compacted_count -= 1
+                self._differs(offset, f"{side.problem}, and no later record has its key")
 
     @property
     def waiting(self) -> tuple[int, int]:
@@ -169,7 +190,7 @@ class Comparison:
     def _same_piece(self) -> bool:
         """Compare the next batches by their bytes; return whether they were the same."""
         one, other = self._source.pieces[0], self._copy.pieces[0]
-        if one.facts != other.facts:
+        if one.facts != other.facts or self._source.unexplained or self._copy.unexplained:
             return False
         digest = xxh3_128_digest(one.section)
         if digest != xxh3_128_digest(other.section):
@@ -186,11 +207,13 @@ class Comparison:
         while ours and theirs:
             one, other = ours[0], theirs[0]
             if one.offset < other.offset:
-                self._alone(self._source, "is missing in the copy")
+                self._alone(self._source)
             elif other.offset < one.offset:
-                self._alone(self._copy, "is in the copy alone")
+                self._alone(self._copy)
             else:
                 ours.popleft(), theirs.popleft()
+                self._source.unexplained.pop(one.key, None)
+                self._copy.unexplained.pop(other.key, None)
                 self._source.hash.update(_packed(one))
                 self._copy.hash.update(_packed(other))
                 if one == other:
@@ -201,11 +224,19 @@ class Comparison:
                 ]
                 self._differs(one.offset, f"has another {' and '.join(unlike)} in the copy")
 
-    def _alone(self, side: _Side, problem: str) -> None:
+    def _alone(self, side: _Side) -> None:
         record = side.records.popleft()
-        if record.offset >= self._start:
-            self._differs(record.offset, problem)
+        if record.offset < self._start:
+            return
+        if not side.other_compacts:
+            self._differs(record.offset, side.problem)
             side.hash.update(_packed(record))
+            return
+        self.compacted_count += 1
+        if record.value is None:
+            side.unexplained.pop(record.key, None)
+        else:
+            side.unexplained[record.key] = record.offset
 
     def _differs(self, offset: int, problem: str) -> None:
         self.difference_count += 1

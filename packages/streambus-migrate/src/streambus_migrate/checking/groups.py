@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 async def target_offsets(admin: AsyncAdmin, group: str) -> dict[tuple[str, int], int]:
-    """Give what a group has committed on the target; nothing where it is not known there.
+    """Return a group's offsets on the target; empty if the group is unknown there.
 
     Raises:
         ClientError: Its coordinator does not answer.
@@ -36,7 +36,7 @@ async def target_offsets(admin: AsyncAdmin, group: str) -> dict[tuple[str, int],
 async def compare_groups(
     source: KafkaCluster, admin: AsyncAdmin, plan: Plan, topics: Collection[str]
 ) -> list[dict[str, Any]]:
-    """Tell for each group of a plan where its offsets differ; further on the target is fine.
+    """Report where each planned group's offsets differ; the target may be ahead.
 
     Raises:
         SourceError: The source does not answer.
@@ -47,9 +47,9 @@ async def compare_groups(
         theirs = await committed_offsets(source, group)
         ours = await target_offsets(admin, group)
         behind = [
-            f"{TopicPartition(*where)}: {one.offset} in the source, {ours.get(where, 'none')} here"
-            for where, one in sorted(theirs.items())
-            if where[0] in topics and ours.get(where, -1) < one.offset
+            f"{TopicPartition(*where)}: {offset} in the source, {ours.get(where, 'none')} here"
+            for where, offset in sorted(theirs.items())
+            if where[0] in topics and ours.get(where, -1) < offset
         ]
         rows.append({"group": group, "holds": not behind, "behind": behind})
     return rows

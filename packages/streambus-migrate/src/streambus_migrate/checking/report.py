@@ -1,4 +1,4 @@
-"""The result of a verification, for machines and for those who sign it off."""
+"""The result of a verification, for machines and for human sign-off."""
 
 from __future__ import annotations
 
@@ -19,18 +19,19 @@ FORMAT = 1
 def make_report(
     plan: Plan, proofs: Sequence[PartitionProof], groups: Sequence[dict[str, Any]], time: str
 ) -> dict[str, Any]:
-    """Gather what was found out.
+    """Build the report of a verification.
 
     Args:
-        plan: What was moved.
+        plan: The migration plan.
         proofs: One for each partition.
-        groups: What `compare_groups` tells.
+        groups: The result of `compare_groups`.
         time: When it was found out, in ISO 8601.
 
     Returns:
-        What is written as JSON. ``holds``: the copies have the same records, as far as they go.
-        ``whole``: nothing is left to copy, and all groups are where they were. ``seal``: SHA-256 of
-        everything else, see `seal_of`; a report that was changed afterwards does not fit it.
+        The report, to be written as JSON. ``holds``: the copies have the same records, as far as
+        they go. ``whole``: nothing is left to copy, and all groups are where they were. ``seal``:
+        SHA-256 of everything else, see `seal_of`; a report that was changed afterwards does not fit
+        it.
     """
     report: dict[str, Any] = {
         "format": FORMAT,

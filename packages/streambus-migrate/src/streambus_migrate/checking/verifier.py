@@ -18,24 +18,27 @@ from streambus_migrate.checking.comparison import (
 from streambus_migrate.errors import SourceError
 from streambus_migrate.source.fetching import fetch_committed
 from streambus_migrate.source.inventory import EARLIEST, LATEST, offsets_at
-from streambus_protocol import BatchFlags, check_batch, iterate_batches
+from streambus_migrate.target import State, read_batches, state_of
 from streambus_protocol.errors import ProtocolError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from streambus_client import AsyncImporter
-    from streambus_migrate.plan import PlannedTopic
+    from streambus_migrate.clusters import Clusters
+    from streambus_migrate.plan import Plan, PlannedTopic
     from streambus_migrate.source.cluster import KafkaCluster
 
 _AT_ONCE = 2
 """Partitions that are compared at the same time: while one is waited for, another is hashed."""
 _AHEAD = 2
+_TAIL_OFFSETS = 16
+_COMMIT_ATTEMPTS, _COMMIT_PAUSE_S = 600, 0.1
 
 
 @dataclass(slots=True)
 class PartitionProof:
-    """What was found out about a partition and its copy.
+    """The result of comparing a partition with its copy.
 
     Attributes:
         topic: Its topic.
@@ -45,8 +48,9 @@ class PartitionProof:
         source_end: Where the source ended when it began.
         copy_end: Where the copy ended.
         records: Records that are the same on both sides.
-        source_hash: Of the records of the source, from ``start`` to ``stop``.
-        copy_hash: Of those of the copy.
+        compacted: Superseded records that only one side has removed so far.
+        source_hash: The hash of the records of the source, from ``start`` to ``stop``.
+        copy_hash: The hash of the copy's records in the same range.
         differences: The first records that differ.
         difference_count: All that do.
         error: Why it could not be compared; empty where it was.
@@ -59,6 +63,7 @@ class PartitionProof:
     source_end: int = 0
     copy_end: int = 0
     records: int = 0
+    compacted: int = 0
     source_hash: str = ""
     copy_hash: str = ""
     differences: list[Difference] = field(default_factory=list)
@@ -75,72 +80,119 @@ class PartitionProof:
         """Whether it also goes as far as the source."""
         return self.holds and self.copy_end == self.source_end
 
+    @property
+    def result(self) -> str:
+        """The outcome in a few words."""
+        if self.differences:
+            first = self.differences[0]
+            return f"{self.difference_count} records differ; offset {first.offset} {first.problem}"
+        return self.error or "the same"
 
-async def verify_topic(
-    source: KafkaCluster, importer: AsyncImporter, topic: PlannedTopic
-) -> list[PartitionProof]:
+
+async def verify_topic(clusters: Clusters, plan: Plan, topic: PlannedTopic) -> list[PartitionProof]:
     """Compare every partition of a topic with its copy.
 
     Raises:
-        SourceError: The source does not answer.
+        SourceError, ClientError: One of the clusters does not answer.
     """
-    places = [(topic.name, number) for number in range(topic.partitions)]
-    starts = await offsets_at(source, places, EARLIEST)
-    ends = await offsets_at(source, places, LATEST)
-    limit = asyncio.Semaphore(_AT_ONCE)
+    source = clusters.source
+    state = await state_of(clusters.admin, plan, topic)
+    obstacle = topic.change((await source.topics([topic.name])).get(topic.name))
+    if state is not State.SWITCHED:
+        obstacle = obstacle or state.obstacle
+    proofs = [PartitionProof(*where, error=obstacle) for where in topic.places]
+    left = (proof for proof in proofs if not proof.error)
 
-    async def verify(name: str, number: int) -> PartitionProof:
-        proof = PartitionProof(name, number, starts[name, number], source_end=ends[name, number])
-        async with limit:
+    async def work(lane: str) -> None:
+        for proof in left:
             try:
-                await _verify(source, importer, topic, proof)
+                await _measure(clusters, proof, state)
+                await _compare(clusters, proof, lane, compacts=topic.compacts)
             except (SourceError, ClientError, ProtocolError) as error:
                 proof.error = str(error)
-        return proof
 
-    return await asyncio.gather(*(verify(*each) for each in places))
+    await asyncio.gather(*(work(f"verify {number}") for number in range(_AT_ONCE)))
+    return proofs
 
 
-async def _verify(
-    source: KafkaCluster, importer: AsyncImporter, topic: PlannedTopic, proof: PartitionProof
-) -> None:
+async def verify_tail(
+    clusters: Clusters, topic: PlannedTopic, partition: int, lane: str
+) -> PartitionProof:
+    """Compare only the last offsets of one copy with its source.
+
+    Raises:
+        SourceError, ClientError: One of the clusters does not answer.
+        ProtocolError: A batch is damaged.
+    """
+    proof = PartitionProof(topic.name, partition)
+    await _measure(clusters, proof, State.COPYING)
+    proof.start = max(proof.start, proof.stop - _TAIL_OFFSETS)
+    await _compare(clusters, proof, lane, compacts=topic.compacts)
+    return proof
+
+
+async def _measure(clusters: Clusters, proof: PartitionProof, state: State) -> None:
+    """Find the offsets that both sides have. The copy is asked first, so it never seems ahead."""
     where = TopicPartition(proof.topic, proof.partition)
-    reached = await importer.position(where)
-    proof.copy_end = reached.next_offset
-    proof.start = max(proof.start, reached.log_start_offset)
-    proof.stop = max(proof.start, min(proof.source_end, proof.copy_end))
-    comparison = Comparison(proof.start, proof.stop)
-    ours = _Ahead(_read_source(source, topic, proof))
-    theirs = _Ahead(_read_copy(importer, where, proof))
+    copy = await clusters.importer.position(where)
+    start = (await offsets_at(clusters.source, [where], EARLIEST))[where]
+    end = (await offsets_at(clusters.source, [where], LATEST))[where]
+    proof.source_end, proof.copy_end = end, copy.next_offset
+    proof.start = max(start, copy.log_start_offset)
+    proof.stop = max(proof.start, min(end, copy.next_offset))
+    if state is not State.COPYING:
+        return
+    if copy.next_offset > end:
+        proof.error = f"the source has lost records: it ends at {end}, the copy at {proof.copy_end}"
+    elif copy.log_start_offset > start:
+        proof.error = f"the copy lacks offsets {start} to {copy.log_start_offset - 1}"
+
+
+async def _compare(clusters: Clusters, proof: PartitionProof, lane: str, *, compacts: bool) -> None:
+    where = TopicPartition(proof.topic, proof.partition)
+    copy_compacts = compacts and await _was_cut_over(clusters, where)
+    comparison = Comparison(
+        proof.start, proof.stop, source_compacts=compacts, copy_compacts=copy_compacts
+    )
+    ours = _Ahead(_read_source(clusters.source, where, proof, lane))
+    theirs = _Ahead(_read_copy(clusters.importer, where, proof))
     try:
-        more = True
-        while more:
+        while True:
             mine, yours = comparison.waiting
-            found = await asyncio.gather(
-                ours.next() if not mine else _nothing(), theirs.next() if not yours else _nothing()
-            )
-            comparison.add(*(each or [] for each in found))
-            more = any(found)
+            source = None if mine else await ours.next()
+            copy = None if yours else await theirs.next()
+            if not (source or copy):  # one side has ended: the rest of the other one counts, too
+                comparison.drain()
+                source, copy = await ours.next(), await theirs.next()
+                if not (source or copy):
+                    break
+            comparison.add(source or [], copy or [])
     finally:
         await ours.close()
         await theirs.close()
-    comparison.finish()
-    proof.records = comparison.record_count
+    if comparison.compacted_count:
+        source_end = (await offsets_at(clusters.source, [where], LATEST))[where]
+        copy_end = (await clusters.importer.position(where)).next_offset
+        if proof.stop == source_end == copy_end:
+            comparison.check_compacted()
+    proof.records, proof.compacted = comparison.record_count, comparison.compacted_count
     proof.source_hash, proof.copy_hash = comparison.hashes
     proof.differences = comparison.differences
     proof.difference_count = comparison.difference_count
 
 
-async def _nothing() -> None:
-    return None
+async def _was_cut_over(clusters: Clusters, where: TopicPartition) -> bool:
+    """Report whether the target may have compacted a partition: it never compacts a mere copy."""
+    topic_id = (await clusters.importer.position(where)).topic_id
+    return await clusters.checkpoints.load(topic_id, where.partition) is not None
 
 
 async def _read_source(
-    source: KafkaCluster, topic: PlannedTopic, proof: PartitionProof
+    source: KafkaCluster, where: TopicPartition, proof: PartitionProof, lane: str
 ) -> AsyncIterator[list[Piece]]:
-    where, position = (proof.topic, proof.partition), proof.start
+    position = proof.start
     while position < proof.stop:
-        found = await fetch_committed(source, where, bytes.fromhex(topic.id), position, proof.stop)
+        found = await fetch_committed(source, where, position, proof.stop, lane)
         position = found.next_offset
         if found.batches:
             yield [piece_of_kafka(batch) for batch in found.batches]
@@ -149,23 +201,20 @@ async def _read_source(
 async def _read_copy(
     importer: AsyncImporter, where: TopicPartition, proof: PartitionProof
 ) -> AsyncIterator[list[Piece]]:
+    """Read a copy; wait for its newest batches, which may not be on all replicas yet."""
     position = proof.start
-    while position < proof.stop:
-        found = await importer.read(where, position)
-        pieces = []
-        for header, batch in iterate_batches(found.batches):
-            if header.base_offset < proof.stop and not header.flags & BatchFlags.CONTROL:
-                check_batch(batch)
-                pieces.append(piece_of_copy(header, batch))
-        if pieces:
-            yield pieces
-        if found.next_offset <= position:
+    for _ in range(_COMMIT_ATTEMPTS):
+        async for batches, reached in read_batches(importer, where, position, proof.stop):
+            position = reached
+            if batches:
+                yield [piece_of_copy(header, batch) for header, batch in batches]
+        if position >= proof.stop:
             return
-        position = found.next_offset
+        await asyncio.sleep(_COMMIT_PAUSE_S)
 
 
 class _Ahead:
-    """Reads on while what was read before is compared."""
+    """Reads ahead while earlier pieces are compared."""
 
     def __init__(self, pieces: AsyncIterator[list[Piece]]) -> None:
         self._read: asyncio.Queue[list[Piece] | Exception | None] = asyncio.Queue(_AHEAD)

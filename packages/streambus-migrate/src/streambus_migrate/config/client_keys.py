@@ -1,4 +1,4 @@
-"""What producers and consumers of Kafka have in common, and their StreamBus keyword arguments.
+"""The settings that Kafka's producers and consumers share, as StreamBus keyword arguments.
 
 Source: org.apache.kafka.clients.CommonClientConfigs, Kafka 3.9.
 """

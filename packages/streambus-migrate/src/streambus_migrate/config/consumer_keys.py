@@ -1,4 +1,4 @@
-"""What becomes of Kafka's consumer settings: keyword arguments of ``Consumer``.
+"""Kafka's consumer settings, converted to keyword arguments of ``Consumer``.
 
 Source: org.apache.kafka.clients.consumer.ConsumerConfig, Kafka 3.9.
 """
@@ -73,7 +73,7 @@ def _reset(word: str) -> str:
 
 
 def fetch_bytes(value: str) -> int:
-    """Convert an upper limit of an answer; what does not fit into a frame is cut to it."""
+    """Convert an answer's size limit, capped at the size of a frame."""
     return min(integer(value), FRAME_BYTES_MAX)
 
 
@@ -90,7 +90,7 @@ def name(value: str) -> str:
 
 
 def commit(value: str) -> str:
-    """Convert ``enable.auto.commit``: without it the program says what is done."""
+    """Convert ``enable.auto.commit``: without it the program marks records as done."""
     return "done" if boolean(value) else "manual"
 
 
@@ -122,7 +122,7 @@ CONSUMER = Table(
         not_needed("checksums are always checked", "check.crcs"),
         becomes("group.id", "group", name),
         becomes("group.instance.id", "member_name", name),
-        becomes("enable.auto.commit", "commit", commit, "what is done is committed, not what came"),
+        becomes("enable.auto.commit", "commit", commit, "only finished records are committed"),
         becomes("max.poll.interval.ms", "handler_timeout_ms", integer, "for each single record"),
         not_needed(
             ASSIGNED,

@@ -2,12 +2,12 @@
 
 Rules:
 
-- Of two lines with one key, the last counts, as in Java; the other is reported as overridden.
-- Of two keys that feed one setting, the rule's rank decides, as in Kafka
-  (``log.retention.ms`` before ``log.retention.minutes`` before ``log.retention.hours``).
-- A default of Kafka that differs from that of StreamBus in what a program notices is written down
-  as if the file had held it: its finding has line 0.
-- What something protected in Kafka, and nothing would protect here, does not result.
+- If two lines have the same key, the last counts, as in Java; the other is reported as overridden.
+- If two keys feed one setting, the rule's rank decides, as in Kafka (``log.retention.ms`` before
+  ``log.retention.minutes`` before ``log.retention.hours``).
+- If Kafka's default behaves differently from StreamBus's, it is converted as if the file had stated
+  it. Its finding has line 0.
+- No setting is written that would expose a listener that Kafka protected.
 - A value that may be secret never enters a finding, nor does one of a key that no table knows.
 """
 
@@ -31,12 +31,12 @@ _BYTE_ORDER_MARKS = ("\u00ef\u00bb\u00bf", "\ufeff")
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What became of one line, or of one of Kafka's defaults.
+    """The outcome for one line, or for one of Kafka's defaults.
 
     Attributes:
         line: Its number from 1; 0 for a default of Kafka that the file does not hold.
         key: As written; a placeholder where it does not look like a key and may be a secret.
-        fate: What became of it.
+        fate: The outcome of the conversion.
         reason: Why, or how it was converted; may be empty where nothing needs saying.
         given: The value as written; None where it must not be shown.
         setting: Name of the StreamBus setting; empty where none results.
@@ -75,7 +75,7 @@ class Conversion:
 
 
 def convert(section: Section, table: Table) -> Conversion:
-    """Say what becomes of every entry, and collect the settings."""
+    """Convert every entry, and collect the findings and settings."""
     last = {entry.key: entry for entry in section.entries}
     withheld = table.withheld({key: entry.value.strip() for key, entry in last.items()})
     findings: list[Finding] = []
@@ -155,7 +155,7 @@ def _written(value: Value) -> str:
 
 
 def _unknown(entry: Entry) -> Finding:
-    """Report a key that no table knows; what may be a piece of a secret is not repeated."""
+    """Report a key that no table knows, without repeating text that may be part of a secret."""
     if entry.key.startswith(_BYTE_ORDER_MARKS):
         reason = "the file begins with a byte order mark, which Kafka takes for part of this key"
     elif not entry.value and not _KEY_SHAPE.fullmatch(entry.key):
@@ -188,7 +188,7 @@ def _overridden(entry: Entry, reason: str) -> Finding:
 
 
 def _resolve_ranks(findings: list[Finding], ranks: dict[int, int]) -> list[Finding]:
-    """Where several keys feed one setting, keep the one that Kafka would obey."""
+    """Where several keys feed one setting, keep the key that Kafka would obey."""
     winners: dict[str, int] = {}
     for index, finding in enumerate(findings):
         if finding.setting and (

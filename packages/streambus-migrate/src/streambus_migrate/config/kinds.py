@@ -1,4 +1,4 @@
-"""Tell by its keys what a file configures."""
+"""Detect a file's kind from its keys."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What becomes of Kafka's producer settings: keyword arguments of ``Producer``.
+"""Kafka's producer settings, converted to keyword arguments of ``Producer``.
 
 Source: org.apache.kafka.clients.producer.ProducerConfig, Kafka 3.9.
 """
@@ -28,7 +28,7 @@ from streambus_migrate.config.values import (
     integer,
 )
 
-BATCH_BYTES_MAX = FRAME_BYTES_MAX - 4096  # what a request leaves for a batch
+BATCH_BYTES_MAX = FRAME_BYTES_MAX - 4096  # the room for a batch in a request
 BYTES_ONLY = "keys and values are bytes; encode them in your program"
 BYTE_SERIALIZERS = [
     f"org.apache.kafka.common.serialization.{name}".lower()

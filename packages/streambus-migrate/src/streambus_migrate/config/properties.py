@@ -2,7 +2,7 @@ r"""Read Kafka configuration: Java ``.properties``, or what ``kafka-configs --de
 
 Rules:
 
-- Every entry is kept, in order, with its line; duplicates too. Whoever converts decides.
+- Every entry is kept, in order, with its line; duplicates too. The converter decides between them.
 - ``.properties`` is read as Java reads it (and so Kafka): ISO-8859-1, ``=``, ``:`` or white space
   behind the key, lines continued by a backslash, ``\\uXXXX``. A broken ``\\u`` is an error in Java,
   and is one here.

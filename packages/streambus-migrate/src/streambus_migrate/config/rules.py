@@ -1,8 +1,8 @@
-"""What can become of a Kafka key: the vocabulary in which the tables are written.
+"""The possible outcomes for a Kafka key: the vocabulary in which the tables are written.
 
 A table maps each key to its `Rule`; to several only where one key feeds several settings. A rule
-either converts (``convert`` and ``target``), or states a fate with its reason. ``harmless`` tells
-the values for which an unsupported key asks for nothing that StreamBus does not do anyway.
+either converts (``convert`` and ``target``), or states a fate with its reason. ``harmless``
+recognises the values of an unsupported key that match StreamBus's behaviour anyway.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from streambus_migrate.config.values import Value, text
 
 
 class Fate(enum.StrEnum):
-    """What became of one line of the file."""
+    """The outcome for one line of the file."""
 
     SAME = "same"
     CONVERTED = "converted"
@@ -42,7 +42,7 @@ class Target:
         maximum: Largest integer, inclusive.
         unlimited: Whether -1 stands for no limit.
         choices: Allowed words; empty where any text will do.
-        default: What StreamBus takes where nothing is said.
+        default: StreamBus's default value.
     """
 
     type: type[int] | type[bool] | type[str]
@@ -67,7 +67,7 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """What becomes of one key.
+    """How one key is converted.
 
     Attributes:
         fate: The fate; CONVERTED where there is a ``target`` (which may turn out SAME).
@@ -99,7 +99,7 @@ class Table:
             default in StreamBus differs in what a program would notice.
         pairs: Settings of which the first must not exceed the second.
         withheld: Kafka keys and values of a file → settings that must not result from it, each with
-            the reason: what they would open was closed.
+            the reason: they would expose a protected listener.
     """
 
     kind: str

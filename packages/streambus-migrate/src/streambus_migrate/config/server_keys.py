@@ -1,4 +1,4 @@
-"""What becomes of Kafka's broker settings: the ones that have a counterpart, and the whole table.
+"""Kafka's broker settings: the rules for keys with a counterpart, and the whole table.
 
 Source: SocketServerConfigs, ServerLogConfigs, ServerConfigs, KRaftConfigs of Kafka 3.9.
 """

@@ -1,9 +1,9 @@
 """Listeners: the one address for clients, and what keeps it from being converted.
 
-A listener of Kafka has a name, and a protocol that protects it: its name's own, or the one that
-``listener.security.protocol.map`` gives it. TLS, SASL and access rules are not carried over.
-What asked for any of them is therefore not opened: no ``listen`` and no ``advertise`` results, and
-the broker listens on loopback alone until somebody decides.
+A Kafka listener has a name and a security protocol. The protocol follows from the name, or from
+``listener.security.protocol.map``. TLS, SASL and access rules are not carried over. So a protected
+listener yields no ``listen`` and no ``advertise``. The broker listens on loopback only, until an
+operator decides otherwise.
 
 Source: KafkaConfig.effectiveListenerSecurityProtocolMap of Kafka 3.9.
 """
@@ -52,13 +52,13 @@ def plain_map(value: str) -> bool:
     """Whether a protocol map protects no listener that Kafka would not protect by its name.
 
     Args:
-        value: Of ``listener.security.protocol.map``, in any case.
+        value: The value of ``listener.security.protocol.map``, in any case.
     """
     return all(protocol in (PLAIN, name) for name, protocol in _protocols(value).items())
 
 
 def kept_closed(values: Mapping[str, str]) -> dict[str, str]:
-    """Say which settings must not result, because something protected what they would open.
+    """List the settings to omit, because they would expose a listener that Kafka protected.
 
     Args:
         values: Kafka key → value, of the whole file.
@@ -85,7 +85,7 @@ def _protection(values: Mapping[str, str]) -> str:
 
 
 def _protocols(value: str) -> dict[str, str]:
-    """Read ``NAME:PROTOCOL,…``; what has no protocol is taken for protected."""
+    """Read ``NAME:PROTOCOL,…``; an entry without a protocol counts as protected."""
     pairs = (item.upper().partition(":") for item in items(value))
     return {name.strip(): protocol.strip() or "?" for name, _, protocol in pairs}
 

@@ -1,4 +1,4 @@
-"""What becomes of Kafka's topic settings.
+"""The conversion of Kafka's topic settings.
 
 Source: org.apache.kafka.common.config.TopicConfig and QuotaConfig, Kafka 3.9; names that Kafka has
 since removed are kept, because files in use still hold them.

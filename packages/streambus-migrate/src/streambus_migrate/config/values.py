@@ -1,4 +1,4 @@
-"""Kafka's value types: parse them as Kafka does, and say plainly what does not fit.
+"""Kafka's value types: parse them as Kafka does, and explain invalid values.
 
 Source: org.apache.kafka.common.config.ConfigDef.parseType (white space around a value is dropped,
 integers are decimal with an optional sign, booleans are true or false in any case).

@@ -1,4 +1,4 @@
 """Copy the records of topics, and follow them.
 
-Start here: ``copier`` has the loops, ``partition`` says what each partition does next.
+Start here: ``copier`` has the loops, ``partition`` decides each partition's next step.
 """

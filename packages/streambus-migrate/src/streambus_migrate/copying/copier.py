@@ -1,21 +1,23 @@
 """Copy topics from Kafka, and follow them: one loop for each source broker, a writer per partition.
 
-A loop reads ahead while what it has read is written; memory is bounded. What goes wrong in a topic
-stops that topic, with the reason; the others go on. Nothing is ever skipped.
+A loop reads ahead while what it has read is written; memory is bounded. An error stops only its own
+topic, with the reason. Nothing is ever skipped.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from streambus_client import ImportPosition, TopicPartition
-from streambus_client.errors import ClientError, ImportConflictError
+from streambus_client.errors import BrokerError, ClientError, ImportConflictError
+from streambus_migrate.checking.verifier import verify_tail
 from streambus_migrate.copying.pace import Pace
-from streambus_migrate.copying.partition import PartitionCopy
-from streambus_migrate.errors import SourceLostError, StoppedError
+from streambus_migrate.copying.partition import Chunk, PartitionCopy
+from streambus_migrate.errors import SourceLostError, SourceRefusalError, StoppedError
+from streambus_migrate.source.fetching import MOVED
 from streambus_migrate.source.inventory import EARLIEST, LATEST, offsets_at
+from streambus_migrate.target import State, state_of
 from streambus_protocol import ProtocolError
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages.fetch import FetchPartition, FetchRequest, FetchTopic
@@ -23,24 +25,22 @@ from streambus_protocol.kafka.messages.fetch import FetchPartition, FetchRequest
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from streambus_client import AsyncImporter
+    from streambus_client import ImportPosition
+    from streambus_migrate.clusters import Clusters
     from streambus_migrate.plan import Plan, PlannedTopic
-    from streambus_migrate.source.cluster import KafkaCluster
+    from streambus_migrate.source.connection import KafkaConnection
     from streambus_protocol.kafka.messages.fetch import PartitionData
 
 _FETCH_BYTES, _PARTITION_BYTES = 16 * 1024 * 1024, 8 * 1024 * 1024
 _WAITING_BYTES_MAX = 64 * 1024 * 1024
 _WAIT_MS, _IDLE_S, _LOOK_S, _RETRY_S = 500, 0.05, 10.0, 1.0
+_BUSY_WAIT_MS = 20
 _COMMITTED = 1
 _CONFLICTS_MAX = 5
 _ASKED_AT_ONCE = 50
-_MOVED = {
-    KafkaErrorCode.NOT_LEADER_OR_FOLLOWER,
-    KafkaErrorCode.LEADER_NOT_AVAILABLE,
-    KafkaErrorCode.FENCED_LEADER_EPOCH,
-    KafkaErrorCode.UNKNOWN_LEADER_EPOCH,
-    KafkaErrorCode.OFFSET_NOT_AVAILABLE,
-    KafkaErrorCode.KAFKA_STORAGE_ERROR,
+_PATIENCE_S = 120.0
+"""A copy that has to end gives up after so long without progress."""
+_MOVED = MOVED | {
     KafkaErrorCode.UNKNOWN_TOPIC_ID,
     KafkaErrorCode.INCONSISTENT_TOPIC_ID,
     KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
@@ -49,27 +49,25 @@ _MOVED = {
 
 
 class Copier:
-    """See the module.
+    """Copies the topics of a plan, and follows their new records.
 
     Args:
-        source: The Kafka cluster.
-        importer: Of the target.
-        plan: What moves.
+        clusters: Source and target.
+        plan: The migration plan.
         topics: Those to copy.
         bytes_per_s: Read no faster; 0 for as fast as possible.
-        warn: Told of what a person should know, a sentence at a time.
+        warn: Called with each warning for the operator.
 
     Attributes:
         partitions: By name and number.
-        stopped: Topics that cannot go on, with the reason.
+        stopped: Topics that cannot continue, with the reason.
         copied_bytes: Bytes of records that were written.
         copied_records: How many there were.
     """
 
     def __init__(
         self,
-        source: KafkaCluster,
-        importer: AsyncImporter,
+        clusters: Clusters,
         plan: Plan,
         topics: Iterable[PlannedTopic],
         *,
@@ -79,12 +77,19 @@ class Copier:
         self.partitions: dict[tuple[str, int], PartitionCopy] = {}
         self.stopped: dict[str, str] = {}
         self.copied_bytes = self.copied_records = 0
-        self._source = source
-        self._importer = importer
+        self._silent_brokers: set[int] = set()
+        self._source = clusters.source
+        self._importer = clusters.importer
+        self._clusters = clusters
+        self._compared: dict[tuple[str, int], KafkaConnection] = {}
         self._plan = plan
         self._topics = {topic.name: topic for topic in topics}
         self._pace = Pace(bytes_per_s)
+        self._fetch_bytes = min(_FETCH_BYTES, bytes_per_s or _FETCH_BYTES)
+        self._fetch_count = 0
         self._warn = warn
+        self._trouble = ""
+        self._progress_s = 0.0
         self._writers: dict[tuple[str, int], asyncio.Task[None]] = {}
         self._looked_s = -_LOOK_S
         self._written = asyncio.Event()
@@ -95,27 +100,40 @@ class Copier:
         return [one for one in self.partitions.values() if one.where.topic not in self.stopped]
 
     @property
+    def reaches_source(self) -> bool:
+        """Whether every partition has a leader that answers; otherwise the lag may be stale."""
+        leaders = {self._source.leaders[one.where][0] for one in self.going}
+        return leaders.isdisjoint({-1, *self._silent_brokers})
+
+    @property
     def has_caught_up(self) -> bool:
-        """Whether every copy that goes on has all that its source has."""
+        """Whether every running copy has all that its source had at the start."""
         return all(one.has_caught_up for one in self.going)
 
     async def run(self, *, until_caught_up: bool) -> None:
-        """Copy until cancelled, or until nothing is left.
+        """Copy until cancelled, however long a cluster is away.
+
+        Args:
+            until_caught_up: End once the copies have all that the source had at the start. Topics
+                that are still behind after two minutes without any progress are stopped.
 
         Raises:
-            SourceError: The source refuses the caller, or does not answer for long.
-            ClientError: The target refuses the caller, or does not answer for long.
+            SourceError: The source refuses the login, or does not answer at the start.
+            ClientError: The target does not answer at the start.
+            StoppedError: The source is another cluster by now.
         """
         await self._look()
         await self._begin()
+        self._progressed()
         loops = {node_id: self._start(node_id) for node_id in self._source.brokers}
         try:
             while self.going and not (until_caught_up and self.has_caught_up):
-                done, _ = await asyncio.wait(
-                    loops.values(), timeout=0.1, return_when=asyncio.FIRST_EXCEPTION
-                )
-                for loop in done:
-                    loop.result()
+                await self._rest()
+                for task in (*loops.values(), *self._writers.values()):
+                    if task.done():  # only a failed task stays listed
+                        task.result()
+                if until_caught_up:
+                    self._check_progress()
                 for node_id in self._source.brokers.keys() - loops.keys():
                     loops[node_id] = self._start(node_id)
         finally:
@@ -127,6 +145,33 @@ class Copier:
     def _start(self, node_id: int) -> asyncio.Task[None]:
         return asyncio.create_task(self._read(node_id))
 
+    async def _rest(self) -> None:
+        """Wait for the next progress, for a moment at most."""
+        self._written.clear()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_IDLE_S):
+                await self._written.wait()
+
+    def _progressed(self) -> None:
+        self._progress_s = asyncio.get_running_loop().time()
+        self._trouble = ""
+        self._written.set()
+
+    def _check_progress(self) -> None:
+        since_s = max(self._progress_s, self._pace.free_s)
+        if asyncio.get_running_loop().time() - since_s > _PATIENCE_S:
+            reason = self._trouble or "no leader gives its records"
+            for one in self.going:
+                if not one.has_caught_up:
+                    self.stop(one.where.topic, f"no progress for {_PATIENCE_S:g} s: {reason}")
+
+    async def _pause(self, error: Exception) -> None:
+        """Report an error that may pass, unless it was the last one, and wait before a retry."""
+        if str(error) != self._trouble:
+            self._trouble = str(error)
+            self._warn(f"{error}; trying again")
+        await asyncio.sleep(_RETRY_S)
+
     def stop(self, topic: str, reason: str) -> None:
         """Copy a topic no further."""
         if topic not in self.stopped:
@@ -136,7 +181,7 @@ class Copier:
     # --- what the clusters look like -----------------------------------------------------------
 
     async def _look(self) -> None:
-        """Ask who leads what, and see that each topic is still the one that was planned."""
+        """Refresh the leaders, and check that no planned topic was re-created."""
         now_s = asyncio.get_running_loop().time()
         if now_s - self._looked_s < _RETRY_S:
             await asyncio.sleep(_RETRY_S)
@@ -150,77 +195,105 @@ class Copier:
             )
             raise StoppedError("everything", problem)
         for name in going:
-            planned, now = self._topics[name], found.get(name)
-            if now is None:
-                self.stop(name, "it was deleted in the source")
-            elif now.topic_id.hex() != planned.id:
-                self.stop(name, "it was deleted in the source and created again: plan anew")
-            elif len(now.partitions) != planned.partitions:
-                count = len(now.partitions)
-                more = f"it has {count} partitions in the source by now, planned were"
-                self.stop(name, f"{more} {planned.partitions}: plan anew, then `migrate topics`")
+            if change := self._topics[name].change(found.get(name)):
+                self.stop(name, change)
 
     async def _begin(self) -> None:
-        """Find out from the copies where to go on."""
-        places = [
-            TopicPartition(topic.name, number)
-            for topic in self._topics.values()
-            if topic.name not in self.stopped
-            for number in range(topic.partitions)
-        ]
-        starts = await offsets_at(self._source, [(*each,) for each in places], EARLIEST)
+        """Check the provenance of each copy, and find out from its log where to continue."""
+        topics = [topic for topic in self._topics.values() if topic.name not in self.stopped]
+        places = [where for topic in topics for where in topic.places]
+        starts = await offsets_at(self._source, places, EARLIEST)
+        ends = await offsets_at(self._source, places, LATEST)
         limit = asyncio.Semaphore(_ASKED_AT_ONCE)
 
-        async def begin(where: TopicPartition) -> None:
+        async def begin(topic: PlannedTopic) -> None:
             async with limit:
                 try:
-                    begun = await self._importer.position(where)
-                except ClientError as error:
+                    if await self._is_copy(topic.name):
+                        for at in topic.places:
+                            begun = await self._importer.position(at)
+                            self.partitions[at] = PartitionCopy(at, begun, starts[at], ends[at])
+                except BrokerError as error:
                     if error.retriable:
                         raise
-                    self.stop(where.topic, f"{error}; `migrate topics` creates what is missing")
-                else:
-                    self.partitions[where] = PartitionCopy(where, begun, starts[where])
+                    self.stop(topic.name, f"{error}; `migrate topics` creates what is missing")
 
-        await asyncio.gather(*map(begin, places))
+        await asyncio.gather(*map(begin, topics))
+
+    async def _is_copy(self, name: str) -> bool:
+        """Report whether a topic of the target takes Kafka's records; stop it if it should."""
+        state = await state_of(self._clusters.admin, self._plan, self._topics[name])
+        if state is State.SWITCHED and (name, 0) not in self.partitions:
+            self._warn(f"{name} is left out: {state.obstacle}")
+        elif state is not State.COPYING:
+            self.stop(name, state.obstacle)
+        return state is State.COPYING
 
     # --- reading -------------------------------------------------------------------------------
 
     async def _read(self, node_id: int) -> None:
-        """Read what one broker leads, for ever."""
+        """Read the partitions of one leader, for ever."""
         loop = asyncio.get_running_loop()
         while True:
-            if loop.time() - self._looked_s > _LOOK_S:
-                await self._look()
-            chosen = self._next(node_id)
-            if not chosen:
-                self._written.clear()
-                with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(self._written.wait(), _IDLE_S)
-                continue
             try:
-                brought = await self._fetch(node_id, chosen)
+                if loop.time() - self._looked_s > _LOOK_S:
+                    await self._look()
+                if chosen := self._next(node_id):
+                    await self._pace.spend(await self._fetch(node_id, chosen))
+                else:
+                    await self._rest()
             except SourceLostError as error:
-                self._warn(f"{error}; trying again")
-                await asyncio.sleep(_RETRY_S)
-                await self._look()
-                continue
-            await self._pace.spend(brought)
+                self._silent_brokers.add(node_id)
+                await self._pause(error)
+                self._looked_s = -_LOOK_S
 
     def _next(self, node_id: int) -> list[PartitionCopy]:
-        """Choose the partitions to read from: those with little that waits to be written."""
+        """Choose the partitions to read from: those with few bytes waiting to be written.
+
+        Kafka fills an answer in the order of the request, and only its first batch may exceed the
+        limits (KIP-74). So the partition that has waited longest comes first.
+        """
         going = self.going
         if sum(one.waiting_bytes for one in going) > _WAITING_BYTES_MAX:
-            going = [one for one in going if not one.waiting_bytes]
-        return [
+            return []
+        chosen = (
             one
             for one in going
             if one.waiting_bytes <= _PARTITION_BYTES
             and self._source.leaders.get(one.where, (-1, -1))[0] == node_id
-        ]
+        )
+        return sorted(chosen, key=lambda one: (one.position >= one.source_end, one.served))
+
+    async def _compare_tails(
+        self, connection: KafkaConnection, chosen: list[PartitionCopy]
+    ) -> list[PartitionCopy]:
+        """Give the partitions whose copy was seen to match the source since a connection began.
+
+        A broker of Kafka 3 can lose its unsynced records in a restart, and keep its leader epoch.
+        New records then get offsets that were copied already, and only a comparison shows that.
+        """
+        due = [one for one in chosen if self._compared.get(one.where) is not connection]
+        for one in [one for one in due if not one.chunks][:_ASKED_AT_ONCE]:
+            name, number = one.where
+            if one.written:
+                try:
+                    proof = await verify_tail(self._clusters, self._topics[name], number, "tail")
+                except (SourceRefusalError, ClientError, ProtocolError) as error:
+                    await self._pause(error)
+                    continue
+                if proof.difference_count:
+                    self.stop(name, f"partition {number} was cut in the source: {proof.result}")
+                    continue
+            self._compared[one.where] = connection
+        return [one for one in chosen if self._compared.get(one.where) is connection]
 
     async def _fetch(self, node_id: int, chosen: list[PartitionCopy]) -> int:
-        """Read once, and have written what came; return how many bytes that were."""
+        """Fetch once, and queue the records for writing; return their size in bytes."""
+        connection = await self._source.connect(node_id, "fetch")
+        chosen = await self._compare_tails(connection, chosen)
+        if not chosen:
+            await self._rest()
+            return 0
         topics: dict[str, list[FetchPartition]] = {}
         read_from = {one.where: one.position for one in chosen}
         for one in chosen:
@@ -235,16 +308,17 @@ class Copier:
         asked = tuple(
             FetchTopic(name, topic_id, tuple(topics[name])) for topic_id, name in ids.items()
         )
-        connection = await self._source.connect(node_id, "fetch")
         answer = await connection.ask(
             FetchRequest(
-                max_wait_ms=_WAIT_MS,
+                max_wait_ms=self._wait_ms(),
                 min_bytes=1,
-                max_bytes=_FETCH_BYTES,
+                max_bytes=self._fetch_bytes,
                 isolation_level=_COMMITTED,
                 topics=asked,
             )
         )
+        self._fetch_count += 1
+        self._silent_brokers.discard(node_id)
         brought, looks = 0, bool(answer.error_code)
         for topic in answer.responses:
             name = topic.topic or ids.get(topic.topic_id, "")
@@ -260,8 +334,15 @@ class Copier:
             await self._look()
         return brought
 
+    def _wait_ms(self) -> int:
+        """Tell how long Kafka may hold a fetch: briefly while another partition waits its turn."""
+        going = self.going
+        if not any(one.is_checked for one in going):
+            return 0
+        return _BUSY_WAIT_MS if any(one.position < one.source_end for one in going) else _WAIT_MS
+
     def _take(self, one: PartitionCopy, data: PartitionData) -> int:
-        """Take what was read of one partition; return how many bytes that were."""
+        """Queue one partition's fetched records; return their size in bytes."""
         where = one.where
         if data.diverging_epoch.end_offset >= 0:
             self.stop(
@@ -275,12 +356,14 @@ class Copier:
         except (ProtocolError, ValueError) as error:
             self.stop(where.topic, f"partition {where.partition}: {error}")
             return 0
+        if brought:
+            one.served = self._fetch_count
         if one.chunks and where not in self._writers:
             self._writers[where] = asyncio.create_task(self._write(one))
         return brought
 
     async def _failed(self, one: PartitionCopy, data: PartitionData) -> None:
-        """Say why the source does not give what was asked for."""
+        """Handle an error in the source's fetch response."""
         topic, number = where = one.where
         if data.error_code != KafkaErrorCode.OFFSET_OUT_OF_RANGE:
             known = data.error_code in set(KafkaErrorCode)
@@ -292,7 +375,7 @@ class Copier:
         if one.position < first:
             reason = (
                 f"the source has deleted {first - one.position} offsets of partition {number} that"
-                " were not copied yet: delete the copy and begin anew, with a longer retention"
+                " were not copied yet: delete the copy and start again, with a longer retention"
             )
         elif one.position > last:
             reason = (
@@ -306,7 +389,7 @@ class Copier:
     # --- writing -------------------------------------------------------------------------------
 
     async def _write(self, one: PartitionCopy) -> None:
-        """Write what waits of one partition, in order, then end."""
+        """Write one partition's queued chunks in order, then end."""
         conflicts = 0
         while one.chunks and one.where.topic not in self.stopped:
             chunk = one.chunks[0]
@@ -327,13 +410,12 @@ class Copier:
                 conflicts += 1
                 if conflicts > _CONFLICTS_MAX:
                     self.stop(one.where.topic, str(error))
-                else:  # what a copier that was killed had sent may arrive now
+                else:  # a killed copier's last write may arrive now
                     await asyncio.sleep(_IDLE_S * 2**conflicts)
                     await self._go_on(one)
             except ClientError as error:
                 if error.retriable:
-                    self._warn(f"{error}; trying again")
-                    await asyncio.sleep(_RETRY_S)
+                    await self._pause(error)
                 else:
                     self.stop(one.where.topic, str(error))
             else:
@@ -341,16 +423,18 @@ class Copier:
         del self._writers[one.where]
 
     async def _go_on(self, one: PartitionCopy) -> None:
+        if not await self._is_copy(one.where.topic):
+            return
         reached = await self._importer.position(one.where)
         if reached.topic_id == one.topic_id:
             one.go_on(reached)
         else:
-            self.stop(one.where.topic, "its copy was deleted and created again: begin anew")
+            self.stop(one.where.topic, "its copy was deleted and created again: start again")
 
-    def _wrote(self, one: PartitionCopy, chunk: Any, reached: ImportPosition) -> None:
+    def _wrote(self, one: PartitionCopy, chunk: Chunk, reached: ImportPosition) -> None:
         one.chunks.popleft()
         one.waiting_bytes -= len(chunk.batches)
         one.written = reached.next_offset
         self.copied_bytes += len(chunk.batches)
         self.copied_records += chunk.record_count
-        self._written.set()
+        self._progressed()

@@ -6,20 +6,23 @@ import asyncio
 
 
 class Pace:
-    """See the module.
+    """Limits the rate of reading.
 
     Args:
         bytes_per_s: 0 for as fast as possible.
+
+    Attributes:
+        free_s: The loop's time from which the next read is allowed.
     """
 
     def __init__(self, bytes_per_s: int) -> None:
         self._bytes_per_s = bytes_per_s
-        self._free_s = 0.0
+        self.free_s = 0.0
 
     async def spend(self, size_bytes: int) -> None:
         """Wait until as much time has passed as so many bytes take."""
         if not self._bytes_per_s:
             return
         now_s = asyncio.get_running_loop().time()
-        self._free_s = max(self._free_s, now_s) + size_bytes / self._bytes_per_s
-        await asyncio.sleep(self._free_s - now_s)
+        self.free_s = max(self.free_s, now_s) + size_bytes / self._bytes_per_s
+        await asyncio.sleep(self.free_s - now_s)

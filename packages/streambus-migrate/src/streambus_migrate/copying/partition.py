@@ -1,8 +1,8 @@
 """One partition on its way: how far it was read, how far it is written, and why it stopped. Pure.
 
 The copy's log is the checkpoint: it tells the next offset, and the leader epoch that its last
-record had in the source. So a copier that was killed knows exactly where to go on, and the source
-tells whether it still has the same log there.
+record had in the source. So a killed copier resumes at the exact offset. The epoch reveals whether
+the source still has the same log there.
 """
 
 from __future__ import annotations
@@ -42,20 +42,24 @@ class Chunk(NamedTuple):
 
 
 class PartitionCopy:
-    """See the module.
+    """The progress of one partition's copy.
 
     Args:
         where: The partition, on both sides.
-        begun: What the copy's log said at the start.
+        begun: The position of the copy's log at the start.
         source_start: The first offset of the source.
+        source_end: Where the source's committed records end.
 
     Attributes:
         position: The offset to read next from the source.
-        epoch: The leader epoch of what was read last; -1 where nothing was.
+        epoch: The leader epoch of the last record read; -1 before the first.
         source_start: The first offset that the source has now.
-        source_end: Where the source's committed records end; -1 until it is known.
+        source_end: Where the source's committed records end.
+        goal: Where they ended at the start.
+        served: The number of the last fetch that brought records; 0 for none.
+        is_checked: Whether the source has confirmed that its log continues where the copy ends.
         written: The end of the copy.
-        chunks: What was read and is not written yet.
+        chunks: The chunks that are read and not yet written.
         waiting_bytes: The bytes of that.
     """
 
@@ -63,7 +67,10 @@ class PartitionCopy:
         "_read_to",
         "chunks",
         "epoch",
+        "goal",
+        "is_checked",
         "position",
+        "served",
         "source_end",
         "source_start",
         "topic_id",
@@ -72,18 +79,22 @@ class PartitionCopy:
         "written",
     )
 
-    def __init__(self, where: TopicPartition, begun: ImportPosition, source_start: int) -> None:
+    def __init__(
+        self, where: TopicPartition, begun: ImportPosition, source_start: int, source_end: int
+    ) -> None:
         self.where = where
         self.topic_id = begun.topic_id
         self.source_start = source_start
-        self.source_end = -1
+        self.source_end = self.goal = source_end
+        self.served = 0
+        self.is_checked = False
         self.chunks: deque[Chunk] = deque()
         self.go_on(begun)
         if not begun.next_offset:  # nothing was ever copied: begin where the source does
             self.position = source_start
 
     def go_on(self, reached: ImportPosition) -> None:
-        """Go on where the copy ends, and forget what was read beyond."""
+        """Resume at the end of the copy, and drop the chunks read beyond it."""
         self.chunks.clear()
         self.waiting_bytes = 0
         self.position = self.written = self._read_to = reached.next_offset
@@ -96,16 +107,17 @@ class PartitionCopy:
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether the copy has everything that the source is known to have."""
-        return 0 <= self.source_end <= self.written and not self.chunks
+        """Whether the copy has everything that the source had at the start."""
+        return self.is_checked and self.goal <= self.written
 
     def received(self, data: PartitionData) -> int:
-        """Take what a fetch has brought; return how many bytes there are to write.
+        """Accept fetched batches; return how many bytes there are to write.
 
         Raises:
             BatchError: The source sent damaged batches.
             ValueError: A batch is larger than StreamBus takes.
         """
+        self.is_checked = True
         self.source_end = data.last_stable_offset
         self.source_start = max(self.source_start, data.log_start_offset)
         aborted = [

@@ -33,12 +33,14 @@ def bytes_of(text: str) -> int:
 
 
 def progress_line(
-    copied_bytes: int, records: int, lag: int, bytes_per_s: float, left_s: float
+    copied_bytes: int, records: int, lag: int | None, bytes_per_s: float, left_s: float
 ) -> str:
-    """Say in one line how far a copy is. Pure."""
+    """Say in one line how far a copy is; a lag of None is unknown. Pure."""
     done = (
         f"{copied_bytes / 1e6:,.0f} MB copied, {records:,} records, {bytes_per_s / 1e6:,.1f} MB/s"
     )
+    if lag is None:
+        return f"{done}; the source does not answer"
     if not lag:
         return f"{done}; everything is there"
     left = f", about {left_s:,.0f} s left" if left_s else ""
@@ -46,10 +48,10 @@ def progress_line(
 
 
 class Reporter:
-    """Tells how a copier does, while it is entered.
+    """Reports a copier's progress while the context is open.
 
     Args:
-        copier: Whom to watch.
+        copier: The copier to watch.
         tell: Takes a line.
     """
 
@@ -87,4 +89,7 @@ class Reporter:
         rate = (records - before_records) / passed_s
         left_s = lag / rate if rate else 0.0
         self._seen = now_s, copied, records
-        self._tell(progress_line(copied, records, lag, (copied - before_bytes) / passed_s, left_s))
+        known = lag if copier.reaches_source else None
+        self._tell(
+            progress_line(copied, records, known, (copied - before_bytes) / passed_s, left_s)
+        )

@@ -1,1 +1,1 @@
-"""Who may do what: ``acls`` turns Kafka's rules into grants, ``users`` finds out who there is."""
+"""Access rights: ``acls`` turns Kafka's ACLs into grants, ``users`` finds the users."""

@@ -1,10 +1,11 @@
-"""Turn Kafka's access rules into grants: pure. Nobody may do more than before.
+"""Turn Kafka's access rules into grants: pure. No user gains a right.
 
 StreamBus only knows grants, so some rules have no counterpart:
 
-- Rules that deny. What they overlap is not granted either.
+- Rules that deny. Rights that overlap them are not granted either.
 - Rules for one host, or for everybody.
 - Rules that allow a part of what a grant allows, such as to alter a topic and not to delete it.
+- Rules for ``__consumer_offsets``, which is a view of a topic that holds more.
 
 These are listed for a person to decide.
 """
@@ -29,7 +30,8 @@ _OPERATIONS = (
     "cluster_action", "describe_configs", "alter_configs", "idempotent_write",
 )  # fmt: skip
 _NOT_NEEDED = {_CLUSTER_ACTION, _IDEMPOTENT_WRITE}
-"""Of a cluster: brokers have certificates here, and every producer may be idempotent."""
+"""Cluster operations that need no grant: brokers have certificates here, and every producer may be
+idempotent."""
 _IMPLIED = {DESCRIBE, _DESCRIBE_CONFIGS}
 _MANAGING = {CREATE, DELETE, ALTER}
 _COMMON_NAME = re.compile(r"(?:^|,)\s*CN=([^,]+)", re.IGNORECASE)
@@ -44,7 +46,7 @@ class Rule(NamedTuple):
         operation: Kafka's number.
         permission: 2 denies, 3 allows.
         resource: Kafka's number of the kind.
-        name: Of the resource, or its beginning.
+        name: The resource's name, or a prefix of it.
         pattern: 3 literal, 4 prefixed.
     """
 
@@ -68,7 +70,7 @@ class Rule(NamedTuple):
 
 
 class Rights(NamedTuple):
-    """What rules become.
+    """The result of converting Kafka's access rules.
 
     Attributes:
         grants: By user, as `streambus grant` takes them.
@@ -98,6 +100,8 @@ def grants_of(rules: Iterable[Rule]) -> Rights:
             reason = "another rule denies a part of it"
         elif rule.resource not in _KINDS:
             reason = "there is no such resource here"
+        elif (rule.resource, rule.name) == (TOPIC, "__consumer_offsets"):
+            reason = "`read __coordination` opens it here, and shows transactions too: decide"
         if reason:
             undecided.append((rule, reason))
         else:

@@ -22,11 +22,11 @@ class SchemaVersion(NamedTuple):
     Attributes:
         subject: Its name.
         version: Its number within the subject.
-        id: What records call it, the same for equal schemas of all subjects.
+        id: The schema id in records; equal schemas share it across subjects.
         kind: ``AVRO``, ``PROTOBUF`` or ``JSON``.
         schema: The text.
         references: ``(name, subject, version)`` of others that it uses.
-        deleted: Whether it is hidden from those who list versions, but still found by its id.
+        deleted: Whether it is hidden from lists of versions, but still found by its id.
     """
 
     subject: str
@@ -64,7 +64,7 @@ def read_versions(registry: Registry) -> list[SchemaVersion]:
 
 
 def in_order(versions: Iterable[SchemaVersion]) -> list[SchemaVersion]:
-    """Put each version behind those that it refers to, and behind the earlier ones. Pure."""
+    """Order each version after its references and after its earlier versions. Pure."""
     needs: dict[SchemaVersion, set[tuple[str, int]]] = {}
     before: dict[str, int] = {}
     for one in sorted(versions, key=lambda one: (one.subject, one.version)):
@@ -75,7 +75,7 @@ def in_order(versions: Iterable[SchemaVersion]) -> list[SchemaVersion]:
     done: dict[tuple[str, int], SchemaVersion] = {}
     while needs:
         ready = [one for one, places in needs.items() if places <= done.keys()]
-        # A reference to what the registry does not have: the target will say so.
+        # A dangling reference: the target will report it.
         for one in ready or [next(iter(needs))]:
             done[one.subject, one.version] = one
             del needs[one]
@@ -85,7 +85,7 @@ def in_order(versions: Iterable[SchemaVersion]) -> list[SchemaVersion]:
 def missing_versions(
     theirs: Iterable[SchemaVersion], ours: Iterable[SchemaVersion], name: str
 ) -> list[SchemaVersion]:
-    """Tell what the target does not have yet. Pure.
+    """List the versions that the target lacks. Pure.
 
     Raises:
         RegistryError: A version or an id means another schema there; ``name`` is the target's.
@@ -149,7 +149,7 @@ def _body(one: SchemaVersion) -> dict[str, Any]:
 
 
 def _copy_compatibility(source: Registry, target: Registry, subjects: Iterable[str]) -> None:
-    """Have the same rules for further versions: of the registry, and of single subjects."""
+    """Copy the compatibility rules of the registry and of each subject."""
     for path in (("config",), *(("config", subject) for subject in sorted(subjects))):
         found = source.find(*path)
         if found is not None and found != target.find(*path):

@@ -16,7 +16,7 @@ _NOT_FOUND = 404
 
 
 class Registry:
-    """See the module.
+    """A client of a schema registry's REST API.
 
     Args:
         url: ``http://HOST:PORT`` or ``https://…``; ``USER:PASSWORD@`` before the host logs in.

@@ -20,16 +20,16 @@ _PROTOCOLS = {"PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"}
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """What a connection to the source needs beside an address.
+    """The security settings of a connection to the source.
 
     Attributes:
         tls: Whether connections are encrypted.
         authority: PEM file of whom to trust; empty for the system's.
         certificate: PEM file of the client's own certificate and key; empty for none.
-        key_password: Of that key.
+        key_password: The password of the key.
         checks_name: Whether the broker's name has to be in its certificate.
         mechanism: ``PLAIN``, ``SCRAM-SHA-256``, ``SCRAM-SHA-512``; empty for no login.
-        user: Who logs in.
+        user: The user name to log in with.
         password: Never shown, and never written into a plan.
     """
 
@@ -46,7 +46,7 @@ class Access:
         return f"Access(tls={self.tls}, mechanism={self.mechanism!r}, user={self.user!r})"
 
     def context(self) -> ssl.SSLContext | None:
-        """Make what TLS needs; None without TLS.
+        """Build the TLS context; None without TLS.
 
         Raises:
             AccessError: A file cannot be used.

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from streambus_protocol.kafka.messages.metadata import MetadataResponse, MetadataResponseTopic
 
 _ATTEMPTS, _PAUSE_S = 8, 0.25
+_UNSEEN = {KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED}
 _PASSING = {
     KafkaErrorCode.LEADER_NOT_AVAILABLE,
     KafkaErrorCode.NOT_LEADER_OR_FOLLOWER,
@@ -29,26 +30,26 @@ _PASSING = {
 
 
 class KafkaCluster:
-    """See the module; use it in an ``async with`` block.
+    """A client of a Kafka cluster; use it in an ``async with`` block.
 
     Args:
         brokers: ``host:port,host:port``: any of the cluster.
         access: How they are reached.
 
     Attributes:
-        brokers: Those that are known, by node id.
-        cluster_id: As the cluster calls itself.
-        topic_ids: By name, as far as anybody asked.
+        brokers: The known brokers, by node id.
+        cluster_id: The id that the cluster reports.
+        topic_ids: The ids of the topics requested so far, by name.
         leaders: ``(topic, partition)`` → node id and leader epoch, as far as anybody asked.
     """
 
     def __init__(self, brokers: str, access: Access) -> None:
-        self._bootstrap = [_address(each) for each in brokers.split(",") if each.strip()]
+        self._bootstrap = [read_address(each) for each in brokers.split(",") if each.strip()]
         if not self._bootstrap:
             raise PlanError("name a Kafka broker as HOST:PORT")
         self._access = access
         self._connections: dict[tuple[str, int, str], KafkaConnection] = {}
-        self._connecting = asyncio.Lock()
+        self._connecting: dict[tuple[str, int], asyncio.Lock] = {}
         self.brokers: dict[int, tuple[str, int]] = {}
         self.cluster_id = ""
         self.topic_ids: dict[str, bytes] = {}
@@ -70,10 +71,10 @@ class KafkaCluster:
         """Ask about topics, or about all; note who leads them.
 
         Returns:
-            Those that exist.
+            The topics that exist, and that the caller may see.
 
         Raises:
-            SourceError: Nobody answers, or the caller may not see a topic that it names.
+            SourceError: No broker answers, or a name is invalid.
         """
         asked = None if names is None else tuple(MetadataRequestTopic(name=name) for name in names)
         answer: MetadataResponse = await self.ask(
@@ -83,7 +84,7 @@ class KafkaCluster:
         self.cluster_id = answer.cluster_id or ""
         found = {}
         for topic in answer.topics:
-            if topic.error_code == KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+            if topic.error_code in _UNSEEN:
                 continue
             if topic.error_code and topic.error_code not in _PASSING:
                 where = ",".join(f"{host}:{port}" for host, port in self._bootstrap)
@@ -126,7 +127,7 @@ class KafkaCluster:
         return await self._connection(*self.brokers[node_id], lane)
 
     async def _connection(self, host: str, port: int, lane: str) -> KafkaConnection:
-        async with self._connecting:
+        async with self._connecting.setdefault((host, port), asyncio.Lock()):
             found = self._connections.get((host, port, lane))
             if found is None or not found.is_open:
                 found = await KafkaConnection.connect(host, port, self._access)
@@ -134,7 +135,12 @@ class KafkaCluster:
             return found
 
 
-def _address(text: str) -> tuple[str, int]:
+def read_address(text: str) -> tuple[str, int]:
+    """Take ``HOST:PORT`` apart.
+
+    Raises:
+        PlanError: The text is not an address.
+    """
     host, _, port = text.strip().rpartition(":")
     if not host or not port.isdigit():
         raise PlanError(f"{text!r} is no address of a broker: write HOST:PORT")

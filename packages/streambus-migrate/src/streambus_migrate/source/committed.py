@@ -18,12 +18,12 @@ _CONTROL, _TRANSACTIONAL = int(BatchFlags.CONTROL), int(BatchFlags.TRANSACTIONAL
 
 
 class Committed(NamedTuple):
-    """What a fetch brought of one partition.
+    """The committed batches that a fetch returned for one partition.
 
     Attributes:
         batches: Whole batches of magic 2 whose records count.
-        next_offset: Where to go on: behind everything that was looked at.
-        leader_epoch: Of the last batch that was looked at; -1 for none.
+        next_offset: The offset of the next fetch, after all examined batches.
+        leader_epoch: The leader epoch of the last batch that was looked at; -1 for none.
     """
 
     batches: list[bytes | memoryview]
@@ -37,15 +37,15 @@ def committed(
     offset: int,
     end: int,
 ) -> Committed:
-    """Leave out what was aborted, markers, and batches that compaction has emptied.
+    """Leave out aborted records, markers, and batches that compaction has emptied.
 
     Messages of magic 0 and 1, which old logs still hold, become batches of magic 2.
 
     Args:
         records: As the broker sent them.
         aborted: ``(producer id, first offset)`` of aborted transactions.
-        offset: Where the fetch began; what lies before it in its batch is left out.
-        end: The last stable offset; what lies behind it does not count yet.
+        offset: Where the fetch began; earlier records of its batch are left out.
+        end: The last stable offset; records from there on do not count yet.
 
     Raises:
         BatchError: The bytes are no batches.
@@ -57,13 +57,14 @@ def committed(
     for whole in _whole(records):
         batch: bytes | memoryview = whole
         if batch[_MAGIC_AT] < _MAGIC:
-            batch = _encoded_anew(batch, offset)
+            batch = _reencoded(batch, offset)
             if not batch:
                 continue
         header = kafka.read_record_batch_header(batch)
         if header.next_offset <= offset:
             continue
         if header.base_offset >= end:
+            next_offset = max(next_offset, end)  # compaction may have left a gap before it
             break
         next_offset, epoch = header.next_offset, header.leader_epoch
         while open_aborts and open_aborts[-1][1] < header.next_offset:
@@ -76,14 +77,14 @@ def committed(
             flags & _TRANSACTIONAL and header.producer_id in aborting
         ):
             if header.base_offset < offset:
-                batch = _encoded_anew(batch, offset)
+                batch = _reencoded(batch, offset)
             if batch:
                 found.append(batch)
     return Committed(found, next_offset, epoch)
 
 
 def _whole(records: bytes | bytearray | memoryview) -> Iterator[memoryview]:
-    """Divide what was fetched into batches; a broker may cut the last one short."""
+    """Divide fetched bytes into batches; a broker may cut the last one short."""
     view, at = memoryview(records), 0
     while len(view) - at > _MAGIC_AT:
         stop = at + _LENGTH_FROM + int.from_bytes(view[at + 8 : at + _LENGTH_FROM], "big")
@@ -93,7 +94,7 @@ def _whole(records: bytes | bytearray | memoryview) -> Iterator[memoryview]:
         at = stop
 
 
-def _encoded_anew(batch: bytes | memoryview, offset: int) -> bytes:
+def _reencoded(batch: bytes | memoryview, offset: int) -> bytes:
     """Encode the records from an offset on as a batch of magic 2; nothing where there are none."""
     [columns] = kafka.iterate_records(batch)
     header = columns.header

@@ -29,7 +29,7 @@ _APIS = {api.request: api for api in kafka.APIS.values()}
 
 
 class _Frames(asyncio.BufferedProtocol):
-    """Receives whole frames, and gives each to whoever has waited longest."""
+    """Receives whole frames, and gives each to the oldest pending request."""
 
     def __init__(self) -> None:
         self.waiting: deque[asyncio.Future[bytearray]] = deque()
@@ -44,7 +44,7 @@ class _Frames(asyncio.BufferedProtocol):
         return memoryview(self._buffer)[self._filled :]
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Take note of received bytes."""
+        """Process received bytes."""
         self._filled += nbytes
         if self._filled < len(self._buffer):
             return
@@ -63,7 +63,7 @@ class _Frames(asyncio.BufferedProtocol):
                 future.set_result(whole)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell everybody who waits."""
+        """Fail all waiting requests."""
         self._end(str(exc) if exc else "the broker has closed the connection")
 
     def _end(self, reason: str) -> None:
@@ -93,7 +93,7 @@ class KafkaConnection:
         """Connect, agree on versions, and log in where the cluster asks for it.
 
         Raises:
-            SourceLostError: Nobody answers there, or not as Kafka does.
+            SourceLostError: No Kafka broker answers there.
             SourceLoginError: The broker refuses the login.
         """
         address = f"{host}:{port}"
@@ -121,7 +121,7 @@ class KafkaConnection:
         return self._frames.lost is None and not self._transport.is_closing()
 
     def close(self) -> None:
-        """Close it; whoever waits for an answer is told."""
+        """Close the connection; pending requests fail."""
         self._transport.abort()
 
     def version_of(self, request_type: type[Any]) -> int:
@@ -152,7 +152,7 @@ class KafkaConnection:
             async with asyncio.timeout(answer_s):
                 frame = await future
         except (ConnectionError, TimeoutError) as error:
-            self.close()  # a late answer would be taken for that of the next request
+            self.close()  # a late answer would be matched to the next request
             reason = str(error) or f"no answer within {answer_s:g} s"
             raise SourceLostError(self.address, reason) from error
         except asyncio.CancelledError:

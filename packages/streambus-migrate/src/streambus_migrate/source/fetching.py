@@ -13,7 +13,8 @@ from streambus_protocol.kafka.messages.fetch import FetchPartition, FetchRequest
 if TYPE_CHECKING:
     from streambus_migrate.source.cluster import KafkaCluster
 
-_BYTES = 8 * 1024 * 1024
+_BYTES, _OFFSET_BYTES = 8 * 1024 * 1024, 64 * 1024
+"""A fetch asks for so much at most: in all, and for each wanted offset."""
 _COMMITTED, _WAIT_MS = 1, 500
 _ATTEMPTS, _PAUSE_S = 10, 0.3
 MOVED = {
@@ -28,42 +29,51 @@ MOVED = {
 
 
 async def fetch_committed(
-    source: KafkaCluster, where: tuple[str, int], topic_id: bytes, offset: int, stop: int
+    source: KafkaCluster, where: tuple[str, int], offset: int, stop: int, lane: str = "read"
 ) -> Committed:
     """Read once from an offset on, up to another one at most.
+
+    Reads in the same lane share a connection to each broker.
 
     Raises:
         SourceError: The leader cannot be asked, or has nothing there.
         BatchError: It sent damaged batches.
     """
     topic, number = where
-    asked = FetchPartition(number, -1, offset, partition_max_bytes=_BYTES)
+    bytes_max = min(_BYTES, (stop - offset) * _OFFSET_BYTES)
+    asked = FetchPartition(number, -1, offset, partition_max_bytes=bytes_max)
     request = FetchRequest(
         max_wait_ms=_WAIT_MS,
         min_bytes=1,
-        max_bytes=_BYTES,
+        max_bytes=bytes_max,
         isolation_level=_COMMITTED,
-        topics=(FetchTopic(topic, topic_id, (asked,)),),
+        topics=(FetchTopic(topic, source.topic_ids[topic], (asked,)),),
     )
     last: Exception | None = None
     for _ in range(_ATTEMPTS):
         try:
-            connection = await source.connect(source.leaders[where][0], f"read {topic} {number}")
+            connection = await source.connect(source.leaders[where][0], lane)
             answer = await connection.ask(request)
         except SourceLostError as error:
             last = error
         else:
-            [[data]] = [each.partitions for each in answer.responses]
-            if not data.error_code:
+            code = answer.error_code or answer.responses[0].partitions[0].error_code
+            if code:
+                last = SourceRefusalError(connection.address, f"{topic}[{number}]", code)
+                if code not in MOVED:
+                    break
+            else:
+                data = answer.responses[0].partitions[0]
                 aborted = [
                     (each.producer_id, each.first_offset)
                     for each in data.aborted_transactions or ()
                 ]
                 end = min(stop, data.last_stable_offset)
-                return committed(data.records or b"", aborted, offset, end)
-            last = SourceRefusalError(connection.address, f"{topic}[{number}]", data.error_code)
-            if data.error_code not in MOVED:
-                break
+                found = committed(data.records or b"", aborted, offset, end)
+                if found.next_offset > offset:
+                    return found
+                problem = f"it gives no records of {topic}[{number}] at offset {offset}"
+                last = SourceLostError(connection.address, problem)
         await asyncio.sleep(_PAUSE_S)
         await source.topics([topic])
     assert last is not None

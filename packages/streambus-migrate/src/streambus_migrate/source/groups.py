@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any, NamedTuple
+import functools
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 from streambus_migrate.errors import SourceLostError, SourceRefusalError
 from streambus_protocol.kafka import KafkaErrorCode
@@ -20,11 +21,12 @@ from streambus_protocol.kafka.messages.offset_fetch import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Awaitable, Callable, Mapping
 
     from streambus_migrate.source.cluster import KafkaCluster
 
-_ATTEMPTS, _PAUSE_S = 10, 0.3
+_ATTEMPTS, _PAUSE_S = 100, 0.1
+_LOST_ATTEMPTS, _LOST_PAUSE_S = 30, 1.0
 _COMMITS = {"consumer", ""}
 """The protocol of groups that commit offsets of topics; Kafka Connect's workers have another."""
 _PASSING = {
@@ -44,13 +46,29 @@ _BY_KEYS, _BY_GROUP = 4, 8
 """From these versions of FindCoordinator and OffsetFetch on, a request may ask for several."""
 
 
-class CommittedOffset(NamedTuple):
-    """How far a group is in a partition, and what it noted with that."""
-
-    offset: int
-    metadata: str
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
 
 
+def _retried(
+    ask: Callable[Concatenate[KafkaCluster, _P], Awaitable[_T]],
+) -> Callable[Concatenate[KafkaCluster, _P], Awaitable[_T]]:
+    """Repeat a request with fresh metadata: Kafka lists a dead broker until its session ends."""
+
+    @functools.wraps(ask)
+    async def retry(source: KafkaCluster, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+        for _ in range(_LOST_ATTEMPTS):
+            try:
+                return await ask(source, *args, **kwargs)
+            except SourceLostError:
+                await asyncio.sleep(_LOST_PAUSE_S)
+                await source.topics(())
+        return await ask(source, *args, **kwargs)
+
+    return retry
+
+
+@_retried
 async def list_groups(source: KafkaCluster) -> dict[str, str]:
     """Give the consumer groups with their states.
 
@@ -69,9 +87,8 @@ async def list_groups(source: KafkaCluster) -> dict[str, str]:
     return found
 
 
-async def committed_offsets(
-    source: KafkaCluster, group: str
-) -> dict[tuple[str, int], CommittedOffset]:
+@_retried
+async def committed_offsets(source: KafkaCluster, group: str) -> dict[tuple[str, int], int]:
     """Give all that a group has committed.
 
     Raises:
@@ -87,13 +104,13 @@ async def committed_offsets(
                 request = OffsetFetchRequest(groups=(asked,), require_stable=True)
             answer = await connection.ask(request)
             whole = answer.groups[0] if answer.groups else answer
-            code = whole.error_code
+            # A partition whose offset is part of an open transaction has its own error.
+            codes = (one.error_code for topic in whole.topics for one in topic.partitions)
+            code = whole.error_code or next((each for each in codes if each in _PASSING), 0)
             if not code:
                 names = {topic_id: name for name, topic_id in source.topic_ids.items()}
                 return {
-                    (_name_of(topic, names), one.partition_index): CommittedOffset(
-                        one.committed_offset, one.metadata or ""
-                    )
+                    (_name_of(topic, names), one.partition_index): one.committed_offset
                     for topic in whole.topics
                     for one in topic.partitions
                     if one.committed_offset >= 0
@@ -109,6 +126,7 @@ def _name_of(topic: Any, names: Mapping[bytes, str]) -> str:
     return topic.name or names.get(getattr(topic, "topic_id", NO_ID), "")
 
 
+@_retried
 async def commit_offsets(
     source: KafkaCluster, group: str, offsets: Mapping[tuple[str, int], int]
 ) -> bool:

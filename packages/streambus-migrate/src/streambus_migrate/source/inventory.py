@@ -1,4 +1,4 @@
-"""What a Kafka cluster holds: offsets, sizes, settings."""
+"""The inventory of a Kafka cluster: offsets, sizes, settings."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_migrate.errors import SourceLostError, SourceRefusalError
-from streambus_protocol.kafka import KafkaErrorCode
+from streambus_migrate.source.fetching import MOVED
 from streambus_protocol.kafka.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
@@ -24,20 +24,26 @@ if TYPE_CHECKING:
     from streambus_migrate.source.cluster import KafkaCluster
 
 EARLIEST, LATEST = -2, -1
-_COMMITTED = 1
+_UNCOMMITTED, _COMMITTED = 0, 1
 _TOPIC, _SET_FOR_TOPIC = 2, 1
 _ATTEMPTS, _PAUSE_S = 10, 0.3
-_MOVING = {
-    KafkaErrorCode.NOT_LEADER_OR_FOLLOWER,
-    KafkaErrorCode.LEADER_NOT_AVAILABLE,
-    KafkaErrorCode.UNKNOWN_LEADER_EPOCH,
-    KafkaErrorCode.FENCED_LEADER_EPOCH,
-    KafkaErrorCode.OFFSET_NOT_AVAILABLE,
+_DEFAULTS = {
+    "retention.ms": "604800000",
+    "retention.bytes": "-1",
+    "cleanup.policy": "delete",
+    "delete.retention.ms": "86400000",
+    "min.compaction.lag.ms": "0",
+    "max.message.bytes": "1048588",
+    "message.timestamp.type": "CreateTime",
 }
+"""Kafka's defaults for the settings that decide which records a topic takes and keeps."""
 
 
 async def offsets_at(
-    source: KafkaCluster, partitions: Iterable[tuple[str, int]], time_ms: int
+    source: KafkaCluster,
+    partitions: Iterable[tuple[str, int]],
+    time_ms: int,
+    isolation: int = _COMMITTED,
 ) -> dict[tuple[str, int], int]:
     """Find the offset of each partition for a time; by LATEST, where committed records end.
 
@@ -53,7 +59,7 @@ async def offsets_at(
         for node_id, mine in by_leader.items():
             if node_id >= 0:
                 try:
-                    found |= await _ask_leader(source, node_id, mine, time_ms)
+                    found |= await _ask_leader(source, node_id, mine, time_ms, isolation)
                 except SourceLostError:
                     if attempt == _ATTEMPTS - 1:
                         raise
@@ -66,21 +72,36 @@ async def offsets_at(
     raise SourceLostError(f"{topic}[{partition}]", "it has no leader")
 
 
+async def high_watermarks(
+    source: KafkaCluster, partitions: Iterable[tuple[str, int]]
+) -> dict[tuple[str, int], int]:
+    """Find where each partition ends, open transactions included.
+
+    Raises:
+        SourceError: A leader cannot be asked.
+    """
+    return await offsets_at(source, partitions, LATEST, _UNCOMMITTED)
+
+
 async def _ask_leader(
-    source: KafkaCluster, node_id: int, partitions: list[tuple[str, int]], time_ms: int
+    source: KafkaCluster,
+    node_id: int,
+    partitions: list[tuple[str, int]],
+    time_ms: int,
+    isolation: int,
 ) -> dict[tuple[str, int], int]:
     topics: dict[str, list[ListOffsetsPartition]] = {}
     for topic, partition in partitions:
         topics.setdefault(topic, []).append(ListOffsetsPartition(partition, -1, time_ms))
     request = ListOffsetsRequest(
-        -1, _COMMITTED, tuple(ListOffsetsTopic(name, tuple(each)) for name, each in topics.items())
+        -1, isolation, tuple(ListOffsetsTopic(name, tuple(each)) for name, each in topics.items())
     )
     connection = await source.connect(node_id, "ask")
     answer = await connection.ask(request)
     found = {}
     for topic in answer.topics:
         for one in topic.partitions:
-            if one.error_code and one.error_code not in _MOVING:
+            if one.error_code and one.error_code not in MOVED:
                 what = f"offsets of {topic.name}[{one.partition_index}]"
                 raise SourceRefusalError(connection.address, what, one.error_code)
             if not one.error_code:
@@ -89,10 +110,13 @@ async def _ask_leader(
 
 
 async def settings_of(source: KafkaCluster, topics: Iterable[str]) -> dict[str, dict[str, str]]:
-    """Give what somebody has set for each topic on purpose, under Kafka's names.
+    """Return each topic's explicitly set settings, under Kafka's names.
+
+    A value that a topic inherits from its brokers counts, too, if it decides about records.
+    Otherwise a cluster that keeps records for ever would lose them a week after its cutover.
 
     Raises:
-        SourceError: Nobody answers, or the caller may not see the settings.
+        SourceError: No broker answers, or the caller may not see the settings.
     """
     resources = tuple(DescribeConfigsResource(_TOPIC, name, None) for name in topics)
     if not resources:
@@ -107,6 +131,7 @@ async def settings_of(source: KafkaCluster, topics: Iterable[str]) -> dict[str, 
             each.name: each.value or ""
             for each in one.configs
             if each.config_source == _SET_FOR_TOPIC
+            or each.value != _DEFAULTS.get(each.name, each.value)
         }
     return found
 

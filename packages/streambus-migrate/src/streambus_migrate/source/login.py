@@ -19,12 +19,12 @@ _ITERATIONS_MAX = 1_000_000
 def scram_conversation(
     mechanism: str, user: str, password: str, nonce: str = ""
 ) -> Generator[bytes, bytes, None]:
-    """Yield what the client says, and be sent what the server answers.
+    """Yield the client's messages; the caller sends in the server's answers.
 
     Args:
         mechanism: A key of `HASHES`.
         user: Its name.
-        password: As text.
+        password: The password, as text.
         nonce: For tests; drawn where it is empty.
 
     Raises:

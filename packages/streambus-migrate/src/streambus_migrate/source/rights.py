@@ -1,4 +1,4 @@
-"""Access rules and users of a Kafka cluster."""
+"""Access rules, users and quotas of a Kafka cluster."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from streambus_migrate.errors import SourceRefusalError
 from streambus_migrate.rights.acls import Rule
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages.describe_acls import DescribeAclsRequest
+from streambus_protocol.kafka.messages.describe_client_quotas import DescribeClientQuotasRequest
 from streambus_protocol.kafka.messages.describe_user_scram_credentials import (
     DescribeUserScramCredentialsRequest,
 )
@@ -16,6 +17,13 @@ if TYPE_CHECKING:
     from streambus_migrate.source.cluster import KafkaCluster
 
 _ANY = 1
+_QUOTAS = {
+    "producer_byte_rate": ("bytes_in_per_s", 1),
+    "consumer_byte_rate": ("bytes_out_per_s", 1),
+    "request_percentage": ("handler_percent", 1),
+    "controller_mutation_rate": ("changes_per_min", 60),
+}
+"""Kafka's limits of a user, as those of StreamBus."""
 _MECHANISMS = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 
 
@@ -53,3 +61,30 @@ async def read_users(source: KafkaCluster) -> dict[str, str]:
         one.user: ", ".join(_MECHANISMS.get(each.mechanism, "?") for each in one.credential_infos)
         for one in answer.results
     }
+
+
+async def read_quotas(source: KafkaCluster) -> list[str]:
+    """List the users' quotas, one line each, with the equivalent StreamBus command.
+
+    Raises:
+        SourceError: The cluster does not answer, or the caller may not see them.
+    """
+    answer = await source.ask(DescribeClientQuotasRequest())
+    if answer.error_code:
+        raise SourceRefusalError("of the source", "quotas", answer.error_code)
+    lines = []
+    for entry in answer.entries or ():
+        limits = {value.key: value.value for value in entry.values}
+        entity = {each.entity_type: each.entity_name for each in entry.entity}
+        who = " ".join(f"{kind} {name or '(default)'}" for kind, name in sorted(entity.items()))
+        if entity.keys() != {"user"} or limits.keys() - _QUOTAS.keys():
+            lines.append(f"quota of {who}: decide yourself, only users have quotas here")
+            continue
+        given = " ".join(
+            f"{name}={limits[key] * factor:.0f}"
+            for key, (name, factor) in _QUOTAS.items()
+            if key in limits
+        )
+        user = entity["user"] or "'*'"
+        lines.append(f"quota of {who}: streambus quota {user} {given}")
+    return lines

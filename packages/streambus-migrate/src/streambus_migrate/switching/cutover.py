@@ -1,7 +1,7 @@
-"""Let producers write to a copy: the last step for a topic, and the first that counts.
+"""Let a group read from the copies, or producers write to them. The gate for both is `verify`.
 
-Everything is looked at before: nobody writes to the source any more, the copy has all of it, each
-record is the same, groups are where they were. Where one of these does not hold, nothing changes.
+A topic becomes writable last. Before that, its source must be quiet, the copy must have every
+record unchanged, and its groups must have moved. Otherwise the topic stays a copy.
 """
 
 from __future__ import annotations
@@ -13,11 +13,13 @@ from streambus_migrate.checking.verifier import verify_topic
 from streambus_migrate.copying.copier import Copier
 from streambus_migrate.errors import StoppedError
 from streambus_migrate.source.groups import committed_offsets, list_groups
-from streambus_migrate.source.inventory import LATEST, offsets_at
+from streambus_migrate.source.inventory import LATEST, high_watermarks, offsets_at
+from streambus_migrate.switching.checkpoints import Checkpoint
 from streambus_migrate.switching.groups import ACTIVE, MOVED, move_group
+from streambus_migrate.target import State, state_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection, Sequence
 
     from streambus_migrate.clusters import Clusters
     from streambus_migrate.plan import Plan, PlannedTopic
@@ -25,66 +27,114 @@ if TYPE_CHECKING:
 _READING = {"Stable", "PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling"}
 
 
-async def cut_over(
-    clusters: Clusters, plan: Plan, topic: PlannedTopic, quiet_s: float, tell: Callable[[str], None]
-) -> int:
-    """Make a copy the topic that producers write to.
+class Cutover:
+    """One cutover: call `watch`, then `switch_topic` or `switch_group` for each.
+
+    Every method raises SourceError or ClientError if a cluster does not answer, and may be
+    repeated afterwards.
 
     Args:
-        clusters: Both.
-        plan: Of the migration.
-        topic: Which one.
-        quiet_s: For so long nobody may write to the source, and nobody read from it.
-        tell: Told of each step.
-
-    Returns:
-        How many records were compared.
-
-    Raises:
-        StoppedError: Something stands in the way; the topic stays a copy.
-        SourceError, ClientError: One of the clusters does not answer; the same holds.
+        clusters: Source and target.
+        plan: The plan of the migration.
+        tell: Takes a sentence for each step.
     """
-    places = [(topic.name, number) for number in range(topic.partitions)]
-    ends = await offsets_at(clusters.source, places, LATEST)
-    await asyncio.sleep(quiet_s)
-    if await offsets_at(clusters.source, places, LATEST) != ends:
-        raise StoppedError(topic.name, "producers still write to the source: stop them first")
-    copier = Copier(clusters.source, clusters.importer, plan, [topic], warn=tell)
-    await copier.run(until_caught_up=True)
-    for name, reason in copier.stopped.items():
-        raise StoppedError(name, reason)
-    tell(f"{topic.name}: the copy has everything")
-    proofs = await verify_topic(clusters.source, clusters.importer, topic)
-    for proof in proofs:
-        if not proof.is_whole:
-            problem = proof.error or f"{proof.difference_count} records differ"
-            raise StoppedError(topic.name, f"partition {proof.partition}: {problem}")
-    records = sum(proof.records for proof in proofs)
-    tell(f"{topic.name}: {records:,} records are the same")
-    await _groups(clusters, plan, topic, tell)
-    if await offsets_at(clusters.source, places, LATEST) != ends:
-        raise StoppedError(topic.name, "producers write to the source again: stop them first")
-    await clusters.admin.alter_topic(topic.name, config={"importing": None})
-    return records
 
+    def __init__(self, clusters: Clusters, plan: Plan, tell: Callable[[str], None]) -> None:
+        self._clusters = clusters
+        self._plan = plan
+        self._tell = tell
+        self._ends: dict[tuple[str, int], int] = {}
+        self._committed: dict[str, dict[tuple[str, int], int]] = {}
 
-async def _groups(
-    clusters: Clusters, plan: Plan, topic: PlannedTopic, tell: Callable[[str], None]
-) -> None:
-    """Move the groups that read a topic.
+    async def watch(self, topics: Sequence[PlannedTopic], quiet_s: float) -> None:
+        """Note where topics end and groups are in the source, and wait: neither may change."""
+        source = self._clusters.source
+        places = [where for topic in topics for where in topic.places if where in source.leaders]
+        self._ends = await high_watermarks(source, places)
+        for group in await list_groups(source):
+            if group not in self._plan.groups_staying:
+                self._committed[group] = await committed_offsets(source, group)
+        await asyncio.sleep(quiet_s)
 
-    Raises:
-        StoppedError: One still reads it in the source.
-    """
-    states = await list_groups(clusters.source)
-    for group in plan.groups:
-        committed = await committed_offsets(clusters.source, group)
-        if topic.name not in {name for name, _ in committed}:
-            continue
-        if states.get(group) in _READING:
+    async def switch_topic(self, topic: PlannedTopic) -> None:
+        """Make a copy the topic that producers write to.
+
+        Raises:
+            StoppedError: A condition does not hold; the topic stays a copy.
+        """
+        clusters = self._clusters
+        if await state_of(clusters.admin, self._plan, topic) is State.SWITCHED:
+            self._tell(f"{topic.name}: was cut over before")
+            return
+        await self._check_quiet(topic)
+        await self._copy_and_verify(topic)
+        for group, offsets in self._committed.items():
+            if not offsets.keys().isdisjoint(topic.places):
+                await self._move(topic.name, group, {topic.name})
+        for where in topic.places:
+            log, end = await clusters.importer.position(where), self._ends[where]
+            if log.next_offset != end:
+                raise StoppedError(topic.name, f"{where} ends at {log.next_offset}, not at {end}")
+            await clusters.checkpoints.save(log.topic_id, where[1], Checkpoint(end, end, end))
+        await self._check_quiet(topic)
+        await clusters.admin.alter_topic(topic.name, config={"importing": None})
+        self._tell(f"{topic.name}: cut over; start its producers and consumers on the target")
+
+    async def switch_group(self, group: str) -> None:
+        """Move a group to the copies, while producers continue writing to Kafka.
+
+        Raises:
+            StoppedError: A condition does not hold; the group has to stay with Kafka.
+        """
+        names = {name for name, _ in self._committed.get(group, ())}
+        topics = [topic for topic in self._plan.moving if topic.name in names]
+        if not topics:
+            raise StoppedError(group, "it has no offsets that move by this plan")
+        for topic in topics:
+            if await state_of(self._clusters.admin, self._plan, topic) is not State.SWITCHED:
+                await self._copy_and_verify(topic)
+        await self._move(group, group, {topic.name for topic in topics})
+        self._tell(f"{group}: start its members on the target")
+
+    async def _check_quiet(self, topic: PlannedTopic) -> None:
+        source = self._clusters.source
+        if change := topic.change((await source.topics([topic.name])).get(topic.name)):
+            raise StoppedError(topic.name, change)
+        stable = await offsets_at(source, topic.places, LATEST)
+        ends = await high_watermarks(source, topic.places)
+        if not ends.items() <= self._ends.items():
+            raise StoppedError(topic.name, "producers still write to the source: stop them first")
+        for where, end in ends.items():
+            if stable[where] < end:  # committed records may lie beyond it, and cannot be read yet
+                raise StoppedError(
+                    topic.name,
+                    f"partition {where[1]} has an open transaction at offset {stable[where]} in"
+                    " the source: repeat this when it has ended",
+                )
+
+    async def _copy_and_verify(self, topic: PlannedTopic) -> None:
+        copier = Copier(self._clusters, self._plan, [topic], warn=self._tell)
+        await copier.run(until_caught_up=True)
+        for name, reason in copier.stopped.items():
+            raise StoppedError(name, reason)
+        proofs = await verify_topic(self._clusters, self._plan, topic)
+        for proof in proofs:
+            if not proof.holds:
+                raise StoppedError(topic.name, f"partition {proof.partition}: {proof.result}")
+        self._tell(f"{topic.name}: {sum(each.records for each in proofs):,} records are the same")
+
+    async def _move(self, subject: str, group: str, topics: Collection[str]) -> None:
+        source = self._clusters.source
+        if group not in self._plan.groups:
+            advice = "add it to `groups` or to `groups_staying`"
+            raise StoppedError(subject, f"group {group} is not in the plan: {advice}")
+        # Consumers that assign partitions themselves are no members. Only commits show them.
+        changed = (await committed_offsets(source, group)).items() - self._committed[group].items()
+        commits = any(name in topics for (name, _), _ in changed)
+        if commits or (await list_groups(source)).get(group) in _READING:
             problem = f"group {group} still reads from the source: stop its members first"
-            raise StoppedError(topic.name, problem)
-        row = await move_group(clusters, group, {topic.name})
-        if row["outcome"] not in {MOVED, ACTIVE}:
-            raise StoppedError(topic.name, f"group {group} {row['outcome']}")
-        tell(f"{topic.name}: group {group} {row['outcome']}")
+            raise StoppedError(subject, problem)
+        outcome = (await move_group(self._clusters, group, topics))["outcome"]
+        if outcome not in {MOVED, ACTIVE}:
+            raise StoppedError(subject, f"group {group} {outcome}")
+        self._tell(f"{subject}: group {group} {outcome}")

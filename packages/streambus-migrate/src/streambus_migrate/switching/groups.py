@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_client import TopicPartition
 from streambus_client.errors import GroupNotEmptyError, GroupNotFoundError
 from streambus_migrate.source.groups import committed_offsets
+from streambus_migrate.source.inventory import high_watermarks
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -25,12 +26,12 @@ def offsets_to_set(
     """Decide which offsets of a group to set. Pure.
 
     Args:
-        theirs: What it has committed in the source, in topics that move.
-        ours: What it has committed here: that is never set back.
+        theirs: The group's offsets in the source, for the topics that move.
+        ours: The group's offsets in the target, which are never rewound.
         ends: Where the copies end.
 
     Returns:
-        What to set, and the partitions whose copy does not reach the offset yet.
+        The offsets to set, and the partitions whose copy does not reach the offset yet.
     """
     wanted, waiting = {}, []
     for where, offset in theirs.items():
@@ -47,13 +48,13 @@ async def move_group(clusters: Clusters, group: str, topics: Collection[str]) ->
     A group that has members on the target is left alone, and none is ever set back.
 
     Returns:
-        A row for people: what was done, and how many partitions it concerned.
+        A row for people: the action taken, and how many partitions it concerned.
 
     Raises:
         SourceError, ClientError: One of the clusters does not answer.
     """
     committed = await committed_offsets(clusters.source, group)
-    theirs = {where: one.offset for where, one in committed.items() if where[0] in topics}
+    theirs = {where: offset for where, offset in committed.items() if where[0] in topics}
     ours: dict[tuple[str, int], int] = {}
     has_members = False
     try:
@@ -80,4 +81,10 @@ async def move_group(clusters: Clusters, group: str, topics: Collection[str]) ->
         except GroupNotEmptyError:  # somebody has joined just now
             return {"group": group, "outcome": BEHIND, "partitions": 0}
     outcome = f"{WAITS} of {waiting[0]}" if waiting else MOVED
+    for where, end in (await high_watermarks(clusters.source, waiting)).items():
+        if theirs[where] > end:  # a negative lag: no copy will ever reach this offset
+            outcome = (
+                f"has offset {theirs[where]} in {TopicPartition(*where)}, which ends at {end}:"
+                " reset the group in Kafka"
+            )
     return {"group": group, "outcome": outcome, "partitions": len(wanted)}

@@ -1,247 +1,149 @@
-"""Go back to Kafka: bring back what producers have written to a copy since it was cut over.
+"""Go back to Kafka: close a topic on the target, bring back its new records, move its groups.
 
-Kafka's log is the checkpoint, as the copy's was before: whoever is killed counts how many records
-arrived, and goes on behind them. Nobody else may write to the topic meanwhile, on either side.
+Only a topic whose provenance names this Kafka topic goes back, and only from its cutover on. So
+copied records never return to their source.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import asyncio
 from typing import TYPE_CHECKING, Any
 
 from streambus_client import TopicPartition
+from streambus_client.errors import BrokerError
 from streambus_migrate.checking.groups import target_offsets
-from streambus_migrate.errors import SourceLostError, SourceRefusalError, StoppedError
-from streambus_migrate.source.fetching import MOVED
+from streambus_migrate.errors import StoppedError
 from streambus_migrate.source.groups import commit_offsets, committed_offsets
-from streambus_migrate.source.inventory import LATEST, offsets_at
-from streambus_protocol import (
-    BatchFlags,
-    check_batch,
-    decode_columns,
-    detach_batch,
-    iterate_batches,
-    kafka,
-    read_batch_header,
-    set_producer,
-    stamp_batch,
-)
-from streambus_protocol.kafka import KafkaErrorCode
-from streambus_protocol.kafka.messages.produce import (
-    PartitionProduceData,
-    ProduceRequest,
-    TopicProduceData,
-)
+from streambus_migrate.source.inventory import high_watermarks
+from streambus_migrate.switching.way_back import WayBack
+from streambus_migrate.target import State, rolled_back, state_of
+from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable, Mapping
-
-    from streambus_client import AsyncImporter
     from streambus_migrate.clusters import Clusters
     from streambus_migrate.plan import Plan, PlannedTopic
-    from streambus_protocol import BatchHeader
 
-_ATTEMPTS = 10
-_TIMEOUT_MS = 30_000
-_ALL = -1
-_PASSING = MOVED | {
-    KafkaErrorCode.NOT_ENOUGH_REPLICAS,
-    KafkaErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND,
-    KafkaErrorCode.REQUEST_TIMED_OUT,
-}
+MOVED_BACK, ACTIVE_THERE = "moved back", "has members in the source: stop them, and repeat this"
+_FENCE_ATTEMPTS, _FENCE_PAUSE_S = 300, 0.1
 
 
-@dataclass(slots=True)
-class WayBack:
-    """What is to be brought back of one partition.
-
-    Attributes:
-        where: The partition.
-        cut: Where the copy ended when it was cut over.
-        copy_end: Where it ends now.
-        source_end: Where the source ends: behind what was brought back already.
-    """
-
-    where: TopicPartition
-    cut: int
-    copy_end: int
-    source_end: int
-
-
-async def find_cut(importer: AsyncImporter, where: TopicPartition) -> tuple[int, int]:
-    """Find where imported records end in a log, and where the log ends.
-
-    Cost: O(log n) requests for a batch each.
+async def open_ways(clusters: Clusters, topic: PlannedTopic) -> list[WayBack]:
+    """Find for each partition of a topic how much of it is in Kafka. Nothing is written.
 
     Raises:
-        ClientError: The target does not answer.
-    """
-    reached = await importer.position(where)
-    low, high = reached.log_start_offset, reached.next_offset
-    while low < high:
-        middle = (low + high) // 2
-        found = await importer.read(where, middle, bytes_max=1)
-        header = read_batch_header(found.batches) if found.batches else None
-        if header is not None and header.source_epoch >= 0:
-            low = header.next_offset
-        else:  # it is one of the target's own, or the log has nothing behind it
-            high = middle
-    return low, reached.next_offset
-
-
-async def plan_back(clusters: Clusters, topic: PlannedTopic) -> list[WayBack]:
-    """Tell what a rollback would bring back.
-
-    Raises:
-        StoppedError: The source was written to since, and holds records of its own.
+        StoppedError: Kafka's topic is not as the cutover left it, or has too few partitions.
         SourceError, ClientError: One of the clusters does not answer.
     """
-    places = [TopicPartition(topic.name, number) for number in range(topic.partitions)]
-    ends = await offsets_at(clusters.source, [(*each,) for each in places], LATEST)
-    found = []
-    for where in places:
-        cut, copy_end = await find_cut(clusters.importer, where)
-        if ends[where] < cut:
-            reason = f"partition {where.partition} ends at {ends[where]}, and was copied to {cut}"
-            raise StoppedError(topic.name, f"the source has lost records: {reason}")
-        found.append(WayBack(where, cut, copy_end, ends[where]))
-    return found
+    count = len((await clusters.admin.describe_topic(topic.name)).partitions)
+    there = (await clusters.source.topics([topic.name])).get(topic.name)
+    if there is None or there.topic_id.hex() != topic.id:
+        raise StoppedError(topic.name, "it was deleted in the source")
+    if len(there.partitions) < count:
+        raise StoppedError(topic.name, f"it has {count} partitions by now: add them in Kafka, too")
+    places = [TopicPartition(topic.name, number) for number in range(count)]
+    ends = await high_watermarks(clusters.source, places)
+    return [await WayBack.open(clusters, where, ends[where]) for where in places]
 
 
-async def bring_back(
-    clusters: Clusters, topic: PlannedTopic, way: WayBack, offsets: Iterable[int] = ()
-) -> tuple[int, dict[int, int]]:
-    """Append to the source what the copy has since the cutover.
+class Rollback:
+    """One rollback: call `read_groups`, then `take_back` for each topic, then `move_groups`.
+
+    Every method raises SourceError or ClientError if a cluster does not answer. A new rollback
+    continues where a failed or killed one ended.
 
     Args:
-        clusters: Both.
-        topic: Whose partition it is.
-        way: What to bring back.
-        offsets: Of the copy, of which it is asked what they are in the source. Markers of
-            transactions and of compactions take offsets here and are not brought back.
-
-    Returns:
-        How many records were appended now, and the offsets of the source.
-
-    Raises:
-        StoppedError: The source holds records that are not from here.
-        SourceError, ClientError: One of the clusters does not answer; another attempt goes on.
+        clusters: Source and target.
+        plan: The plan of the migration.
+        dry_run: Only count the records; change nothing.
+        accept_loss: Continue where the target has deleted records that Kafka lacks.
     """
-    there = way.source_end - way.cut
-    asked = sorted(offsets, reverse=True)
-    found: dict[int, int] = {}
-    brought = passed = 0
-    async for header, batch in _own_batches(clusters.importer, way):
-        while asked and asked[-1] < header.next_offset:
-            offset = asked.pop()
-            found[offset] = min(offset, way.cut + passed + max(0, offset - header.base_offset))
-        passed += header.record_count
-        if passed > there:
-            if passed - header.record_count < there:
-                break
-            await _produce(clusters, topic, way, batch, header.record_count)
-            brought += header.record_count
-            there = passed
-    if passed != there:
-        raise StoppedError(
-            topic.name,
-            f"the source has {there} records in partition {way.where.partition} since the cutover,"
-            " which did not come from here: two histories cannot be joined",
-        )
-    found |= {offset: min(offset, way.cut + passed) for offset in asked}
-    return brought, found
 
+    def __init__(self, clusters: Clusters, plan: Plan, *, dry_run: bool, accept_loss: bool) -> None:
+        self._clusters = clusters
+        self._plan = plan
+        self._dry_run = dry_run
+        self._accept_loss = accept_loss
+        self._committed: dict[tuple[str, int], dict[str, int]] = {}
+        self._wanted: dict[str, dict[tuple[str, int], int]] = {}
 
-async def _own_batches(
-    importer: AsyncImporter, way: WayBack
-) -> AsyncIterator[tuple[BatchHeader, memoryview]]:
-    position = way.cut
-    while position < way.copy_end:
-        found = await importer.read(way.where, position)
-        for header, batch in iterate_batches(found.batches):
-            if header.base_offset >= position and not header.flags & BatchFlags.CONTROL:
-                check_batch(batch)
-                yield header, batch
-        if found.next_offset <= position:
-            return
-        position = found.next_offset
+    async def read_groups(self) -> None:
+        """Record the offsets of the target's groups, including groups created after the cutover."""
+        admin = self._clusters.admin
+        for group in await admin.list_groups():
+            if group.name not in self._plan.groups_staying:
+                for where, offset in (await target_offsets(admin, group.name)).items():
+                    self._committed.setdefault(where, {})[group.name] = offset
 
+    async def take_back(self, topic: PlannedTopic) -> list[dict[str, Any]]:
+        """Bring back the new records of a topic; give a row for each partition that may have any.
 
-def encode_for_kafka(batch: memoryview) -> bytes:
-    """Turn a batch of StreamBus's log into one that a producer would send to Kafka."""
-    plain = stamp_batch(set_producer(detach_batch(bytes(batch)), -1, -1, -1), 0, -1)
-    header = read_batch_header(plain)
-    if header.last_offset_delta == header.record_count - 1:
-        return kafka.unwrap_record_batch(plain)
-    columns = decode_columns(plain)  # compaction has removed records: Kafka takes no gaps
-    return kafka.encode_record_batch(
-        columns.values,
-        columns.keys,
-        base_timestamp_ms=header.base_timestamp_ms,
-        timestamp_deltas=columns.timestamp_deltas,
-        flat_headers=columns.flat_headers,
-        codec=header.codec,
-    )
+        Raises:
+            StoppedError: Records cannot go back. The topic stays writable if that was foreseen.
+        """
+        state = await state_of(self._clusters.admin, self._plan, topic)
+        if state is State.FOREIGN:
+            raise StoppedError(topic.name, state.obstacle)
+        if state is State.COPYING and not self._dry_run:  # only consumers may have moved
+            for where in topic.places:
+                for group, offset in self._committed.get(where, {}).items():
+                    self._wanted.setdefault(group, {})[where] = offset
+        if state in {State.COPYING, State.MISSING}:
+            return []
+        ways = await open_ways(self._clusters, topic)
+        if not self._accept_loss:
+            for way in ways:
+                way.check_complete()
+        if self._dry_run:
+            return [_row(way) | {"to bring back": await way.count_left()} for way in ways]
+        admin, origin = self._clusters.admin, self._plan.provenance(topic)
+        config = {"importing": True, "imported_from": rolled_back(origin)}
+        await admin.alter_topic(topic.name, config=config)
+        rows = [await self._bring_back(way) for way in ways]
+        if not any(way.checkpoint.shift for way in ways):  # the logs are equal: it is a copy again
+            await admin.alter_topic(topic.name, config={"imported_from": origin})
+        return rows
 
+    async def _bring_back(self, way: WayBack) -> dict[str, Any]:
+        await self._fence(way.where)
+        brought = await way.bring_back(accept_loss=self._accept_loss)
+        if way.checkpoint.position < way.log.next_offset:
+            raise StoppedError(
+                way.where.topic,
+                f"partition {way.where.partition} has an open transaction at offset"
+                f" {way.checkpoint.position} on the target: repeat this when it has ended",
+            )
+        groups = self._committed.get(way.where, {})
+        translated = await way.translate(groups.values())
+        for group, offset in groups.items():
+            self._wanted.setdefault(group, {})[way.where] = translated[offset]
+        return _row(way) | {"brought back": brought, "source end": way.checkpoint.source_end}
 
-async def _produce(
-    clusters: Clusters, topic: PlannedTopic, way: WayBack, batch: memoryview, record_count: int
-) -> None:
-    """Append one batch once: after a lost answer, the end of the log tells whether it arrived."""
-    source, where = clusters.source, way.where
-    data = PartitionProduceData(where.partition, encode_for_kafka(batch))
-    topics = (TopicProduceData(topic.name, bytes.fromhex(topic.id), (data,)),)
-    request = ProduceRequest(None, _ALL, _TIMEOUT_MS, topics)
-    last: Exception | None = None
-    for _ in range(_ATTEMPTS):
-        try:
-            connection = await source.connect(source.leaders[where][0], "produce")
-            answer = await connection.ask(request)
-        except SourceLostError as error:
-            last = error
-        else:
-            [[done]] = [each.partition_responses for each in answer.responses]
-            if not done.error_code:
-                way.source_end = done.base_offset + record_count
+    async def _fence(self, where: TopicPartition) -> None:
+        """Wait until the leader refuses producers: only then does it accept an empty import."""
+        importer = self._clusters.importer
+        for _ in range(_FENCE_ATTEMPTS):
+            end = (await importer.position(where)).next_offset
+            try:
+                await importer.append(where, start=end, end=end)
+            except BrokerError as error:
+                if error.code != ErrorCode.TOPIC_NOT_IMPORTING:
+                    raise
+                await asyncio.sleep(_FENCE_PAUSE_S)
+            else:
                 return
-            last = SourceRefusalError(connection.address, str(where), done.error_code)
-            if done.error_code not in _PASSING:
-                break
-        await source.topics([topic.name])
-        end = (await offsets_at(source, [(*where,)], LATEST))[where]
-        if end == way.source_end + record_count:
-            way.source_end = end
-            return
-        if end != way.source_end:
-            raise StoppedError(topic.name, f"somebody else writes to {where} in the source")
-    assert last is not None
-    raise last
+        raise StoppedError(where.topic, f"partition {where.partition} still takes records")
+
+    async def move_groups(self) -> list[dict[str, Any]]:
+        """Commit in Kafka how far the groups are; never backwards, and not for an active group."""
+        source, rows = self._clusters.source, []
+        for group, offsets in sorted(self._wanted.items()):
+            there = await committed_offsets(source, group)
+            ahead = {where: at for where, at in offsets.items() if at > there.get(where, -1)}
+            done = not ahead or await commit_offsets(source, group, ahead)
+            outcome = MOVED_BACK if done else ACTIVE_THERE
+            rows.append({"group": group, "outcome": outcome, "partitions": len(ahead) * done})
+        return rows
 
 
-async def groups_back(
-    clusters: Clusters, plan: Plan, offsets: Mapping[TopicPartition, Mapping[int, int]]
-) -> list[dict[str, Any]]:
-    """Set groups in the source to where they are here; never back, and none that has members.
-
-    Args:
-        clusters: Both.
-        plan: Names the groups.
-        offsets: For each partition, offsets here and what they are in the source.
-
-    Raises:
-        SourceError, ClientError: One of the clusters does not answer.
-    """
-    rows = []
-    for group in plan.groups:
-        here = await target_offsets(clusters.admin, group)
-        there = await committed_offsets(clusters.source, group)
-        wanted = {}
-        for where, offset in here.items():
-            known = there.get(where)
-            theirs = offsets.get(TopicPartition(*where), {}).get(offset, -1)
-            if theirs > (-1 if known is None else known.offset):
-                wanted[where] = theirs
-        done = not wanted or await commit_offsets(clusters.source, group, wanted)
-        outcome = "moved back" if done else "is active in the source: left alone"
-        rows.append({"group": group, "outcome": outcome, "partitions": len(wanted) * done})
-    return rows
+def _row(way: WayBack) -> dict[str, Any]:
+    return {"partition": str(way.where), "cut at": way.checkpoint.cut, "end": way.log.next_offset}

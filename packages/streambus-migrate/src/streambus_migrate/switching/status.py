@@ -4,57 +4,71 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streambus_client import TopicPartition
-from streambus_client.errors import TopicNotFoundError
+from streambus_migrate.checking.groups import target_offsets
+from streambus_migrate.source.groups import committed_offsets, list_groups
 from streambus_migrate.source.inventory import LATEST, offsets_at
+from streambus_migrate.target import State, state_of
 
 if TYPE_CHECKING:
     from streambus_migrate.clusters import Clusters
-    from streambus_migrate.plan import Plan, PlannedTopic
+    from streambus_migrate.plan import Plan
 
-COPYING, SWITCHED, MISSING, FOREIGN = "copying", "cut over", "not created", "another topic"
+_NEGATIVE_LAG = {
+    State.COPYING: "the copy is ahead: the source has lost records",
+    State.SWITCHED: "Kafka is ahead: a producer may still write there",
+}
 
 
-async def topic_status(clusters: Clusters, plan: Plan, topic: PlannedTopic) -> dict[str, Any]:
-    """Tell where a topic and its copy end.
+async def topic_rows(clusters: Clusters, plan: Plan) -> list[dict[str, Any]]:
+    """Tell where each topic and its copy end, and how far the following side is behind.
 
     Raises:
         SourceError, ClientError: One of the clusters does not answer.
     """
-    places = [(topic.name, number) for number in range(topic.partitions)]
-    source_ends = await offsets_at(clusters.source, places, LATEST)
-    total = sum(source_ends.values())
-    row = {
-        "topic": topic.name,
-        "state": MISSING,
-        "source end": total,
-        "copy end": 0,
-        "behind": total,
-    }
-    try:
-        found = await clusters.admin.describe_topic(topic.name)
-    except TopicNotFoundError:
-        return row
-    ends = {(topic.name, each.partition): each.latest for each in found.partitions}
-    if found.config.get("imported_from") != plan.provenance(topic):
-        return row | {"state": FOREIGN}
-    importing = found.config.get("importing") == "true"
-    return row | {
-        "state": COPYING if importing else SWITCHED,
-        "copy end": sum(ends.values()),
-        "behind": sum(max(0, source_ends[each] - ends.get(each, 0)) for each in places),
-    }
+    source, rows = clusters.source, []
+    found = await source.topics(topic.name for topic in plan.moving)
+    for topic in plan.moving:
+        state = await state_of(clusters.admin, plan, topic)
+        ours = theirs = [0] * topic.partitions
+        if state not in {State.MISSING, State.FOREIGN}:  # the copy first: it never seems ahead
+            ours = [each.latest for each in await clusters.admin.offsets(topic.name)]
+        remark = topic.change(found.get(topic.name))
+        if not remark:
+            ends = await offsets_at(source, topic.places, LATEST)
+            theirs = [ends[where] for where in topic.places]
+        lags = [there - here for there, here in zip(theirs, ours, strict=False)]
+        if state is State.SWITCHED:
+            lags = [-lag for lag in lags]
+        if min(lags) < 0 and not remark:
+            remark = _NEGATIVE_LAG.get(state, "")
+        rows.append(
+            {
+                "topic": topic.name, "state": state.value, "source end": sum(theirs),
+                "copy end": sum(ours), "behind": sum(max(0, lag) for lag in lags),
+                "remarks": remark,
+            }
+        )  # fmt: skip
+    return rows
 
 
-async def copy_ends(clusters: Clusters, topic: PlannedTopic) -> dict[tuple[str, int], int]:
-    """Give where each partition of a copy ends.
+async def group_rows(clusters: Clusters, plan: Plan) -> list[dict[str, Any]]:
+    """Tell each group's state on both sides, and by how many offsets it is behind on the target.
 
     Raises:
-        ClientError: The target does not answer, or has no such topic.
+        SourceError, ClientError: One of the clusters does not answer.
     """
-    return {
-        (topic.name, number): (
-            await clusters.importer.position(TopicPartition(topic.name, number))
-        ).next_offset
-        for number in range(topic.partitions)
-    }
+    names, rows = {topic.name for topic in plan.moving}, []
+    there = await list_groups(clusters.source)
+    here = {group.name: group.state for group in await clusters.admin.list_groups()}
+    for group in plan.groups:
+        theirs = await committed_offsets(clusters.source, group)
+        ours = await target_offsets(clusters.admin, group)
+        lags = (at - ours.get(where, 0) for where, at in theirs.items() if where[0] in names)
+        rows.append(
+            {
+                "group": group, "in the source": there.get(group, "deleted").lower(),
+                "on the target": here.get(group, "not moved"),
+                "behind": sum(max(0, lag) for lag in lags),
+            }
+        )  # fmt: skip
+    return rows

@@ -1,0 +1,126 @@
+"""For each topic, keep the secondary cluster current from the log of the deciding cluster.
+
+Topics that Kafka decides are copied as in `copy`. Topics that StreamBus decides are copied back as
+in `rollback`. Both resume where they stopped, after any kind of crash.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any
+
+from streambus_client.errors import ClientError
+from streambus_migrate.copying.copier import Copier
+from streambus_migrate.errors import SourceError, StoppedError
+from streambus_migrate.switching.rollback import open_ways
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+
+    from streambus_migrate.clusters import Clusters
+    from streambus_migrate.plan import Plan, PlannedTopic
+    from streambus_migrate.switching.way_back import WayBack
+
+_LOOK_S, _RETRY_S = 1.0, 5.0
+
+
+class Follower:
+    """Keeps the secondary cluster of each topic current.
+
+    Args:
+        clusters: Both.
+        plan: The migration plan.
+        at_source: Topics that Kafka decides about.
+        at_target: Topics that StreamBus decides about.
+        tell: Called with each message for the operator.
+
+    Attributes:
+        stopped: Topics that are not followed any more, with the reason.
+    """
+
+    def __init__(
+        self,
+        clusters: Clusters,
+        plan: Plan,
+        at_source: list[PlannedTopic],
+        at_target: list[PlannedTopic],
+        tell: Callable[[str], None],
+    ) -> None:
+        self._clusters = clusters
+        self._plan = plan
+        self._at_source = at_source
+        self._at_target = at_target
+        self._tell = tell
+        self.stopped: dict[str, str] = {}
+        self._written: dict[tuple[str, int], asyncio.Event] = {}
+
+    def wrote(self, topic: str, partition: int) -> None:
+        """Record that a partition has new records."""
+        if (event := self._written.get((topic, partition))) is not None:
+            event.set()
+
+    async def run(self) -> None:
+        """Follow until cancelled, however long a cluster is away.
+
+        Raises:
+            StoppedError: Kafka is another cluster by now.
+        """
+        await together(self._copy(), *map(self._follow, self._at_target))
+
+    async def _copy(self) -> None:
+        """Copy Kafka's new records. After an error it resumes at the ends of the copies."""
+        while going := [each for each in self._at_source if each.name not in self.stopped]:
+            copier = Copier(self._clusters, self._plan, going, warn=self._tell)
+            try:
+                await copier.run(until_caught_up=False)
+            except (SourceError, ClientError) as error:
+                await self._pause(error)
+            finally:
+                self.stopped |= copier.stopped
+
+    async def _pause(self, error: Exception) -> None:
+        self._tell(f"{error}; trying again")
+        await asyncio.sleep(_RETRY_S)
+
+    async def _follow(self, topic: PlannedTopic) -> None:
+        """Copy StreamBus's new records back, partition by partition.
+
+        After an error the checkpoints tell how much has arrived: an answer may have been lost.
+        """
+        try:
+            while True:
+                try:
+                    ways = await open_ways(self._clusters, topic)
+                    await together(*map(self._follow_partition, ways))
+                except (SourceError, ClientError) as error:
+                    await self._pause(error)
+        except StoppedError as error:
+            self.stopped[topic.name] = error.reason
+            self._tell(f"{topic.name}: Kafka does not get its records any more: {error.reason}")
+
+    async def _follow_partition(self, way: WayBack) -> None:
+        where = way.where
+        written = self._written[where.topic, where.partition] = asyncio.Event()
+        while True:
+            written.clear()
+            if not await way.bring_back():  # other producers do not set the event
+                await _wait(written, _LOOK_S)
+
+
+async def together(*work: Coroutine[Any, Any, None]) -> None:
+    """Run all of it; where one ends with an error, the others end, and the error is raised."""
+    tasks = [asyncio.create_task(each) for each in work]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def _wait(event: asyncio.Event, patience_s: float) -> None:
+    try:
+        async with asyncio.timeout(patience_s):
+            await event.wait()
+    except TimeoutError:
+        pass

@@ -1,0 +1,263 @@
+"""The address that producers are given: it speaks Kafka's protocol as the one broker of a cluster.
+
+Producers need four requests. Consumers read from a cluster itself, and transactions cannot span two
+clusters, so both are refused in words that clients show.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any
+
+from streambus_migrate.errors import MigrateError, SourceError
+from streambus_protocol import kafka
+from streambus_protocol.kafka import KafkaErrorCode
+from streambus_protocol.kafka.errors import KafkaProtocolError
+from streambus_protocol.kafka.messages.api_versions import (
+    ApiVersion,
+    ApiVersionsRequest,
+    ApiVersionsResponse,
+)
+from streambus_protocol.kafka.messages.find_coordinator import (
+    Coordinator,
+    FindCoordinatorRequest,
+    FindCoordinatorResponse,
+)
+from streambus_protocol.kafka.messages.init_producer_id import (
+    InitProducerIdRequest,
+    InitProducerIdResponse,
+)
+from streambus_protocol.kafka.messages.metadata import (
+    MetadataRequest,
+    MetadataResponse,
+    MetadataResponseBroker,
+    MetadataResponseTopic,
+)
+from streambus_protocol.kafka.messages.produce import ProduceRequest, ProduceResponse
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_migrate.dual_write.routing import Router
+    from streambus_migrate.source.cluster import KafkaCluster
+
+NODE_ID = 1
+_API_VERSIONS, _PRODUCE = 18, 0
+_GROUP = 0
+_OFFERED = {
+    "ApiVersions": 4,
+    "Metadata": 9,  # later versions of these two name topics by ids, which differ between clusters
+    "Produce": 12,
+    "InitProducerId": 4,
+    # Clients infer the record format from these versions. No consumer is served.
+    "Fetch": 12,
+    "ListOffsets": 7,
+    "FindCoordinator": 4,
+}
+"""The newest version of each API that clients are told of."""
+_READ_BYTES = 256 * 1024
+_UNANSWERED_MAX = 100
+_CLOSING_S = 15.0
+_PRODUCERS_ONLY = "this address is for producers: consumers read from one of the clusters"
+_NO_TRANSACTIONS = "a transaction cannot span two clusters: give this producer the address of one"
+
+
+class Gateway:
+    """Serves Kafka's producers as if it were a cluster of one broker.
+
+    Args:
+        source: Kafka, which knows all topics and gives out producer ids.
+        router: Takes the records.
+        tell: Called with a message about each client that is in the wrong place.
+    """
+
+    def __init__(self, source: KafkaCluster, router: Router, tell: Callable[[str], None]) -> None:
+        self._source = source
+        self._router = router
+        self._tell = tell
+        self._server: asyncio.Server | None = None
+        self._advertised = ("", 0)
+        self._topics: dict[str, MetadataResponseTopic] = {}  # Kafka's latest metadata
+        self._clients: set[asyncio.Task[None]] = set()
+        self._count = 0
+
+    async def listen(self, host: str, port: int, advertised: tuple[str, int] | None) -> str:
+        """Serve producers from now on.
+
+        Args:
+            host: A name or an address of this machine.
+            port: 0 takes a free one.
+            advertised: Host and port that producers are told, where they are others.
+
+        Returns:
+            ``host:port``, as it is.
+
+        Raises:
+            OSError: The address cannot be bound.
+            SourceError: Kafka does not answer.
+        """
+        self._topics = await self._source.topics()
+        self._server = await asyncio.start_server(self._accept, host, port)
+        taken = self._server.sockets[0].getsockname()[1]
+        self._advertised = advertised or (host, taken)
+        return f"{host}:{taken}"
+
+    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._count += 1
+        task = asyncio.get_running_loop().create_task(self._serve(reader, writer, self._count))
+        self._clients.add(task)
+        task.add_done_callback(self._clients.discard)
+
+    async def close(self) -> None:
+        """Stop taking requests, answer the pending ones, and close the connections."""
+        if self._server is not None:
+            self._server.close()
+        for task in self._clients:
+            task.cancel()
+        await asyncio.gather(*self._clients, return_exceptions=True)
+
+    async def _serve(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, client: int
+    ) -> None:
+        answers: asyncio.Queue[tuple[kafka.RequestHeader, Any] | None]
+        answers = asyncio.Queue(_UNANSWERED_MAX)
+        sending = asyncio.create_task(self._answer(writer, answers))
+        decoder = kafka.FrameDecoder()
+        try:
+            while data := await reader.read(_READ_BYTES):
+                for frame in decoder.receive(data):
+                    header = kafka.read_request_header(frame)
+                    await answers.put((header, await self._begin(frame, header, client)))
+        except (KafkaProtocolError, _WrongPlaceError) as error:
+            peer = writer.get_extra_info("peername")
+            self._tell(f"a client at {peer[0] if peer else '?'} is turned away: {error}")
+        except (ConnectionError, asyncio.CancelledError):
+            pass  # its requests are still written and answered
+        try:
+            async with asyncio.timeout(_CLOSING_S):
+                await answers.put(None)
+                await sending
+        except TimeoutError:
+            sending.cancel()
+        finally:
+            writer.close()
+
+    async def _answer(
+        self,
+        writer: asyncio.StreamWriter,
+        answers: asyncio.Queue[tuple[kafka.RequestHeader, Any] | None],
+    ) -> None:
+        """Write the answers in the order of their requests; nobody reads them after an error."""
+        while (one := await answers.get()) is not None:
+            header, answer = one
+            try:
+                if isinstance(answer, asyncio.Task):
+                    answer = await answer
+                if answer is not None and not writer.is_closing():
+                    version, number = header.api_version, header.correlation_id
+                    writer.write(kafka.encode_response(answer, version, number))
+                    await writer.drain()
+            except ConnectionError:
+                writer.close()
+
+    async def _begin(self, frame: bytes, header: kafka.RequestHeader, client: int) -> Any:
+        """Give the answer to a request, or a task that ends with it; None is no answer.
+
+        Raises:
+            KafkaProtocolError: It is no request.
+            _WrongPlaceError: It is one for another address.
+        """
+        if header.api_key == _API_VERSIONS and header.api_version > _OFFERED["ApiVersions"]:
+            return _versions(KafkaErrorCode.UNSUPPORTED_VERSION)
+        match kafka.decode_request(frame, header):
+            case ApiVersionsRequest():
+                return _versions(KafkaErrorCode.NONE)
+            case ProduceRequest(transactional_id=None) as request:
+                task = await self._router.produce(request, client)
+                return task if request.acks else asyncio.create_task(_without_answer(task))
+            case MetadataRequest() as request:
+                return await self._metadata(request, header.api_version)
+            case InitProducerIdRequest(transactional_id=None) as request:
+                return await self._producer_id(request)
+            case FindCoordinatorRequest() as request:
+                return _no_coordinator(request)
+        raise _WrongPlaceError(f"it sends {kafka.APIS[header.api_key].name}; {_PRODUCERS_ONLY}")
+
+    async def _metadata(self, request: MetadataRequest, version: int) -> MetadataResponse:
+        """Tell of Kafka's topics, all led from here."""
+        host, port = self._advertised
+        here = (MetadataResponseBroker(NODE_ID, host, port),)
+        names = None
+        if request.topics or (request.topics is not None and version):
+            names = [topic.name or "" for topic in request.topics]
+        try:
+            found = await self._source.topics(names)
+        except SourceError as error:  # StreamBus may decide meanwhile: producers need not stop
+            self._tell(str(error))
+            wanted = self._topics if names is None else names
+            found = {name: self._topics[name] for name in wanted if name in self._topics}
+            unknown = KafkaErrorCode.LEADER_NOT_AVAILABLE
+        else:
+            self._topics |= found
+            unknown = KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        topics = [
+            topic._replace(
+                partitions=tuple(
+                    one._replace(
+                        leader_id=NODE_ID, leader_epoch=-1, replica_nodes=(NODE_ID,),
+                        isr_nodes=(NODE_ID,), offline_replicas=(), error_code=0,
+                    )
+                    for one in topic.partitions
+                )
+            )
+            for topic in found.values()
+        ]  # fmt: skip
+        topics += [
+            MetadataResponseTopic(unknown, name) for name in names or () if name not in found
+        ]
+        return MetadataResponse(0, here, self._source.cluster_id, NODE_ID, tuple(topics))
+
+    async def _producer_id(self, request: InitProducerIdRequest) -> InitProducerIdResponse:
+        """Get the id from Kafka, so that only one cluster allocates ids."""
+        try:
+            answer: InitProducerIdResponse = await self._source.ask(request)
+        except SourceError as error:
+            self._tell(str(error))
+            return InitProducerIdResponse(error_code=KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
+        return answer
+
+
+class _WrongPlaceError(MigrateError):
+    """A client wants what only a cluster can give."""
+
+
+def _versions(code: KafkaErrorCode) -> ApiVersionsResponse:
+    """List the served APIs. After an error clients ask again, in a version that they find here."""
+    offered = tuple(
+        # Produce is said to begin at 0, as Kafka does it (KAFKA-18659).
+        ApiVersion(api.key, api.version_min * (api.key != _PRODUCE), _OFFERED[api.name])
+        for api in kafka.APIS.values()
+        if api.name in _OFFERED
+    )
+    return ApiVersionsResponse(code, offered)
+
+
+def _no_coordinator(request: FindCoordinatorRequest) -> FindCoordinatorResponse:
+    """Refuse groups and transactions, in words that clients show."""
+    code, problem = KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, _NO_TRANSACTIONS
+    if request.key_type == _GROUP:
+        code, problem = KafkaErrorCode.GROUP_AUTHORIZATION_FAILED, _PRODUCERS_ONLY
+    each = tuple(Coordinator(key, -1, "", -1, code, problem) for key in request.coordinator_keys)
+    return FindCoordinatorResponse(0, code, problem, -1, "", -1, each)
+
+
+async def _without_answer(task: asyncio.Task[ProduceResponse]) -> None:
+    """Wait until records have arrived whose producer wants no answer.
+
+    Raises:
+        ConnectionAbortedError: They were refused. The end of the connection says so, as in Kafka.
+    """
+    for topic in (await task).responses:
+        for one in topic.partition_responses:
+            if one.error_code:
+                raise ConnectionAbortedError(f"{topic.name} refused records: {one.error_message}")

@@ -1,0 +1,184 @@
+"""Hand producers' batches to the cluster that decides about them, and its answers back.
+
+Kafka gives out all producer ids. StreamBus has ids of its own, which may be the same numbers for
+other producers. So batches on the way there get an id that StreamBus never gives out.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING
+
+from streambus_migrate.errors import SourceError
+from streambus_migrate.source.fetching import MOVED
+from streambus_protocol.errors import BatchError
+from streambus_protocol.kafka import (
+    KafkaErrorCode,
+    read_record_batch_header,
+    set_record_batch_producer,
+)
+from streambus_protocol.kafka.messages.produce import (
+    PartitionProduceData,
+    PartitionProduceResponse,
+    ProduceRequest,
+    ProduceResponse,
+    TopicProduceData,
+    TopicProduceResponse,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+
+    from streambus_migrate.source.cluster import KafkaCluster
+
+    Parts = dict[str, list[PartitionProduceData]]
+    """The batches for one broker, by topic."""
+    Answers = dict[tuple[str, int], PartitionProduceResponse]
+
+FOREIGN_ID = 1 << 62
+"""Set in the producer ids that StreamBus sees."""
+_LANES = 16
+_LEADER = 1
+_GRACE_S = 10.0
+
+
+class Router:
+    """Forwards each batch to the cluster that decides its topic.
+
+    Args:
+        source: Kafka.
+        target: StreamBus, by its port for Kafka's clients.
+        at_target: Names of the topics that are at home in StreamBus. All others are in Kafka.
+        wrote: Called with each partition that got records.
+    """
+
+    def __init__(
+        self,
+        source: KafkaCluster,
+        target: KafkaCluster,
+        at_target: Collection[str],
+        wrote: Callable[[str, int], None],
+    ) -> None:
+        self._source = source
+        self._target = target
+        self._at_target = at_target
+        self._wrote = wrote
+
+    async def produce(self, request: ProduceRequest, client: int) -> asyncio.Task[ProduceResponse]:
+        """Send a request on; the task ends with the answer for the producer.
+
+        The batches are in flight when this returns: requests of one client stay in their order.
+
+        Args:
+            request: A non-transactional produce request that names its topics.
+            client: A number for each connection.
+        """
+        answers: Answers = {}
+        under_way = []
+        for (cluster, node_id), parts in self._by_leader(request).items():
+            try:
+                connection = await cluster.connect(node_id, f"produce {client % _LANES}")
+            except SourceError as error:
+                await _look_again(cluster, parts)
+                answers |= _refused(parts, KafkaErrorCode.LEADER_NOT_AVAILABLE, str(error))
+                continue
+            if cluster is self._target:
+                answers |= _take_foreign_ids(parts)
+            # A request with acks=0 is forwarded with acks=1, so the leader's answer is awaited.
+            handed_on = ProduceRequest(
+                None, request.acks or _LEADER, request.timeout_ms, _topics(cluster, parts)
+            )
+            patience_s = max(0, request.timeout_ms) / 1000 + _GRACE_S
+            asked = asyncio.create_task(connection.ask(handed_on, patience_s))
+            under_way.append((cluster, parts, asked))
+        return asyncio.create_task(self._collect(request, answers, under_way))
+
+    def _by_leader(self, request: ProduceRequest) -> dict[tuple[KafkaCluster, int], Parts]:
+        found: dict[tuple[KafkaCluster, int], Parts] = {}
+        for topic in request.topic_data:
+            cluster = self._target if topic.name in self._at_target else self._source
+            for data in topic.partition_data:
+                leader, _ = cluster.leaders.get((topic.name, data.partition_index), (-1, -1))
+                found.setdefault((cluster, leader), {}).setdefault(topic.name, []).append(data)
+        return found
+
+    async def _collect(
+        self,
+        request: ProduceRequest,
+        answers: Answers,
+        under_way: list[tuple[KafkaCluster, Parts, asyncio.Task[ProduceResponse]]],
+    ) -> ProduceResponse:
+        throttle_ms = 0
+        for cluster, parts, asked in under_way:
+            try:
+                answer = await asked
+            except SourceError as error:  # the batches may be there: their producer asks once more
+                await _look_again(cluster, parts)
+                answers |= _refused(parts, KafkaErrorCode.REQUEST_TIMED_OUT, str(error))
+                continue
+            throttle_ms = max(throttle_ms, answer.throttle_time_ms)
+            moved = False
+            for name, topic in zip(parts, answer.responses, strict=True):
+                for one in topic.partition_responses:
+                    answers[name, one.partition_index] = one
+                    moved |= one.error_code in MOVED
+                    if not one.error_code:
+                        self._wrote(name, one.partition_index)
+            if moved:
+                await _look_again(cluster, parts)
+        topics = tuple(
+            TopicProduceResponse(
+                topic.name,
+                partition_responses=tuple(
+                    answers[topic.name, data.partition_index] for data in topic.partition_data
+                ),
+            )
+            for topic in request.topic_data
+        )
+        return ProduceResponse(topics, throttle_ms)
+
+
+async def _look_again(cluster: KafkaCluster, parts: Parts) -> None:
+    """Ask who leads now. If no broker answers, the producer's next attempt asks again."""
+    with contextlib.suppress(SourceError):
+        await cluster.topics(parts)
+
+
+def _take_foreign_ids(parts: Parts) -> Answers:
+    """Move producer ids out of StreamBus's own range; remove and refuse invalid batches."""
+    refused: Answers = {}
+    for name in list(parts):
+        good = []
+        for data in parts[name]:
+            records = memoryview(data.records or b"")
+            try:
+                producer_id = read_record_batch_header(records).producer_id
+                if producer_id >= 0:
+                    moved = set_record_batch_producer(records, producer_id | FOREIGN_ID)
+                    data = data._replace(records=moved)
+            except BatchError as error:
+                refused |= _refused({name: [data]}, KafkaErrorCode.CORRUPT_MESSAGE, str(error))
+            else:
+                good.append(data)
+        parts[name] = good
+        if not good:
+            del parts[name]
+    return refused
+
+
+def _topics(cluster: KafkaCluster, parts: Parts) -> tuple[TopicProduceData, ...]:
+    return tuple(
+        TopicProduceData(name, cluster.topic_ids[name], tuple(data)) for name, data in parts.items()
+    )
+
+
+def _refused(parts: Parts, code: KafkaErrorCode, problem: str) -> Answers:
+    """Answer with an error in the place of a broker."""
+    return {
+        (name, data.partition_index): PartitionProduceResponse(
+            data.partition_index, code, -1, error_message=problem
+        )
+        for name, given in parts.items()
+        for data in given
+    }

@@ -1,0 +1,154 @@
+"""Run the address that writes to both clusters: in a loop, or beside a program of one's own."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_client.errors import ClientError
+from streambus_migrate.clusters import open_clusters
+from streambus_migrate.dual_write.following import Follower, together
+from streambus_migrate.dual_write.gateway import Gateway
+from streambus_migrate.dual_write.routing import Router
+from streambus_migrate.errors import StoppedError
+from streambus_migrate.plan import read_plan
+from streambus_migrate.source.access import read_access
+from streambus_migrate.source.cluster import KafkaCluster
+from streambus_migrate.target import State, state_of
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Iterator
+
+    from streambus_migrate.clusters import Clusters
+    from streambus_migrate.plan import Plan, PlannedTopic
+
+_LOOK_S = 1.0
+_DECIDES = {State.COPYING: "Kafka", State.SWITCHED: "StreamBus"}
+
+
+class Writing(NamedTuple):
+    """The value that `writing_to_both` yields.
+
+    Attributes:
+        address: ``host:port`` for producers.
+        decides: ``Kafka`` or ``StreamBus`` for each topic.
+        follower: Keeps the other cluster current.
+        ended: Ends with the error after which this address is closed.
+    """
+
+    address: str
+    decides: dict[str, str]
+    follower: Follower
+    ended: asyncio.Task[None]
+
+
+@asynccontextmanager
+async def writing_to_both(
+    plan: Plan,
+    target: KafkaCluster,
+    listen: tuple[str, int] = ("127.0.0.1", 0),
+    advertised: tuple[str, int] | None = None,
+    tell: Callable[[str], None] = lambda _: None,
+) -> AsyncIterator[Writing]:
+    """Listen for producers, and keep each topic of a plan current in both clusters.
+
+    At the end, requests that have arrived are answered first.
+
+    Args:
+        plan: The migration plan. `migrate topics` has created its topics.
+        target: StreamBus, by its port for Kafka's clients.
+        listen: Host and port; port 0 takes a free one.
+        advertised: The address advertised to producers, if it differs.
+        tell: Called with each message for the operator.
+
+    Raises:
+        StoppedError: A topic is no copy of the plan's, or was cut over while this ran.
+        SourceError, ClientError: One of the clusters does not answer, or refuses the caller.
+        OSError: The address cannot be bound.
+    """
+    async with open_clusters(plan) as clusters, target:
+        states = {topic.name: await _state(clusters, plan, topic) for topic in plan.moving}
+        there = [topic for topic in plan.moving if states[topic.name] is State.COPYING]
+        here = [topic for topic in plan.moving if states[topic.name] is State.SWITCHED]
+        names = {topic.name for topic in here}
+        await target.topics(names)
+        follower = Follower(clusters, plan, there, here, tell)
+        gateway = Gateway(
+            clusters.source, Router(clusters.source, target, names, follower.wrote), tell
+        )
+        address = await gateway.listen(*listen, advertised)
+
+        async def follow() -> None:
+            try:
+                await together(follower.run(), _watch(clusters, plan, states))
+            finally:
+                await gateway.close()
+
+        ended = asyncio.create_task(follow())
+        decides = {name: _DECIDES[state] for name, state in states.items()}
+        try:
+            yield Writing(address, decides, follower, ended)
+        finally:
+            ended.cancel()
+            with suppress(asyncio.CancelledError):
+                await ended
+
+
+async def _state(clusters: Clusters, plan: Plan, topic: PlannedTopic) -> State:
+    """Find out who decides about a topic.
+
+    Raises:
+        StoppedError: It does not move by this plan, or not yet.
+        ClientError: The target does not answer.
+    """
+    state = await state_of(clusters.admin, plan, topic)
+    if state not in _DECIDES:
+        raise StoppedError(topic.name, state.obstacle)
+    return state
+
+
+async def _watch(clusters: Clusters, plan: Plan, states: dict[str, State]) -> None:
+    """End everything once another cluster decides about a topic: its records go the wrong way.
+
+    Raises:
+        StoppedError: So it is.
+    """
+    while True:
+        await asyncio.sleep(_LOOK_S)
+        with suppress(ClientError):  # an unreachable target cannot be changed either
+            for topic in plan.moving:
+                if await _state(clusters, plan, topic) != states[topic.name]:
+                    problem = "it was cut over or taken back meanwhile: start dual-write again"
+                    raise StoppedError(topic.name, problem)
+
+
+@contextmanager
+def dual_write(plan_file: str, target_kafka: str, target_config: str = "") -> Iterator[str]:
+    """Write to both clusters from a program of one's own: give its producer this address.
+
+        with dual_write("plan.toml", "streambus:9094") as address:
+            producer = KafkaProducer(bootstrap_servers=address)
+
+    It runs in a thread, for producers of this machine.
+
+    Args:
+        plan_file: As `migrate plan` wrote it.
+        target_kafka: ``host:port`` where StreamBus listens for Kafka's clients.
+        target_config: A Kafka client's properties file with TLS and login for it, or empty.
+
+    Yields:
+        ``host:port``.
+
+    Raises:
+        PlanError, StoppedError, SourceError, ClientError: As for the command.
+    """
+    from anyio.from_thread import start_blocking_portal
+
+    target = KafkaCluster(target_kafka, read_access(target_config))
+    running = writing_to_both(read_plan(plan_file), target)
+    with (
+        start_blocking_portal() as portal,
+        portal.wrap_async_context_manager(running) as writing,
+    ):
+        yield writing.address

@@ -1,0 +1,55 @@
+"""The parts that all commands share: exit codes, output formats, messages and output files."""
+
+from __future__ import annotations
+
+import enum
+import os
+import sys
+import tempfile
+
+from streambus_migrate.errors import OutputError
+
+EXIT_OK, EXIT_USAGE, EXIT_NOT_ALLOWED, EXIT_EXISTS, EXIT_PARTLY = 0, 2, 4, 6, 7
+EXIT_CHECK_FAILED = 8
+
+
+class OutputFormat(enum.StrEnum):
+    """How findings are shown."""
+
+    TABLE = "table"
+    JSON = "json"
+    JSONL = "jsonl"
+
+
+def say(message: str) -> None:
+    """Print a message on standard error, apart from the data."""
+    from streambus_migrate.config.conversion import printable
+
+    print(printable(message), file=sys.stderr)
+
+
+def write_new(path: str, content: str, *, overwrite: bool) -> None:
+    """Write a whole file or none: into a temporary file beside it, then into place.
+
+    Raises:
+        OutputError: It exists and ``overwrite`` is False, or it cannot be written.
+    """
+    folder = os.path.dirname(path) or "."
+    try:
+        if not overwrite and os.path.lexists(path):
+            raise OutputError(path, "exists; choose another name, or pass --yes", EXIT_EXISTS)
+        with tempfile.NamedTemporaryFile(
+            "w", encoding="utf-8", dir=folder, prefix=".streambus-", delete=False
+        ) as file:
+            try:
+                file.write(content)
+                file.flush()
+                os.fsync(file.fileno())
+                os.replace(file.name, path)
+            except BaseException:
+                os.unlink(file.name)
+                raise
+    except PermissionError as exc:
+        raise OutputError(path, "may not be written by this user", EXIT_NOT_ALLOWED) from exc
+    except OSError as exc:
+        raise OutputError(path, f"cannot be written: {exc.strerror or exc}", 1) from exc

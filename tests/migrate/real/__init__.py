@@ -1,0 +1,1 @@
+"""Migrations from a real Apache Kafka: ``hatch run kafka:test``."""

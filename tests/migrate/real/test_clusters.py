@@ -1,0 +1,140 @@
+"""Whole clusters move: one under load, a secured one far away, one with a thousand topics."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_protocol.kafka.messages.alter_client_quotas import (
+    AlterClientQuotasRequest,
+    EntityData,
+    OpData,
+    RequestEntryData,
+)
+from tests.migrate.cluster import Move
+from tests.migrate.real.distance import distant
+from tests.migrate.real.programs import (
+    PATIENCE_S,
+    administer,
+    confluent_admin,
+    create,
+    produce,
+    producer_of,
+)
+from tests.migrate.real.rehearsal import rehearse
+from tests.support.kafka import KafkaBroker
+from tests.support.kafka_client import KafkaClient
+from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from streambus_broker.embedded import EmbeddedBroker
+
+pytestmark = pytest.mark.timeout(900)
+
+_SECURED = """
+listeners=PLAINTEXT://127.0.0.1:{{port}},CONTROLLER://127.0.0.1:{{controller}},\\
+  SAFE://127.0.0.1:{near}
+advertised.listeners=PLAINTEXT://127.0.0.1:{{port}},SAFE://127.0.0.1:{far}
+listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SAFE:SASL_SSL
+ssl.keystore.type=PEM
+ssl.keystore.location={{folder}}/broker.pem
+sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512
+listener.name.safe.plain.sasl.jaas.config=\\
+  org.apache.kafka.common.security.plain.PlainLoginModule required user_mover="secret";
+listener.name.safe.scram-sha-512.sasl.jaas.config=\\
+  org.apache.kafka.common.security.scram.ScramLoginModule required;
+connections.max.reauth.ms=20000
+authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
+super.users=User:ANONYMOUS;User:mover
+"""
+_CLIENT = """
+security.protocol=SASL_SSL
+ssl.truststore.location={folder}/broker.pem
+sasl.mechanism={mechanism}
+sasl.jaas.config=LoginModule required username="mover" password="secret";
+"""
+
+
+def test_a_kafka_under_load_moves_and_comes_back(
+    kafka: KafkaBroker, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    rehearse(kafka.address, (kafka.data.parent / "broker.log").read_bytes().splitlines(), 5)
+
+
+def set_password(address: str, password: bytes) -> None:
+    how = confluent_admin.ScramCredentialInfo(confluent_admin.ScramMechanism.SCRAM_SHA_512, 4096)
+    change = confluent_admin.UserScramCredentialUpsertion("mover", how, password)
+    administer(address, "alter_user_scram_credentials", [change])
+
+
+def test_a_distant_source_with_tls_and_sasl_moves_until_the_password_expires(
+    version: str, target: EmbeddedBroker, tmp_path: Path
+) -> None:
+    if not shutil.which("openssl"):
+        pytest.skip("there is no openssl on this machine")
+    request = "req -x509 -newkey rsa:2048 -nodes -keyout - -subj /CN=kafka -addext"
+    pem = subprocess.check_output(["openssl", *request.split(), "subjectAltName=IP:127.0.0.1"])
+    (tmp_path / "broker.pem").write_bytes(pem)
+    near, far = free_ports(2)
+    client = tmp_path / "client.properties"
+    move = Move(tmp_path, f"127.0.0.1:{far}", target.address, "--source-config", str(client))
+    with (
+        KafkaBroker(tmp_path, _SECURED.format(near=near, far=far), version) as kafka,
+        distant(far, near),
+    ):
+        set_password(kafka.address, b"secret")
+        rules = [
+            confluent_admin.AclBinding("TOPIC", "t", "LITERAL", f"User:{user}", "*", "READ", kind)
+            for user, kind in (("shop", "ALLOW"), ("eve", "DENY"))
+        ]
+        administer(kafka.address, "create_acls", rules)
+        create(kafka.address, "t")
+        for mechanism in ("PLAIN", "SCRAM-SHA-512"):
+            client.write_text(_CLIENT.format(folder=tmp_path, mechanism=mechanism))
+            produce(kafka.address, "t", [os.urandom(1000)] * 1000)
+            move.move()
+        assert move.verify()["records"] == 2000
+        granted = move.run("acls", "--dry-run", code=7)
+        assert "shop" in granted
+        assert "decide yourself" in granted
+        assert "SCRAM-SHA-512" in move.run("users", code=7)
+        with move.running("copy") as said:
+            wait_until(lambda: "everything is there" in said())
+            set_password(kafka.address, b"another")
+            wait_until(lambda: "invalid credentials" in said())
+        move.run("copy", code=4)
+
+
+def test_a_thousand_topics_move(version: str, target: EmbeddedBroker, tmp_path: Path) -> None:
+    names = [f"t{number}" for number in range(1000)]
+    with KafkaBroker(tmp_path, "log.index.size.max.bytes=4096", version) as kafka:
+        create(kafka.address, *names)
+        producer = producer_of(kafka.address)
+        for name in names:
+            producer.produce(name, name)
+        assert producer.flush(PATIENCE_S) == 0
+        move = Move(tmp_path, kafka.address, target.address)
+        move.move()
+        assert move.run("cutover", "--quiet", "1").count(": 1 records are the same") == 1000
+
+
+def test_a_plan_names_quotas_with_what_does_the_same_here(move: Move) -> None:
+    limited = RequestEntryData(
+        (EntityData("user", "shop"),),
+        (OpData("producer_byte_rate", 1e6), OpData("request_percentage", 20)),
+    )
+    by_client = RequestEntryData(
+        (EntityData("client-id", "app"),), (OpData("consumer_byte_rate", 9),)
+    )
+    with KafkaClient(move.source) as client:
+        client.ask(AlterClientQuotasRequest((limited, by_client)), 1)
+    wait_until(lambda: "quota of client-id app: decide yourself" in move.make_plan())
+    assert "streambus quota shop bytes_in_per_s=1000000 handler_percent=20" in move.make_plan()

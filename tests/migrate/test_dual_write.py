@@ -1,0 +1,216 @@
+"""Producers write to one address, and both clusters have each record."""
+
+from __future__ import annotations
+
+import json
+import signal
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin, Consumer
+from streambus_migrate.dual_write import dual_write
+from streambus_migrate.errors import StoppedError
+from streambus_protocol import ProducerStamp, kafka
+from streambus_protocol.kafka.messages.fetch import FetchRequest
+from streambus_protocol.kafka.messages.find_coordinator import FindCoordinatorRequest
+from streambus_protocol.kafka.messages.init_producer_id import InitProducerIdRequest
+from streambus_protocol.kafka.messages.metadata import MetadataRequest, MetadataRequestTopic
+from streambus_protocol.kafka.messages.produce import (
+    PartitionProduceData,
+    ProduceRequest,
+    TopicProduceData,
+)
+from tests.migrate.cluster import Move, fill
+from tests.support.kafka_client import KafkaClient
+from tests.support.ports import free_ports
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+pytest.importorskip("crc32c", reason="the extra 'kafka' is not installed")
+
+
+@pytest.fixture
+def target(tmp_path: Path) -> Iterator[EmbeddedBroker]:
+    with EmbeddedBroker(kafka=True) as broker:
+        yield broker
+
+
+@pytest.fixture
+def planned(source: EmbeddedBroker, target: EmbeddedBroker, move: Move) -> Move:
+    with Admin(source.address) as admin:
+        admin.create_topic("t", partitions=2)
+    move.make_plan()
+    move.run("topics")
+    return move
+
+
+def read(address: str, count: int) -> list[tuple[int, int, bytes | None, bytes | None]]:
+    records: list[tuple[int, int, bytes | None, bytes | None]] = []
+    with Consumer(address, "t", start="earliest") as consumer:
+        while len(records) < count:
+            found = consumer.poll(timeout=30)
+            assert found, f"{len(records)} of {count} records arrived"
+            records += [(each.partition, each.offset, each.key, each.value) for each in found]
+    return sorted(records, key=lambda record: record[:2])
+
+
+def test_both_clusters_have_each_record_whoever_decides(
+    source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
+) -> None:
+    with dual_write(str(planned.plan), target.kafka_address or "") as address:
+        with KafkaClient(address) as client:
+            for number in range(20):
+                fill(client, "t", number % 2, b"%d" % number)
+        assert read(target.address, 20) == read(source.address, 20)
+    assert "cut over" in planned.run("cutover", "--quiet", "0.1")
+    with dual_write(str(planned.plan), target.kafka_address or "") as address:
+        with KafkaClient(address) as client:
+            for number in range(20, 40):
+                fill(client, "t", number % 2, b"%d" % number)
+        there = read(source.address, 40)
+    assert there == read(target.address, 40)
+    assert sorted(int(value or b"") for *_, value in there) == list(range(40))
+    [*rows] = map(json.loads, planned.run("rollback", "-o", "jsonl").splitlines())
+    assert [row["brought back"] for row in rows] == [0, 0], "it was there already"
+    assert read(source.address, 40) == there
+
+
+def test_an_idempotent_producer_keeps_its_id_over_a_cutover(
+    source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
+) -> None:
+    """StreamBus may have given the same id to somebody else, whose records must not hide these."""
+    with KafkaClient(target.kafka_address or "") as client:
+        theirs = client.ask(InitProducerIdRequest(None, 60_000), 4).producer_id
+    numbered = {"producer": ProducerStamp(theirs, 0, 0)}
+    with dual_write(str(planned.plan), target.kafka_address or "") as address:
+        with KafkaClient(address) as client:
+            given = client.ask(InitProducerIdRequest(None, 60_000), 4)
+            assert not given.error_code
+            fill(client, "t", 0, b"1", **numbered)
+            fill(client, "t", 0, b"1", **numbered)  # a retry
+        read(target.address, 1)
+    planned.run("cutover", "--quiet", "0.1")
+    with KafkaClient(target.kafka_address or "") as client:
+        fill(client, "t", 0, b"2", **numbered)
+    with dual_write(str(planned.plan), target.kafka_address or "") as address:
+        with KafkaClient(address) as client:
+            fill(client, "t", 0, b"3", **numbered)
+            fill(client, "t", 0, b"3", **numbered)
+        assert [each[3] for each in read(source.address, 3)] == [b"1", b"2", b"3"]
+
+
+def test_who_wants_more_than_to_produce_is_told_where_to_go(
+    source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
+) -> None:
+    with (
+        dual_write(str(planned.plan), target.kafka_address or "") as address,
+        KafkaClient(address) as client,
+    ):
+        told = client.ask(FindCoordinatorRequest("tx", 1), 3)
+        assert told.error_code == kafka.KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+        assert "cannot span two clusters" in (told.error_message or "")
+        asked = (MetadataRequestTopic(name="t"), MetadataRequestTopic(name="none"))
+        found = client.ask(MetadataRequest(asked), 9)
+        assert [f"{each.host}:{each.port}" for each in found.brokers] == [address]
+        codes = {topic.name: topic.error_code for topic in found.topics}
+        unknown = kafka.KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        assert codes == {"t": 0, "none": unknown}
+        fill(client, "t", 1, b"the next one is served")
+        with pytest.raises(ConnectionError):
+            client.ask(FetchRequest(), 11)
+
+
+def test_who_wants_no_answer_learns_of_a_refusal_by_the_end_of_the_connection(
+    source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
+) -> None:
+    def send(client: KafkaClient, partition: int) -> None:
+        batch = kafka.encode_record_batch([b"1"], base_timestamp_ms=1)
+        topic = TopicProduceData("t", partition_data=(PartitionProduceData(partition, batch),))
+        client.send(ProduceRequest(None, 0, 30_000, (topic,)), 9)
+
+    with (
+        dual_write(str(planned.plan), target.kafka_address or "") as address,
+        KafkaClient(address) as client,
+    ):
+        send(client, 0)
+        read(target.address, 1)
+        send(client, 7)
+        with pytest.raises(ConnectionError):
+            client.receive_frame()
+
+
+def test_a_topic_that_is_cut_over_meanwhile_closes_the_address(
+    source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
+) -> None:
+    with (
+        pytest.raises(StoppedError, match="start dual-write again"),
+        dual_write(str(planned.plan), target.kafka_address or "") as address,
+        KafkaClient(address) as client,
+    ):
+        fill(client, "t", 0, b"1")
+        read(target.address, 1)
+        planned.run("cutover", "--quiet", "0.1")
+        client.receive_frame()  # it ends with the connection
+
+
+def test_a_killed_process_leaves_nothing_out(
+    source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
+) -> None:
+    planned.run("cutover", "--quiet", "0.1")
+    listen = ("--listen", "127.0.0.1:0", "--target-kafka", target.kafka_address or "")
+    written = 0
+    for how in (signal.SIGKILL, signal.SIGKILL, signal.SIGTERM):
+        running = planned.start("dual-write", *listen)
+        assert running.stderr is not None
+        for line in running.stderr:
+            if "may connect to" in line:
+                break
+        else:
+            pytest.fail("it did not listen")
+        with KafkaClient(line.split()[-1]) as client:
+            for _ in range(25):
+                fill(client, "t", written % 2, b"%d" % written)
+                written += 1
+        running.send_signal(how)
+        running.communicate()
+        assert running.returncode == (0 if how == signal.SIGTERM else -how)
+    with dual_write(str(planned.plan), target.kafka_address or ""):
+        there = read(source.address, written)
+    assert there == read(target.address, written)
+
+
+@pytest.mark.parametrize("away", ["Kafka", "StreamBus"])
+def test_producers_go_on_while_the_other_cluster_is_away(tmp_path: Path, away: str) -> None:
+    def broker(name: str) -> EmbeddedBroker:
+        port, for_kafka = free_ports(2)
+        return EmbeddedBroker(
+            data_dir=str(tmp_path / name),
+            listen=f"127.0.0.1:{port}",
+            kafka_listen=f"127.0.0.1:{for_kafka}",
+        )
+
+    with broker("source") as source, broker("target") as target:
+        with Admin(source.address) as admin:
+            admin.create_topic("t", partitions=2)
+        move = Move(tmp_path, source.kafka_address or "", target.address)
+        move.make_plan()
+        move.run("topics")
+        if away == "Kafka":
+            move.run("cutover", "--quiet", "0.1")
+        decides, follows = (target, source) if away == "Kafka" else (source, target)
+        with dual_write(str(move.plan), target.kafka_address or "") as address:
+            with KafkaClient(address) as client:
+                fill(client, "t", 0, b"0")
+                read(follows.address, 1)
+                follows.stop()
+                for number in range(1, 20):
+                    fill(client, "t", number % 2, b"%d" % number)
+                found = client.ask(MetadataRequest((MetadataRequestTopic(name="t"),)), 9)
+                assert not found.topics[0].error_code
+            follows.start()
+            there = read(follows.address, 20)
+        assert there == read(decides.address, 20)
