@@ -1,0 +1,8 @@
+# Written by `python -m tests.repository.chart_files`; do not edit by hand.
+apiVersion: v2
+name: streambus
+description: A cluster of StreamBus brokers.
+type: application
+version: 0.1.0
+appVersion: "0.1.0"
+kubeVersion: ">=1.29.0-0"

@@ -1,0 +1,336 @@
+# Written by `python -m tests.repository.chart_files`; do not edit by hand.
+---
+apiVersion: "v1"
+kind: "ConfigMap"
+metadata:
+  name: "{{ .Release.Name }}-scripts"
+  namespace: "{{ .Release.Namespace }}"
+  labels:
+    app.kubernetes.io/name: "streambus"
+    app.kubernetes.io/instance: "{{ .Release.Name }}"
+data:
+  start.sh: |
+    # Starts the broker that this pod is; pod NAME-0 is broker 1.
+    set -eu
+    number=$(( ${POD_NAME##*-} + 1 ))
+    data="$DATA_ROOT/data"
+    address() { echo "$RELEASE-$(( $1 - 1 )).$DOMAIN:$CLIENT_PORT"; }
+    printf %s "$SETTINGS" > "$SCRATCH/broker.toml"
+    set -- serve --config "$SCRATCH/broker.toml" --node-id "$number" --data-dir "$data" \
+      --listen "$LISTEN:$CLIENT_PORT" --http "$LISTEN:$HTTP_PORT" --advertise "$(address "$number")" \
+      --rack "${ZONE:-}"
+    if [ "$number" -le "$VOTERS" ]; then
+      voters=""
+      each=1
+      while [ "$each" -le "$VOTERS" ]; do
+        voters="$voters,$each@$(address "$each")"
+        each=$(( each + 1 ))
+      done
+      set -- "$@" --voters "${voters#,}"
+    else
+      set -- "$@" --join "$(address 1)"
+    fi
+    if [ -d "$CERTIFICATES" ]; then
+      # The pod signs its own certificate at each start, and the broker renews it while it runs.
+      # Certificates kept in the secret would expire after 90 days.
+      security="$SCRATCH/security"
+      mkdir -p -m 700 "$security"
+      install -m 600 "$CERTIFICATES"/ca* "$security"
+      own="$(address "$number")"
+      service="$RELEASE.$NAMESPACE"
+      streambus security issue --data-dir "$SCRATCH" --to "$security" \
+        "$number@${own%:*},$RELEASE,$service,$service.svc,$service.svc.cluster.local"
+      # The profile for `kubectl exec POD -- streambus ...`.
+      streambus security issue --data-dir "$SCRATCH" --to "$XDG_CONFIG_HOME/streambus/default" admin
+      set -- "$@" --security "$security"
+    else
+      set -- "$@" --insecure
+    fi
+    exec streambus "$@"
+---
+apiVersion: "v1"
+kind: "Service"
+metadata:
+  name: "{{ .Release.Name }}-brokers"
+  namespace: "{{ .Release.Namespace }}"
+  labels:
+    app.kubernetes.io/name: "streambus"
+    app.kubernetes.io/instance: "{{ .Release.Name }}"
+    app.kubernetes.io/component: "brokers"
+spec:
+  clusterIP: "None"
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: "streambus"
+    app.kubernetes.io/instance: "{{ .Release.Name }}"
+  ports:
+    - name: "clients"
+      port: 9092
+    - name: "http"
+      port: 9192
+---
+apiVersion: "v1"
+kind: "Service"
+metadata:
+  name: "{{ .Release.Name }}"
+  namespace: "{{ .Release.Namespace }}"
+  labels:
+    app.kubernetes.io/name: "streambus"
+    app.kubernetes.io/instance: "{{ .Release.Name }}"
+spec:
+  selector:
+    app.kubernetes.io/name: "streambus"
+    app.kubernetes.io/instance: "{{ .Release.Name }}"
+  ports:
+    - name: "clients"
+      port: 9092
+    - name: "http"
+      port: 9192
+---
+apiVersion: "policy/v1"
+kind: "PodDisruptionBudget"
+metadata:
+  name: "{{ .Release.Name }}"
+  namespace: "{{ .Release.Namespace }}"
+  labels:
+    app.kubernetes.io/name: "streambus"
+    app.kubernetes.io/instance: "{{ .Release.Name }}"
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: "streambus"
+      app.kubernetes.io/instance: "{{ .Release.Name }}"
+---
+apiVersion: "networking.k8s.io/v1"
+kind: "NetworkPolicy"
+metadata:
+  name: "{{ .Release.Name }}"
+  namespace: "{{ .Release.Namespace }}"
+  labels:
+    app.kubernetes.io/name: "streambus"
+    app.kubernetes.io/instance: "{{ .Release.Name }}"
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: "streambus"
+      app.kubernetes.io/instance: "{{ .Release.Name }}"
+  policyTypes:
+    - "Ingress"
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: "streambus"
+              app.kubernetes.io/instance: "{{ .Release.Name }}"
+      ports:
+        - port: 9092
+    - from: {{ toJson .Values.clients }}
+      ports:
+        - port: 9092
+    - from: {{ toJson .Values.monitors }}
+      ports:
+        - port: 9192
+---
+apiVersion: "apps/v1"
+kind: "StatefulSet"
+metadata:
+  name: "{{ .Release.Name }}"
+  namespace: "{{ .Release.Namespace }}"
+  labels:
+    app.kubernetes.io/name: "streambus"
+    app.kubernetes.io/instance: "{{ .Release.Name }}"
+spec:
+  replicas: {{ toJson .Values.replicas }}
+  serviceName: "{{ .Release.Name }}-brokers"
+  podManagementPolicy: "Parallel"
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: "streambus"
+      app.kubernetes.io/instance: "{{ .Release.Name }}"
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: "streambus"
+        app.kubernetes.io/instance: "{{ .Release.Name }}"
+      annotations: {{ toJson .Values.podAnnotations }}
+    spec:
+      serviceAccountName: {{ toJson .Values.serviceAccount }}
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      terminationGracePeriodSeconds: 60
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: "OnRootMismatch"
+        seccompProfile:
+          type: "RuntimeDefault"
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: "kubernetes.io/hostname"
+          whenUnsatisfiable: "ScheduleAnyway"
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: "streambus"
+              app.kubernetes.io/instance: "{{ .Release.Name }}"
+        - maxSkew: 1
+          topologyKey: "topology.kubernetes.io/zone"
+          whenUnsatisfiable: "ScheduleAnyway"
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: "streambus"
+              app.kubernetes.io/instance: "{{ .Release.Name }}"
+      nodeSelector: {{ toJson .Values.nodeSelector }}
+      affinity: {{ toJson .Values.affinity }}
+      tolerations: {{ toJson .Values.tolerations }}
+      containers:
+        - name: "broker"
+          image: {{ toJson .Values.image }}
+          imagePullPolicy: {{ toJson .Values.imagePullPolicy }}
+          command:
+            - "/bin/sh"
+            - "/etc/streambus/scripts/start.sh"
+          env:
+            - name: "RELEASE"
+              value: "{{ .Release.Name }}"
+            - name: "DOMAIN"
+              value: "{{ .Release.Name }}-brokers.{{ .Release.Namespace }}.svc"
+            - name: "DATA_ROOT"
+              value: "/var/lib/streambus"
+            - name: "NAMESPACE"
+              value: "{{ .Release.Namespace }}"
+            - name: "SCRATCH"
+              value: "/tmp"
+            - name: "XDG_CONFIG_HOME"
+              value: "/tmp/config"
+            - name: "SETTINGS"
+              value: {{ toJson .Values.settings }}
+            - name: "CERTIFICATES"
+              value: "/etc/streambus/certificates"
+            - name: "LISTEN"
+              value: "0.0.0.0"
+            - name: "CLIENT_PORT"
+              value: "9092"
+            - name: "HTTP_PORT"
+              value: "9192"
+            - name: "POD_NAME"
+              valueFrom:
+                fieldRef:
+                  fieldPath: "metadata.name"
+            - name: "ZONE"
+              valueFrom:
+                fieldRef:
+                  fieldPath: "metadata.labels['topology.kubernetes.io/zone']"
+            - name: "VOTERS"
+              value: {{ .Values.voters | toString | toJson }}
+          envFrom: {{ toJson .Values.envFrom }}
+          ports:
+            - name: "clients"
+              containerPort: 9092
+            - name: "http"
+              containerPort: 9192
+          startupProbe:
+            httpGet:
+              path: "/health/started"
+              port: "http"
+              scheme: {{ if .Values.securitySecret }}HTTPS{{ else }}HTTP{{ end }}
+            timeoutSeconds: 5
+            periodSeconds: 2
+            failureThreshold: 450
+          readinessProbe:
+            httpGet:
+              path: "/health/ready"
+              port: "http"
+              scheme: {{ if .Values.securitySecret }}HTTPS{{ else }}HTTP{{ end }}
+            timeoutSeconds: 5
+            periodSeconds: 5
+            failureThreshold: 2
+          livenessProbe:
+            httpGet:
+              path: "/health/live"
+              port: "http"
+              scheme: {{ if .Values.securitySecret }}HTTPS{{ else }}HTTP{{ end }}
+            timeoutSeconds: 5
+            periodSeconds: 10
+            failureThreshold: 6
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - "sleep"
+                  - "3"
+          resources: {{ toJson .Values.resources }}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop:
+                - "ALL"
+          volumeMounts:
+            - name: "data"
+              mountPath: "/var/lib/streambus"
+            - name: "scripts"
+              mountPath: "/etc/streambus/scripts"
+            - name: "tmp"
+              mountPath: "/tmp"
+            {{- if .Values.filesSecret }}
+            - name: "files"
+              mountPath: "/etc/streambus/files"
+            {{- end }}
+            {{- if .Values.securitySecret }}
+            - name: "certificates"
+              mountPath: "/etc/streambus/certificates"
+            {{- end }}
+      volumes:
+        - name: "scripts"
+          configMap:
+            name: "{{ .Release.Name }}-scripts"
+        {{- if .Values.filesSecret }}
+        - name: "files"
+          secret:
+            secretName: {{ toJson .Values.filesSecret }}
+        {{- end }}
+        - name: "tmp"
+          emptyDir: {}
+        {{- if .Values.securitySecret }}
+        - name: "certificates"
+          secret:
+            secretName: {{ toJson .Values.securitySecret }}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: "data"
+      spec:
+        accessModes:
+          - "ReadWriteOnce"
+        storageClassName: {{ toJson .Values.storageClass }}
+        resources:
+          requests:
+            storage: {{ toJson .Values.storage }}
+{{- if .Values.serviceMonitor }}
+---
+apiVersion: "monitoring.coreos.com/v1"
+kind: "ServiceMonitor"
+metadata:
+  name: "{{ .Release.Name }}"
+  namespace: "{{ .Release.Namespace }}"
+  labels:
+    app.kubernetes.io/name: "streambus"
+    app.kubernetes.io/instance: "{{ .Release.Name }}"
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: "streambus"
+      app.kubernetes.io/instance: "{{ .Release.Name }}"
+      app.kubernetes.io/component: "brokers"
+  endpoints:
+    - port: "http"
+      path: "/metrics"
+      scheme: {{ if .Values.securitySecret }}https{{ else }}http{{ end }}
+    - port: "http"
+      path: "/metrics/kafka"
+      scheme: {{ if .Values.securitySecret }}https{{ else }}http{{ end }}
+{{- end }}

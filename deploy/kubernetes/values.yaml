@@ -1,0 +1,61 @@
+# Written by `python -m tests.repository.chart_files`; do not edit by hand.
+
+# Built by `podman build -t IMAGE -f deploy/Containerfile .`
+image: "streambus:0.1.0"
+
+# When a node pulls the image.
+imagePullPolicy: "IfNotPresent"
+
+# Credentials for the image's registry: [{name: SECRET}].
+imagePullSecrets: []
+
+# Number of brokers. Before you lower it, remove the last brokers.
+replicas: 3
+
+# Number of brokers that found the cluster. Never change it afterwards.
+voters: 3
+
+# Settings of the brokers, as lines of TOML.
+settings: ""
+
+# Secret with ca.crt and ca.key. Without it there is no encryption and no login.
+securitySecret: ""
+
+# Sources of environment variables, such as credentials for a backup.
+envFrom: []
+
+# Secret that is mounted at /etc/streambus/files, for backup keys.
+filesSecret: ""
+
+# Service account of the pods, for a workload identity.
+serviceAccount: "default"
+
+# Size of each broker's volume.
+storage: "20Gi"
+
+# Storage class of the volumes; null for the default class.
+storageClass: null
+
+# Processor time and memory of each broker.
+resources: {"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"memory": "2Gi"}}
+
+# Nodes that brokers may run on.
+nodeSelector: {}
+
+# Affinity of the pods, for example to forbid two brokers on one node.
+affinity: {}
+
+# Taints that the brokers tolerate.
+tolerations: []
+
+# Annotations of the brokers' pods.
+podAnnotations: {}
+
+# NetworkPolicy peers that may reach the brokers; [] for everybody.
+clients: []
+
+# NetworkPolicy peers that may read metrics; [] for everybody.
+monitors: []
+
+# Have the Prometheus operator scrape them. Needs its custom resources.
+serviceMonitor: false

@@ -1,0 +1,200 @@
+# Written by `python -m tests.repository.monitoring_files`; do not edit by hand.
+groups:
+  - name: streambus
+    rules:
+      - alert: StreambusBrokerAway
+        expr: "max by (job) (streambus_brokers{state=\"fenced\"}) > 0"
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} broker(s) of {{ $labels.job }} are away."
+          description: "Start them again; for one that does not come back: streambus cluster replace."
+      - alert: StreambusBrokerReadOnly
+        expr: "max by (job) (streambus_brokers{state=\"read_only\"}) > 0"
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The storage of {{ $value }} broker(s) takes no writes."
+          description: "Make room on their disks, or replace them: streambus cluster members names them."
+      - alert: StreambusBrokerDown
+        expr: "up{job=\"streambus\"} == 0"
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer."
+          description: "See its log and whether it runs."
+      - alert: StreambusPartitionsOffline
+        expr: "max by (job) (streambus_troubled_partitions{problem=\"offline\"}) > 0"
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partition(s) have no leader: nobody can use them."
+          description: "Bring back the brokers that hold them: streambus cluster check names them."
+      - alert: StreambusPartitionsUnderMinInSync
+        expr: "max by (job) (streambus_troubled_partitions{problem=\"under_min_in_sync\"}) > 0"
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partition(s) refuse records sent with acks=all."
+          description: "Bring back the brokers that hold them: streambus cluster check names them."
+      - alert: StreambusPartitionsUnderReplicated
+        expr: "max by (job) (streambus_troubled_partitions{problem=\"under_replicated\"}) > 0"
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} partition(s) have too few replicas in sync."
+          description: "See streambus cluster check; streambus cluster copies tells what is on its way."
+      - alert: StreambusMoveTakesLong
+        expr: "max by (job) (streambus_troubled_partitions{problem=\"reassigning\"}) > 0"
+        for: 1d
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} partition(s) have been moving for a day."
+          description: "See streambus cluster copies; a throttle may be too low."
+      - alert: StreambusNoController
+        expr: "sum by (job) (streambus_controller) == 0"
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has no controller: no majority of its voters agree."
+          description: "Start voters until a majority runs: streambus cluster members names them."
+      - alert: StreambusRecordsDamaged
+        expr: "streambus_damaged_places > 0"
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has damaged records that no other broker could replace."
+          description: "streambus cluster health names them and the way out."
+      - alert: StreambusDiskLosesBits
+        expr: "increase(streambus_damage_found_total[7d]) > 2"
+        for: 0m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} was damaged in several places."
+          description: "Replace the disk: streambus cluster replace."
+      - alert: StreambusNotScrubbed
+        expr: "streambus_scrub_age_seconds > 30 * 86400"
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not read all its records for a month."
+          description: "Raise scrub_bytes_per_s: a round has to end before the broker restarts."
+      - alert: StreambusUpgradeNotEnded
+        expr: "min by (job) (streambus_cluster_level_possible) > max by (job) (streambus_cluster_level)"
+        for: 7d
+        labels: {severity: warning}
+        annotations:
+          summary: "An upgrade of {{ $labels.job }} was not ended."
+          description: "Run streambus cluster upgrade --finalize, or go back."
+      - alert: StreambusGroupFallsBehind
+        expr: "min_over_time(kafka_consumergroup_lag_sum[1h]) > 1000 and delta(kafka_consumergroup_lag_sum[1h]) > 0"
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.consumergroup }} falls behind in {{ $labels.topic }}."
+          description: "See streambus group describe: add members, or look why they are slow."
+      - alert: StreambusTransactionHangs
+        expr: "streambus_transaction_open_seconds_max > 3600"
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A transaction has been open for an hour: its readers wait."
+          description: "See streambus transaction list, and abort it there."
+      - alert: StreambusBrokerNotReady
+        expr: "streambus_ready == 0"
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} runs, and cannot serve."
+          description: "streambus cluster health says why."
+      - alert: StreambusDiskFills
+        expr: "streambus_disk_free_bytes / streambus_disk_bytes < 0.1"
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is 90 % full."
+          description: "Shorten the retention of large topics, or add a broker and rebalance."
+      - alert: StreambusStorageFailed
+        expr: "streambus_storage_failed == 1"
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The storage of {{ $labels.instance }} refuses writes."
+          description: "streambus cluster health says why."
+      - alert: StreambusBrokerOverloaded
+        expr: "streambus_loop_lag_max_seconds > 0.5"
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} answers half a second late."
+          description: "It needs a faster core, or fewer partitions to lead."
+      - alert: StreambusUnexpectedErrors
+        expr: "increase(streambus_unexpected_errors_total[15m]) > 0"
+        for: 0m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} met errors that should not be."
+          description: "Run streambus diagnose, and report them."
+      - alert: StreambusJobFails
+        expr: "sum by (instance, job) (increase(streambus_job_failures_total[15m])) > 3"
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Background work of {{ $labels.instance }} keeps failing."
+          description: "streambus cluster health names it."
+      - alert: StreambusLinkBehind
+        expr: "max by (job, link) (streambus_link_lag_seconds) > 60"
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Link {{ $labels.link }} is more than a minute behind its source."
+          description: "streambus link status names the topics."
+      - alert: StreambusLinkFails
+        expr: "max by (job, link) (streambus_link_failing) > 0"
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Link {{ $labels.link }} cannot copy all records or offsets."
+          description: "streambus link status says why."
+      - alert: StreambusLinkStopped
+        expr: "max by (job, link) (streambus_link_stopped_topics) > 0"
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Link {{ $labels.link }} has stopped copying {{ $value }} topic(s)."
+          description: "streambus link status says why, and what to do."
+      - alert: StreambusBackupBehind
+        expr: "max by (job) (streambus_backup_age_seconds) > 60"
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The backup of {{ $labels.job }} is {{ $value }} seconds behind."
+          description: "Run streambus backup status. Raise the throttle, or bring missing brokers back."
+      - alert: StreambusBackupFails
+        expr: "max by (job) (streambus_backup_failing) == 1"
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The backup of {{ $labels.job }} cannot be written, or is damaged."
+          description: "streambus backup status names the cause."
+      - alert: StreambusFilesRunOut
+        expr: "process_open_fds{job=\"streambus\"} / process_max_fds > 0.9"
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has nearly as many files open as it may."
+          description: "Raise LimitNOFILE of its service."
+      - alert: StreambusCertificateEnds
+        expr: "streambus_certificate_expires_seconds < 7 * 86400"
+        for: 1h
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: the {{ $labels.kind }} certificate ends soon."
+          description: "Brokers renew theirs by themselves: see streambus security check."
+      - alert: StreambusAuditLogFails
+        expr: "streambus_audit_problem == 1"
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its audit log, and refuses changes."
+          description: "Make room on its disk: its log says what it met."

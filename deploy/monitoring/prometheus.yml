@@ -1,0 +1,9 @@
+# Written by `python -m tests.repository.monitoring_files`; do not edit by hand.
+rule_files: [alerts.yml]
+scrape_configs:
+  - job_name: streambus
+    metrics_path: /metrics
+    static_configs: [{targets: ["127.0.0.1:9192"]}]
+  - job_name: streambus-groups
+    metrics_path: /metrics/kafka
+    static_configs: [{targets: ["127.0.0.1:9192"]}]

@@ -1,0 +1,364 @@
+# Written by `python -m streambus_operator.definitions`; do not edit by hand.
+---
+apiVersion: "apiextensions.k8s.io/v1"
+kind: "CustomResourceDefinition"
+metadata:
+  name: "streambusclusters.streambus.io"
+spec:
+  group: "streambus.io"
+  scope: "Namespaced"
+  names:
+    kind: "StreamBusCluster"
+    plural: "streambusclusters"
+    categories:
+      - "streambus"
+  versions:
+    - name: "v1alpha1"
+      served: true
+      storage: true
+      subresources:
+        status: {}
+        scale:
+          specReplicasPath: ".spec.replicas"
+          statusReplicasPath: ".status.replicas"
+      additionalPrinterColumns:
+        - name: "Brokers"
+          type: "integer"
+          jsonPath: ".status.replicas"
+        - name: "State"
+          type: "string"
+          jsonPath: ".status.conditions[0].reason"
+        - name: "Message"
+          type: "string"
+          jsonPath: ".status.conditions[0].message"
+      schema:
+        openAPIV3Schema:
+          type: "object"
+          required:
+            - "spec"
+          properties:
+            spec:
+              type: "object"
+              properties:
+                image:
+                  type: "string"
+                  description: "Built by `podman build -t IMAGE -f deploy/Containerfile .`"
+                imagePullPolicy:
+                  type: "string"
+                  description: "When a node pulls the image."
+                imagePullSecrets:
+                  type: "array"
+                  items:
+                    type: "object"
+                    x-kubernetes-preserve-unknown-fields: true
+                  description: "Credentials for the image's registry: [{name: SECRET}]."
+                replicas:
+                  type: "integer"
+                  minimum: 1
+                  description: "Number of brokers. The operator moves the data."
+                  default: 3
+                voters:
+                  type: "integer"
+                  minimum: 1
+                  description: "Number of brokers that found the cluster. Never change it afterwards."
+                  default: 3
+                  enum:
+                    - 1
+                    - 3
+                    - 5
+                settings:
+                  type: "string"
+                  description: "Settings of the brokers, as lines of TOML."
+                securitySecret:
+                  type: "string"
+                  description: "Secret with your own ca.crt and ca.key."
+                  minLength: 1
+                envFrom:
+                  type: "array"
+                  items:
+                    type: "object"
+                    x-kubernetes-preserve-unknown-fields: true
+                  description: "Sources of environment variables, such as credentials for a backup."
+                filesSecret:
+                  type: "string"
+                  description: "Secret that is mounted at /etc/streambus/files, for backup keys."
+                serviceAccount:
+                  type: "string"
+                  description: "Service account of the pods, for a workload identity."
+                storage:
+                  type: "string"
+                  description: "Size of each broker's volume."
+                  pattern: "^[0-9]+(\\.[0-9]+)?[MGTP]i?$"
+                storageClass:
+                  type: "string"
+                  description: "Storage class of the volumes; null for the default class."
+                resources:
+                  type: "object"
+                  x-kubernetes-preserve-unknown-fields: true
+                  description: "Processor time and memory of each broker."
+                nodeSelector:
+                  type: "object"
+                  x-kubernetes-preserve-unknown-fields: true
+                  description: "Nodes that brokers may run on."
+                affinity:
+                  type: "object"
+                  x-kubernetes-preserve-unknown-fields: true
+                  description: "Affinity of the pods, for example to forbid two brokers on one node."
+                tolerations:
+                  type: "array"
+                  items:
+                    type: "object"
+                    x-kubernetes-preserve-unknown-fields: true
+                  description: "Taints that the brokers tolerate."
+                podAnnotations:
+                  type: "object"
+                  x-kubernetes-preserve-unknown-fields: true
+                  description: "Annotations of the brokers' pods."
+                clients:
+                  type: "array"
+                  items:
+                    type: "object"
+                    x-kubernetes-preserve-unknown-fields: true
+                  description: "NetworkPolicy peers that may reach the brokers; [] for everybody."
+                monitors:
+                  type: "array"
+                  items:
+                    type: "object"
+                    x-kubernetes-preserve-unknown-fields: true
+                  description: "NetworkPolicy peers that may read metrics; [] for everybody."
+                serviceMonitor:
+                  type: "boolean"
+                  description: "Have the Prometheus operator scrape them. Needs its custom resources."
+                insecure:
+                  type: "boolean"
+                  description: "Run without encryption and logins."
+                  default: false
+                paused:
+                  type: "boolean"
+                  description: "Change neither pods nor topics, users and grants."
+                  default: false
+                clusterSettings:
+                  type: "object"
+                  additionalProperties:
+                    x-kubernetes-int-or-string: true
+                  description: "As `streambus cluster settings`."
+              required:
+                - "image"
+              x-kubernetes-validations:
+                - rule: "has(self.voters) ? has(oldSelf.voters) && self.voters == oldSelf.voters : !has(oldSelf.voters)"
+                  message: "voters cannot be changed"
+                - rule: "has(self.insecure) ? has(oldSelf.insecure) && self.insecure == oldSelf.insecure : !has(oldSelf.insecure)"
+                  message: "insecure cannot be changed"
+                - rule: "has(self.securitySecret) ? has(oldSelf.securitySecret) && self.securitySecret == oldSelf.securitySecret : !has(oldSelf.securitySecret)"
+                  message: "securitySecret cannot be changed"
+                - rule: "has(self.storageClass) ? has(oldSelf.storageClass) && self.storageClass == oldSelf.storageClass : !has(oldSelf.storageClass)"
+                  message: "storageClass cannot be changed"
+                - rule: "self.replicas >= self.voters"
+                  message: "replicas must be at least voters"
+                - rule: "self.voters > 1 || self.replicas == 1"
+                  message: "a cluster with one voter cannot grow"
+                - rule: "!self.insecure || !has(self.securitySecret)"
+                  message: "choose insecure or securitySecret"
+                - rule: "!has(self.clusterSettings) || !('level' in self.clusterSettings)"
+                  message: "end an upgrade with finalize_upgrade_after_ms: 0"
+            status:
+              type: "object"
+              x-kubernetes-preserve-unknown-fields: true
+          x-kubernetes-validations:
+            - rule: "self.metadata.name.matches('^[a-z][a-z0-9-]{0,49}$')"
+              message: "the name must begin with a letter, and have 50 letters, digits or dashes at most"
+---
+apiVersion: "apiextensions.k8s.io/v1"
+kind: "CustomResourceDefinition"
+metadata:
+  name: "streambustopics.streambus.io"
+spec:
+  group: "streambus.io"
+  scope: "Namespaced"
+  names:
+    kind: "StreamBusTopic"
+    plural: "streambustopics"
+    categories:
+      - "streambus"
+  versions:
+    - name: "v1alpha1"
+      served: true
+      storage: true
+      subresources:
+        status: {}
+      additionalPrinterColumns:
+        - name: "Cluster"
+          type: "string"
+          jsonPath: ".spec.cluster"
+        - name: "State"
+          type: "string"
+          jsonPath: ".status.conditions[0].reason"
+        - name: "Message"
+          type: "string"
+          jsonPath: ".status.conditions[0].message"
+      schema:
+        openAPIV3Schema:
+          type: "object"
+          required:
+            - "spec"
+          properties:
+            spec:
+              type: "object"
+              properties:
+                cluster:
+                  type: "string"
+                  description: "Name of a StreamBusCluster in this namespace."
+                  pattern: "^[a-z][a-z0-9-]*$"
+                name:
+                  type: "string"
+                  description: "Name of the topic; by default the resource's."
+                  maxLength: 249
+                partitions:
+                  type: "integer"
+                  minimum: 1
+                  description: "Number of partitions. It can only grow."
+                replicationFactor:
+                  type: "integer"
+                  minimum: 1
+                  description: "Replicas of each partition."
+                config:
+                  type: "object"
+                  additionalProperties:
+                    x-kubernetes-int-or-string: true
+                  description: "Settings of the topic, such as retention_ms."
+                deletionPolicy:
+                  type: "string"
+                  description: "Whether the topic and its records are deleted with this resource."
+                  enum:
+                    - "Retain"
+                    - "Delete"
+                  default: "Retain"
+              required:
+                - "cluster"
+              x-kubernetes-validations:
+                - rule: "has(self.cluster) ? has(oldSelf.cluster) && self.cluster == oldSelf.cluster : !has(oldSelf.cluster)"
+                  message: "cluster cannot be changed"
+                - rule: "has(self.name) ? has(oldSelf.name) && self.name == oldSelf.name : !has(oldSelf.name)"
+                  message: "name cannot be changed"
+            status:
+              type: "object"
+              x-kubernetes-preserve-unknown-fields: true
+---
+apiVersion: "apiextensions.k8s.io/v1"
+kind: "CustomResourceDefinition"
+metadata:
+  name: "streambususers.streambus.io"
+spec:
+  group: "streambus.io"
+  scope: "Namespaced"
+  names:
+    kind: "StreamBusUser"
+    plural: "streambususers"
+    categories:
+      - "streambus"
+  versions:
+    - name: "v1alpha1"
+      served: true
+      storage: true
+      subresources:
+        status: {}
+      additionalPrinterColumns:
+        - name: "Cluster"
+          type: "string"
+          jsonPath: ".spec.cluster"
+        - name: "State"
+          type: "string"
+          jsonPath: ".status.conditions[0].reason"
+        - name: "Message"
+          type: "string"
+          jsonPath: ".status.conditions[0].message"
+      schema:
+        openAPIV3Schema:
+          type: "object"
+          required:
+            - "spec"
+          properties:
+            spec:
+              type: "object"
+              properties:
+                cluster:
+                  type: "string"
+                  description: "Name of a StreamBusCluster in this namespace."
+                  pattern: "^[a-z][a-z0-9-]*$"
+                name:
+                  type: "string"
+                  description: "Name of the user; by default the resource's."
+                  maxLength: 100
+              required:
+                - "cluster"
+              x-kubernetes-validations:
+                - rule: "has(self.cluster) ? has(oldSelf.cluster) && self.cluster == oldSelf.cluster : !has(oldSelf.cluster)"
+                  message: "cluster cannot be changed"
+                - rule: "has(self.name) ? has(oldSelf.name) && self.name == oldSelf.name : !has(oldSelf.name)"
+                  message: "name cannot be changed"
+            status:
+              type: "object"
+              x-kubernetes-preserve-unknown-fields: true
+---
+apiVersion: "apiextensions.k8s.io/v1"
+kind: "CustomResourceDefinition"
+metadata:
+  name: "streambusgrants.streambus.io"
+spec:
+  group: "streambus.io"
+  scope: "Namespaced"
+  names:
+    kind: "StreamBusGrant"
+    plural: "streambusgrants"
+    categories:
+      - "streambus"
+  versions:
+    - name: "v1alpha1"
+      served: true
+      storage: true
+      subresources:
+        status: {}
+      additionalPrinterColumns:
+        - name: "Cluster"
+          type: "string"
+          jsonPath: ".spec.cluster"
+        - name: "State"
+          type: "string"
+          jsonPath: ".status.conditions[0].reason"
+        - name: "Message"
+          type: "string"
+          jsonPath: ".status.conditions[0].message"
+      schema:
+        openAPIV3Schema:
+          type: "object"
+          required:
+            - "spec"
+          properties:
+            spec:
+              type: "object"
+              properties:
+                cluster:
+                  type: "string"
+                  description: "Name of a StreamBusCluster in this namespace."
+                  pattern: "^[a-z][a-z0-9-]*$"
+                to:
+                  type: "string"
+                  description: "A user's name, or role:NAME."
+                  pattern: "^(role:)?[A-Za-z0-9._-]{1,100}$"
+                rights:
+                  type: "array"
+                  items:
+                    type: "string"
+                  description: "Such as `write orders.*` or `role:billing`."
+              required:
+                - "cluster"
+                - "to"
+                - "rights"
+              x-kubernetes-validations:
+                - rule: "has(self.cluster) ? has(oldSelf.cluster) && self.cluster == oldSelf.cluster : !has(oldSelf.cluster)"
+                  message: "cluster cannot be changed"
+                - rule: "has(self.to) ? has(oldSelf.to) && self.to == oldSelf.to : !has(oldSelf.to)"
+                  message: "to cannot be changed"
+            status:
+              type: "object"
+              x-kubernetes-preserve-unknown-fields: true

@@ -1,0 +1,71 @@
+"""Keeps a user's password equal to the one in its Secret, which is a client profile."""
+
+from __future__ import annotations
+
+import secrets
+from typing import TYPE_CHECKING
+
+from streambus_operator.access import authority_name, files_of, read_authority, secret_of
+from streambus_operator.errors import BlockedError
+from streambus_operator.resources import Document, Outcome, name_in_cluster, reference_to
+
+if TYPE_CHECKING:
+    from streambus_client import Admin
+    from streambus_operator.api import Kubernetes
+
+_PASSWORD_BYTES = 16
+
+
+def reconcile(api: Kubernetes, admin: Admin, cluster: Document, resource: Document) -> Outcome:
+    """Create the Secret and the user; change the password after the Secret has changed.
+
+    Raises:
+        BlockedError: The cluster is insecure, or an existing user would lose its password.
+        KubernetesError: The API server refuses a request.
+        ClientError: The brokers refuse, or do not answer.
+
+    After failure: The Secret is written first, so the brokers never have an unknown password.
+    """
+    if not authority_name(cluster):
+        raise BlockedError("an insecure cluster has no logins: delete this resource")
+    user, name = name_in_cluster(resource), _secret(resource)
+    applied = resource.get("status", {}).get("secretVersion")
+    exists = any(each.name == user and each.has_password for each in admin.list_users())
+    secret = api.get("Secret", name)
+    password = files_of(secret or {}).get("password")
+    if exists and not password and applied is None:
+        raise BlockedError(f"user {user} exists: put its password into secret {name}")
+    password = password or secrets.token_urlsafe(_PASSWORD_BYTES).encode()
+    trusted = read_authority(api, cluster).trusted
+    profile = secret_of(name, {"ca.crt": trusted, "username": user.encode(), "password": password})
+    if secret is None:
+        profile["metadata"]["ownerReferences"] = [reference_to(resource)]
+        secret = api.create(profile)
+    else:  # the version makes the patch fail if a person has just changed the password
+        profile["metadata"]["resourceVersion"] = secret["metadata"]["resourceVersion"]
+        secret = api.patch("Secret", name, profile)
+    text = password.decode().rstrip("\r\n")  # as clients read the file
+    version = secret["metadata"]["resourceVersion"]
+    if not exists:
+        admin.add_user(user, text)
+    elif version != applied:
+        admin.change_password(user, text)
+    api.report(resource, {"secretVersion": version})
+    return Outcome(message=f"the profile is in secret {name}")
+
+
+def remove(api: Kubernetes, admin: Admin, resource: Document) -> None:
+    """Remove the user with its grants, unless the resource has never taken it over.
+
+    Raises:
+        ClientError: The brokers refuse, or do not answer.
+    """
+    user = name_in_cluster(resource)
+    password = files_of(api.get("Secret", _secret(resource)) or {}).get("password")
+    managed = password or "secretVersion" in resource.get("status", {})
+    if managed and any(each.name == user and each.has_password for each in admin.list_users()):
+        admin.remove_user(user)
+
+
+def _secret(resource: Document) -> str:
+    return f"{resource['metadata']['name']}-streambus"

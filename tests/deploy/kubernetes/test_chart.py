@@ -1,0 +1,54 @@
+"""Helm installs the chart, and Kubernetes rolls it out and guards it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_client import Admin, Security
+from tests.cluster.loading import TOPIC, Loads
+from tests.deploy.kubernetes.control_plane import CORE, ControlPlane, eventually
+from tests.support.guides import commands
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from tests.deploy.kubernetes.nodes import Nodes
+
+ROLLED_OUT = "kubectl rollout status statefulset/streambus --timeout 10m"
+SERVICE = "streambus:9092"
+
+
+@pytest.mark.timeout(1800)
+def test_the_chart_runs_a_cluster(plane: ControlPlane, nodes: Nodes, tmp_path: Path) -> None:
+    def evict(pod: str) -> None:
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
+        plane.call("POST", f"{CORE}/pods/{pod}/eviction", eviction)
+
+    plane.run(commands("kubernetes", "Certificates")[0], tmp_path)
+    install = commands("kubernetes", "Begin")[1].strip()
+    plane.run(f"{install} --set securitySecret=streambus-authority; {ROLLED_OUT}")
+    (inside,) = commands("kubernetes", "Commands and backups")
+    assert nodes.containers["streambus-0"].execute(inside.split(" -- ")[1].split()).wait() == 0
+    security = Security.from_profile(f"{plane.folder}/.config/streambus/default")
+    with Admin(SERVICE, security=security) as admin:
+        admin.create_topic(TOPIC, partitions=3)
+        racks = {each.rack for each in admin.describe_cluster().members}
+    with Loads(SERVICE, 3, security, pause_s=0.2) as loads:
+        upgrade = "helm upgrade streambus deploy/kubernetes --reuse-values"
+        plane.run(f"{upgrade} --set 'settings=default_partitions = 2'; {ROLLED_OUT}")
+        plane.run("kubectl wait --for 'jsonpath={.status.disruptionsAllowed}=1' pdb/streambus")
+        plane.run("kubectl cordon a b c")
+        evict("streambus-0")
+        with pytest.raises(OSError, match="disruption budget"):
+            evict("streambus-1")
+        plane.run(f"kubectl uncordon a b c; {ROLLED_OUT}")
+        loads.move_on()
+    loads.check()
+    with Admin(SERVICE, security=security) as admin:
+        admin.create_topic("later")
+        assert len(admin.describe_topic("later").partitions) == 2
+    plane.run("helm uninstall streambus")
+    eventually(lambda: not nodes.containers, "the pods end")
+    assert racks == {"zone-a", "zone-b", "zone-c"}
