@@ -13,6 +13,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.repository.test_documents import documents
+from tests.repository.wording import wording_findings
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -20,10 +23,10 @@ ROOT = Path(__file__).resolve().parent.parent
 FILE_LINES_MAX = 550  # about 500: the last function may be finished
 FUNCTION_LINES_MAX = 70
 LINE_COLUMNS_MAX = 100
+UNCHECKED_DOCUMENTS = {ROOT / "bench" / "README.md"}  # its long paragraphs are not divided yet
 VAGUE_MODULES = {"utils", "util", "helpers", "helper", "manager", "managers", "common", "misc"}
 
-# A suppression says what is suppressed, and why: ``
-# ``# type: ignore[code]  # reason``.
+# A suppression names its code and gives a reason.
 BARE_SUPPRESSION = re.compile(
     r"#\s*(?:noqa(?P<codes>:\s*[A-Z]+[0-9]+(?:\s*,\s*[A-Z]+[0-9]+)*)?"
     r"|type:\s*ignore(?P<code>\[[\w,\s-]+\])?"
@@ -38,14 +41,14 @@ def sources() -> list[Path]:
     """Every Python file of the project, in a stable order."""
     return sorted(
         path
-        for folder in ("packages", "tests", "bench")
+        for folder in ("packages", "tests", "bench", "deploy")
         for path in (ROOT / folder).rglob("*.py")
         if not {"build", "dist", "__pycache__"} & set(path.relative_to(ROOT).parts)
     )
 
 
 def findings(path: Path, text: str) -> Iterator[str]:
-    """Yield what is wrong with one file, each with its remedy."""
+    """Yield the faults of one file, each with its remedy."""
     lines = text.splitlines()
     if len(lines) > FILE_LINES_MAX:
         yield (
@@ -60,6 +63,7 @@ def findings(path: Path, text: str) -> Iterator[str]:
             yield f"{path}:{number}: {columns} columns, at most {LINE_COLUMNS_MAX}; wrap it"
     yield from _function_findings(path, text)
     yield from _comment_findings(path, text)
+    yield from wording_findings(path, text)
 
 
 def _function_findings(path: Path, text: str) -> Iterator[str]:
@@ -138,3 +142,35 @@ def test_tidy_lets_good_code_pass(text: str) -> None:
 def test_tidy_refuses_vague_module_names() -> None:
     for name in ("utils.py", "_helpers.py", "manager.py", "common.py"):
         assert any("vague" in finding for finding in findings(Path("packages") / name, ""))
+
+
+@pytest.mark.parametrize(
+    "path",
+    sorted(set(documents()) - UNCHECKED_DOCUMENTS),
+    ids=lambda path: str(path.relative_to(ROOT)),
+)
+def test_document_is_plain(path: Path) -> None:
+    found = list(wording_findings(path.relative_to(ROOT), path.read_text(encoding="utf-8")))
+    assert not found, "\n" + "\n".join(found)
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "complaint"),
+    [
+        ("x.py", "x = 1  # whoever waits is told\n", "x.py:1: 'whoever'"),
+        ("x.py", 'X = 1\n"""Begins anew."""\n', "x.py:2: 'anew'"),
+        ("x.py", 'class X:\n    """See the module."""\n', "its purpose"),
+        ("x.py", "# one two three\n" * 12, "sentence of 36 words"),
+        ("x.md", "Title\n\n" + "One two three.\n" * 31, "x.md:3: a paragraph of 93 words"),
+        ("x.md", "| a | " + "word " * 36 + "|\n", "sentence of 36 words"),
+    ],
+)
+def test_wording_names_the_fault(name: str, text: str, complaint: str) -> None:
+    assert any(complaint in finding for finding in wording_findings(Path(name), text))
+
+
+@pytest.mark.parametrize(
+    "text", ["- one two three\n" * 40, "The field `anew`.", "```\n" + "whoever " * 99 + "\n```\n"]
+)
+def test_wording_lets_lists_and_code_pass(text: str) -> None:
+    assert list(wording_findings(Path("x.md"), text)) == []

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Span(NamedTuple):
-    """What tests look at; ids in hexadecimal, empty for none."""
+    """The span fields that tests check; ids in hexadecimal, empty for none."""
 
     name: str
     trace_id: str
@@ -22,7 +22,7 @@ class Span(NamedTuple):
 
 
 class Collector(ThreadingHTTPServer):
-    """See the module.
+    """An OTLP endpoint that stores received spans.
 
     Attributes:
         spans: All that came.

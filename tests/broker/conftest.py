@@ -1,6 +1,5 @@
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING
 
 import msgpack
@@ -42,11 +41,3 @@ def change_format() -> Callable[[Path], None]:
 def client(broker: EmbeddedBroker) -> Iterator[RawClient]:
     with RawClient(broker.address) as connected:
         yield connected
-
-
-def wait_until(holds: Callable[[], object], timeout_s: float = 20.0) -> None:
-    """Wait for what another thread or process brings about, and fail if it does not."""
-    end_s = time.monotonic() + timeout_s
-    while not holds():
-        assert time.monotonic() < end_s, "it did not happen in time"
-        time.sleep(0.01)

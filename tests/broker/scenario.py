@@ -156,7 +156,7 @@ class Scenario:
                 network.heal()
 
     async def _kill(self, *, power_loss: bool) -> None:
-        """End the broker between two instructions; what it had not synced may go, too."""
+        """End the broker between two instructions; its unsynced data may be lost, too."""
         self.kills += 1
         self.simulation.counts["power" if power_loss else "kill"] += 1
         self.broker.kill(power_loss=power_loss)

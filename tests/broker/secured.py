@@ -23,20 +23,20 @@ class Certificates:
     def broker(self, node_id: int) -> str:
         """Write what a broker needs; returns the folder."""
         pair = self.authority.issue("broker", str(node_id), ("127.0.0.1", "localhost"))
-        return str(self._write(f"broker-{node_id}", "broker", pair))
+        return str(self.write(f"broker-{node_id}", "broker", pair))
 
     def user(self, name: str) -> Security:
         return self.security(f"user-{name}", self.authority.issue("user", name))
 
     def broker_as_client(self, node_id: int) -> Security:
-        """What whoever has a broker's key can do with it."""
+        """Use a broker's key as a client's credentials."""
         return self.security(f"stolen-{node_id}", self.authority.issue("broker", str(node_id)))
 
     def security(self, folder: str, pair: Pair) -> Security:
-        written = self._write(folder, "client", pair)
+        written = self.write(folder, "client", pair)
         return Security(written / "ca.crt", written / "client.crt", written / "client.key")
 
-    def _write(self, folder: str, stem: str, pair: Pair) -> Path:
+    def write(self, folder: str, stem: str, pair: Pair) -> Path:
         files = {f"{stem}.crt": pair.certificate, f"{stem}.key": pair.key}
         files["ca.crt"] = self.authority.trusted
         write_files(self.path / folder, files)

@@ -1,4 +1,4 @@
-"""The audit log: who came, what was refused, what was changed; and that nobody can hide it."""
+"""The audit log records logins, refusals and changes, and reveals tampering."""
 
 from __future__ import annotations
 

@@ -23,8 +23,9 @@ from streambus_protocol import (
     encode_batch,
     encode_frame,
 )
-from tests.broker.conftest import config_for, wait_until
+from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable

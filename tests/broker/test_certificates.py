@@ -11,6 +11,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 import pytest
+import typer
 
 from streambus_broker.commands.certificates import renew, rotate
 from streambus_broker.embedded import EmbeddedBroker
@@ -25,13 +26,15 @@ from streambus_broker.security.authority import (
 from streambus_broker.security.credentials import Credentials, CredentialsError
 from streambus_broker.security.loading import load_credentials
 from streambus_client import Admin, Security
-from streambus_client.errors import BrokerUnreachableError, ClientError
+from streambus_client.errors import ClientError, NotAllowedError
 from streambus_protocol import MetadataRequest, RenewCertificateRequest
-from tests.broker.conftest import config_for, wait_until
+from streambus_protocol.kafka.messages.api_versions import ApiVersionsRequest
+from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
 from tests.support.kafka_client import KafkaClient
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -54,7 +57,7 @@ def profile_in(folder: Path) -> Security:
 
 
 def status(url: str, security: Security) -> int:
-    """What HTTP answers; 0 while nobody does."""
+    """The HTTP status; 0 while the port does not answer."""
     try:
         with urllib.request.urlopen(url, context=security.context(), timeout=20) as answer:
             return int(answer.status)
@@ -190,14 +193,15 @@ def test_a_revoked_certificate_ends_its_connections_and_a_later_one_counts(tmp_p
             RawClient(broker.address, tls=lost.context()) as client,
             KafkaClient(broker.kafka_address or "", lost.context()) as kafka,
         ):
+            kafka.ask(ApiVersionsRequest(), 0)  # a silent client would be closed anyway
             admin.revoke_certificates("bob")
             for each in (client.socket, kafka.socket):
                 each.settimeout(20)
                 assert each.recv(1) == b""
         assert status(url, lost) == 401
         with (
-            Admin(broker.address, security=lost, request_timeout_ms=500) as refused,
-            pytest.raises(BrokerUnreachableError),
+            Admin(broker.address, security=lost) as refused,
+            pytest.raises(NotAllowedError, match="was revoked"),
         ):
             refused.list_topics()
         certificates.ago = dt.timedelta(seconds=-5)
@@ -209,7 +213,9 @@ def test_a_revoked_certificate_ends_its_connections_and_a_later_one_counts(tmp_p
 # --- another authority -------------------------------------------------------------------------
 
 
-def test_a_new_authority_cuts_nobody_off_until_the_old_one_is_dropped(tmp_path: Path) -> None:
+def test_a_new_authority_cuts_nobody_off_until_the_old_one_is_dropped(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     certificates = Certificates(tmp_path / "certificates")
     folder = tmp_path / "data" / "security"
     pair = certificates.authority.issue("broker", "1", ("127.0.0.1",))
@@ -227,7 +233,15 @@ def test_a_new_authority_cuts_nobody_off_until_the_old_one_is_dropped(tmp_path: 
             running.node.loop.call_soon_threadsafe(credentials.look, 0, running.logger("broker"))
             wait_until(lambda: credentials.data is not former)
 
+        monkeypatch.setenv("STREAMBUS_PROFILE", str(certificates.path / "user-admin"))
         rotate(tmp_path / "data")
+        serving = {each: (folder / each).read_bytes() for each in files}
+        write_files(folder, files)  # as on another machine, where the broker has not renewed yet
+        reload()
+        with pytest.raises(typer.Exit):
+            rotate(tmp_path / "data", drop=True, brokers=broker.address)
+        assert "broker 1 still has a certificate of the old authority" in capsys.readouterr().err
+        write_files(folder, serving)
         reload()
         new = Certificates(tmp_path / "new")
         new.authority = Authority.load(folder)
@@ -235,7 +249,7 @@ def test_a_new_authority_cuts_nobody_off_until_the_old_one_is_dropped(tmp_path: 
         for each in (old, later):
             with Admin(broker.address, security=each) as admin:
                 assert admin.list_topics() == []
-        rotate(tmp_path / "data", drop=True)
+        rotate(tmp_path / "data", drop=True, brokers=broker.address)
         reload()
         with Admin(broker.address, security=later) as admin:
             assert admin.list_topics() == []

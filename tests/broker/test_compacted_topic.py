@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import signal
-import time
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -13,9 +12,9 @@ from streambus_broker import BrokerConfig, EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer
 from streambus_client.errors import MissingKeyError
 from tests.broker.test_process import Process
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
     from pathlib import Path
 
 KEYS = 1_000
@@ -34,13 +33,6 @@ def read(address: str) -> tuple[int, dict[bytes | None, bytes | None]]:
                 found[record.key] = record.value
                 count += 1
     return count, found
-
-
-def until(holds: Callable[[], bool], within_s: float = 90.0) -> None:
-    ends_s = time.monotonic() + within_s
-    while not holds():
-        assert time.monotonic() < ends_s
-        time.sleep(0.2)
 
 
 def test_a_topic_shrinks_to_each_keys_last_record_though_its_broker_is_killed(
@@ -67,7 +59,7 @@ def test_a_topic_shrinks_to_each_keys_last_record_though_its_broker_is_killed(
     def size_bytes() -> int:
         return sum(path.stat().st_size for path in (tmp_path / "data").iterdir())
 
-    until(lambda: size_bytes() <= 1.3 * KEYS * VALUE_BYTES)
+    wait_until(lambda: size_bytes() <= 1.3 * KEYS * VALUE_BYTES, pause_s=0.2)
     count, found = read(process.address)
     assert found == last, seed
     assert count <= 1.3 * KEYS
@@ -99,5 +91,7 @@ def test_a_small_topic_that_is_all_in_memory_is_read_as_it_was_compacted(tmp_pat
         with Producer(broker.address) as producer:
             for number in range(100):
                 producer.send("t", b"%d" % number * 500, key=b"the only one")
-        until(lambda: read(broker.address)[0] < 50)  # later ones are left until there are more
+        wait_until(
+            lambda: read(broker.address)[0] < 50, pause_s=0.2
+        )  # later ones are left until there are more
         assert read(broker.address)[1] == {b"the only one": b"99" * 500}

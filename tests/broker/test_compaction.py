@@ -56,12 +56,12 @@ class Disk:
         return self.replica.log
 
     def cut(self) -> None:
-        """Lose power: what was not synced may be gone."""
+        """Cut the power: unsynced data may be lost."""
         self.files = self.files.power_cut(self.random)
         self.open()
 
     def clean(self, slices_max: int | None = None) -> None:
-        """Carry out what is due, or a part of it."""
+        """Run the due compaction, or a part of it."""
         run, result, slices = clean(self.tree, self.log), None, 0
         with contextlib.suppress(StopIteration):
             while slices != slices_max:
@@ -70,7 +70,7 @@ class Disk:
                 slices += work is None
 
     def copy(self, leader: Leader, bytes_max: int = 1 << 20) -> None:
-        """Fetch from the leader once, or begin anew where it has dropped deletions meanwhile."""
+        """Fetch from the leader once, or start over if it has dropped deletions meanwhile."""
         end = self.log.next_offset
         if not leader.copies.admits(id(self), end or None, leader.log.compaction):
             self.replica.start_over(0)
@@ -106,7 +106,7 @@ class Leader(Disk):
         super().__init__(random)
         self.written: Rows = {}
         self.sequences = [0] * PRODUCERS
-        self.open_rows: dict[int, Rows] = {}  # of transactions that have not ended
+        self.open_rows: dict[int, Rows] = {}  # rows of open transactions
         self.transactions = 100
         self.marks: list[Mark] = []
         self.copies = Copies()
@@ -146,7 +146,8 @@ class Leader(Disk):
         """Append a mark that goes up to the end of the log."""
         log = self.log
         forget_to = max(forget_to, self.marks[-1].forget_to if self.marks else 0)
-        mark = Mark(-1, log.stable_offset, forget_to, ())
+        dirt = self.replica.store.dirt(log, log.stable_offset, now_ms=1_000)
+        mark = Mark(-1, dirt.stop, forget_to, ())
         self.append(encode_mark(mark, log.producers.encode(log.next_offset), 0))
         self.marks.append(log.compaction.marks[-1])
 
@@ -191,8 +192,10 @@ def test_replicas_that_clean_at_different_times_end_up_equal(seed: int) -> None:
             leader.order(random.choice([0, *(each.clean_to for each in leader.marks)]))
         elif action < 0.8:
             random.choice(followers).copy(leader, random.choice((1, 300, 1 << 20)))
-        elif action < 0.95:
+        elif action < 0.93:
             disk.clean(random.choice((1, 2, 3, None)))
+        elif action < 0.95 and disk is not leader:  # an operator chose a leader that had less
+            disk.replica.truncate(random.randint(0, disk.log.next_offset))
         elif disk is leader:
             leader.tree.close()
             leader.open()

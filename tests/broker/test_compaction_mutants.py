@@ -9,7 +9,7 @@ from tests.broker.test_compaction import test_replicas_that_clean_at_different_t
 from tests.cluster.mutant_planting import planted
 from tests.support.seeded_bugs import Mutant
 
-SEEDS_MAX = 40
+SEEDS_MAX = 300
 MUTANTS = [
     Mutant(
         "keeps-the-first",
@@ -50,6 +50,22 @@ MUTANTS = [
         "return bool(header.flags & TRANSACTIONAL)",
         "return False and bool(header.flags & TRANSACTIONAL)",
         "an aborted record removes a committed one",
+    ),
+    Mutant(
+        "cleans-unstable",
+        "log.store",
+        "LogStore.dirt",
+        "stop, position = (stable_offset, log.end_position)",
+        "stop, position = (log.high_watermark, log.end_position)",
+        "records above the stable offset supersede older ones",
+    ),
+    Mutant(
+        "flag-outlives-marker",
+        "log.cleaning",
+        "_Sweep._thin",
+        "if kept is None and (not header.flags & TRANSACTIONAL):",
+        "if kept is None:",
+        "committed records without a marker stop every new replica's readers",
     ),
 ]
 

@@ -37,10 +37,11 @@ from streambus_protocol.kafka.messages.offset_commit import (
     OffsetCommitRequestTopic,
 )
 from tests.broker.collector import running_collector
-from tests.broker.conftest import config_for, wait_until
+from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
 from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -48,7 +49,7 @@ if TYPE_CHECKING:
     from streambus_client import Security
 
 NAMES = ("secret", "missing")
-"""A topic that exists, and one that does not: who may see neither cannot tell them apart."""
+"""An existing and a missing topic: an unauthorised caller cannot tell them apart."""
 
 
 class Tried:
@@ -176,7 +177,7 @@ def test_a_reader_does_not_end_the_transactions_of_others(tried: Tried) -> None:
                 found = tried.admin.list_transactions()
                 return [each.transaction_id for each in found if each.state == "open"]
 
-            wait_until(is_open, 60)
+            wait_until(is_open, timeout_s=60)
             [known] = is_open()
             with tried.raw() as client:
                 later = known + COORDINATION_PARTITIONS  # it would end the one before it

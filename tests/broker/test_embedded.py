@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker import Broker, ConfigError
+from streambus_broker import Broker, BrokerConfig, ConfigError
+from streambus_broker.config.broker import LeftOpen
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Producer
 from tests.broker.conftest import config_for
@@ -35,14 +36,26 @@ def test_a_test_may_ask_for_its_own_settings(streambus_broker: EmbeddedBroker) -
         assert client.produce("t", b"v", partition=2).error == 0
 
 
-def test_one_setting_may_differ() -> None:
+def test_one_setting_may_differ(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The others still give a free port, and a folder that is not the program's."""
+    monkeypatch.chdir(tmp_path)
     with (
         EmbeddedBroker(auto_create_topics=True) as broker,
-        EmbeddedBroker() as beside,
-        Producer(broker.address) as producer,
+        EmbeddedBroker(BrokerConfig(auto_create_topics=True)) as beside,
     ):
         assert beside.address != broker.address
-        assert producer.send("new", b"v").offset == 0
+        assert "127.0.0.1:9092" not in (broker.address, beside.address)
+        for each in (broker, beside):
+            with Producer(each.address) as producer:
+                assert producer.send("new", b"v").offset == 0
+    assert not list(tmp_path.iterdir())
+
+
+def test_what_is_written_counts_even_if_it_is_the_default() -> None:
+    config = BrokerConfig(listen="127.0.0.1:9092", data_dir="streambus-data")
+    assert not isinstance(config.listen, LeftOpen)
+    assert not isinstance(config.data_dir, LeftOpen)
+    assert isinstance(config.http, LeftOpen)
 
 
 def test_an_embedded_broker_leaves_nothing_behind() -> None:

@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
-from tests.broker.conftest import config_for, wait_until
+from tests.broker.conftest import config_for
 from tests.broker.secured import Certificates
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -14,20 +14,24 @@ from streambus_broker.requests.rules import Callers
 from streambus_client import Admin, Consumer, Producer, Security
 from streambus_client.errors import BrokerError, NotAllowedError
 from streambus_protocol import (
+    COORDINATION_TOPIC,
     AbortTransactionRequest,
     AlterClusterRequest,
     AlterGrantsRequest,
     AlterGroupRequest,
+    AlterLinkRequest,
     AlterMemberRequest,
     AlterQuotaRequest,
     AlterTopicsRequest,
     AlterUserRequest,
     ApiKey,
+    BackupRequest,
     CommitOffsetsRequest,
     CreateTopicsRequest,
     DeleteTopicsRequest,
     DescribeClusterRequest,
     DescribeGroupsRequest,
+    DescribeLinksRequest,
     DescribeReplicasRequest,
     DescribeTopicsRequest,
     DescribeTransactionsRequest,
@@ -42,6 +46,8 @@ from streambus_protocol import (
     GroupOffset,
     ImportRequest,
     InitProducerIdRequest,
+    LinkFetchRequest,
+    LinkPosition,
     ListOffsetsRequest,
     MetadataRequest,
     NewTokenRequest,
@@ -55,7 +61,9 @@ from streambus_protocol import (
     RebalanceRequest,
     ReplaceBrokerRequest,
     ReplicaDigestRequest,
+    RestoreRequest,
     RevokeCertificatesRequest,
+    SchemasRequest,
     SetReplicationFactorRequest,
     TopicAlteration,
 )
@@ -82,10 +90,11 @@ from streambus_protocol.kafka.messages.offset_fetch import (
 )
 from streambus_protocol.kafka.messages.produce import PartitionProduceData, TopicProduceData
 from streambus_protocol.kafka.messages.produce import ProduceRequest as ProduceRequestOfKafka
-from tests.broker.conftest import config_for, wait_until
+from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
 from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -131,6 +140,11 @@ TABLE: dict[ApiKey, tuple[Any, tuple[str, ...]]] = {
     ApiKey.REBALANCE: (RebalanceRequest(True, True), ("operate",)),
     ApiKey.ALTER_CLUSTER: (AlterClusterRequest({}), ("operate",)),
     ApiKey.IMPORT: (ImportRequest("t", b"", 0, -1, -1, -1, -1, b"", 100), ("operate",)),
+    ApiKey.BACKUP: (BackupRequest("status", "", -1, -1), ("operate",)),
+    ApiKey.ALTER_LINK: (AlterLinkRequest("promote", "none"), ("operate",)),
+    ApiKey.DESCRIBE_LINKS: (DescribeLinksRequest(), ("monitor",)),
+    ApiKey.LINK_FETCH: (LinkFetchRequest(0, 0, (LinkPosition("t", b"", 0, 0, -1),)), ("read t",)),
+    ApiKey.RESTORE: (RestoreRequest("", b""), ("admin",)),
     ApiKey.DESCRIBE_REPLICAS: (DescribeReplicasRequest(()), ("monitor",)),
     ApiKey.REPLICA_DIGEST: (ReplicaDigestRequest("t", 0, 0, 0, 1), ("monitor",)),
     ApiKey.ALTER_GRANTS: (AlterGrantsRequest("", (), ()), ("admin",)),
@@ -140,6 +154,7 @@ TABLE: dict[ApiKey, tuple[Any, tuple[str, ...]]] = {
     ApiKey.INIT_PRODUCER_ID: (InitProducerIdRequest(-1, -1), ("write t",)),
     ApiKey.NEW_TOKEN: (NewTokenRequest((), 1), ("admin",)),
     ApiKey.ALTER_USER: (AlterUserRequest("list", "", ()), ("manage user:*",)),
+    ApiKey.SCHEMAS: (SchemasRequest("GET", "/subjects/t-value/versions", b""), ("read t",)),
 }
 """For each API a request, and the least that its caller has to be granted."""
 FREE = {
@@ -148,6 +163,8 @@ FREE = {
     ApiKey.ENROL,
     ApiKey.HEALTH,
     ApiKey.RENEW_CERTIFICATE,
+    ApiKey.LINK_TOPICS,
+    ApiKey.LINK_GROUPS,
 }
 """They name nothing: everybody may call them, or everybody who has logged in."""
 EVERY_GRANT = {
@@ -164,7 +181,7 @@ ALSO = {
 DESCRIBING = {
     ApiKey.METADATA, ApiKey.LIST_OFFSETS, ApiKey.OFFSET_FOR_LEADER_EPOCH, ApiKey.DESCRIBE_TOPICS,
     ApiKey.DESCRIBE_GROUPS, ApiKey.DESCRIBE_CLUSTER, ApiKey.DESCRIBE_REPLICAS,
-    ApiKey.REPLICA_DIGEST, ApiKey.DESCRIBE_TRANSACTIONS,
+    ApiKey.REPLICA_DIGEST, ApiKey.DESCRIBE_TRANSACTIONS, ApiKey.SCHEMAS, ApiKey.DESCRIBE_LINKS,
 }  # fmt: skip
 
 
@@ -289,10 +306,9 @@ def test_a_grant_that_is_taken_back_ends_fast_lanes_at_once(secured: Secured) ->
 
 def test_lists_show_what_the_caller_may_see(secured: Secured) -> None:
     with Admin(secured.address, security=secured.bob) as bob:
-        secured.grant()
-        assert bob.list_topics() == []
-        secured.grant("write orders.*")
-        assert [each.name for each in bob.list_topics()] == ["orders.new"]
+        for grants, seen in (((), set()), (("write orders.*",), {"orders.new"})):
+            secured.grant(*grants)
+            assert {each.name for each in bob.list_topics()} - {COORDINATION_TOPIC} == seen
     assert len(secured.admin.list_topics()) >= 3
 
 
@@ -309,6 +325,7 @@ def test_a_group_member_needs_its_group_and_its_topics(secured: Secured) -> None
 def test_a_list_of_groups_shows_what_the_caller_may_see(secured: Secured) -> None:
     secured.grant("read group:*", "read t")
     with RawClient(secured.address, tls=secured.bob.context()) as client:
+        client.call(MetadataRequest((COORDINATION_TOPIC,)))  # the first question creates it
         for group in ("seen", "hidden"):
             reset = AlterGroupRequest(group, (GroupOffset("t", 0, 0),), False, False)
             with RawClient(secured.address, tls=secured.root.context()) as root:

@@ -3,9 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import ExitStack
+import socket
+import struct
+import sys
+from contextlib import ExitStack, closing
+from typing import TYPE_CHECKING
+
+import pytest
 
 from streambus_broker.network.handshakes import IN_A_TURN_MAX, UNDER_WAY_MAX, Handshakes
+from streambus_broker.network.tls_port import TlsPort
+
+if TYPE_CHECKING:
+    import ssl
 
 
 def test_few_handshakes_are_under_way_and_few_begin_in_a_turn() -> None:
@@ -57,3 +67,30 @@ def test_whoever_never_finishes_keeps_nobody_out() -> None:
         assert handshakes.under_way == 0
 
     asyncio.run(stall())
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells that a client has left")
+def test_no_handshake_begins_for_a_client_that_has_left() -> None:
+    events: asyncio.Queue[str] = asyncio.Queue()
+
+    class Port(TlsPort):
+        def admits(self, address: str) -> bool:
+            return True
+
+        def context(self) -> ssl.SSLContext:
+            raise OSError("a handshake began")
+
+        def failed(self, address: str, problem: str) -> None:
+            events.put_nowait(problem)
+
+    async def serve(listener: socket.socket) -> str:
+        with closing(Port(listener, Handshakes(), 60)):
+            return await events.get()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setblocking(False)
+        with socket.create_connection(listener.getsockname()) as client:
+            client.sendall(b"\x16\x03\x01")
+            # Closing returns once the other side has acknowledged it.
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 60))
+        assert "the client left" in asyncio.run(serve(listener))

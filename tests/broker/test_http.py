@@ -1,16 +1,20 @@
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import io
 import json
 import socket
 import urllib.error
 import urllib.request
+from http.client import HTTPConnection
 from typing import TYPE_CHECKING
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.http.metrics import Metrics
 from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 
@@ -107,6 +111,78 @@ def test_what_is_no_http_is_told_in_the_log_as_json(tmp_path: Path) -> None:
         with socket.create_connection((host, int(port))) as stranger:
             stranger.sendall(b"\x00\x01\x02 nonsense\r\n\r\n")
             assert stranger.recv(100).startswith(b"HTTP/1.1 400")
+        for path in (b"/subjects/a", b"/console/change"):  # a disconnect in mid-request is no error
+            with socket.create_connection((host, int(port))) as stranger:
+                head = b"POST %b HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n"
+                stranger.sendall(head % path + b"Expect: 100-continue\r\n\r\n")
+                assert stranger.recv(100).startswith(b"HTTP/1.1 100")
     lines = [json.loads(line) for line in log.getvalue().splitlines()]
     assert [line["level"] for line in lines if line["component"] == "http"] == ["warning"]
     assert all(line["timestamp"].endswith("Z") and "timestamp_ms" not in line for line in lines)
+
+
+@pytest.mark.parametrize("kind", ["silent", "half a request", "unread answers"])
+def test_clients_that_do_not_go_on_keep_nobody_out(serving: EmbeddedBroker, kind: str) -> None:
+    assert serving.http_address is not None
+    host, _, port = serving.http_address.rpartition(":")
+    sent = {
+        "silent": b"",
+        "half a request": b"POST /subjects/a HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n{",
+        "unread answers": b"GET /console/static/uPlot.iife.min.js HTTP/1.1\r\nHost: a\r\n\r\n"
+        * 100,
+    }[kind]
+    with contextlib.ExitStack() as stack:
+        for _ in range(120):
+            client = stack.enter_context(socket.socket())
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+            client.connect((host, int(port)))
+            client.sendall(sent)
+        assert [get(serving, "/health/live")[0] for _ in range(5)] == [200] * 5
+
+
+def asked(broker: EmbeddedBroker, method: str, path: str, **headers: str) -> int:
+    """The status that a browser gets for a page of another site."""
+    connection = HTTPConnection(str(broker.http_address), timeout=30)
+    with contextlib.closing(connection):
+        sent = {name.replace("_", "-"): value for name, value in headers.items()}
+        connection.request(method, path, b'{"schema": "\\"int\\""}', sent)
+        return connection.getresponse().status
+
+
+@pytest.mark.parametrize("path", ["/console/topic?name=orders", "/subjects", "/metrics/detail"])
+def test_a_site_that_gives_itself_our_address_reads_nothing(
+    serving: EmbeddedBroker, path: str
+) -> None:
+    for host in ("site.example:9192", "site.example", "127.0.0.1.site.example", "[", "a b"):
+        assert asked(serving, "GET", path, Host=host) == 421, host
+        assert asked(serving, "GET", "/health/live", Host=host) == 200
+    for host in ("localhost:9192", "127.0.0.1", "[::1]:9192", "console.localhost"):
+        assert asked(serving, "GET", path, Host=host) == 200, host
+
+
+def test_pages_of_other_sites_change_no_schemas(serving: EmbeddedBroker) -> None:
+    place = "/subjects/forged/versions"
+    for headers in (
+        {"Origin": "https://site.example", "Sec_Fetch_Site": "cross-site"},
+        {"Origin": "http://127.0.0.1:8000", "Sec_Fetch_Site": "same-site"},
+        {"Origin": "http://site.example"},
+        {"Origin": "null"},
+    ):
+        assert asked(serving, "POST", place, Content_Type="text/plain", **headers) == 403
+        assert asked(serving, "DELETE", "/subjects/forged", **headers) == 403
+    assert get(serving, "/subjects") == (200, "[]")
+    assert asked(serving, "POST", "/subjects/own/versions") != 403
+
+
+def test_a_broker_serves_its_clients_while_metrics_are_written(serving: EmbeddedBroker) -> None:
+    async def turns() -> int:
+        """How often others had a turn until a page was there."""
+        assert serving.broker is not None
+        page, count = asyncio.create_task(Metrics(serving.broker).page("detail")), 0
+        while not page.done():
+            count += 1
+            await asyncio.sleep(0)
+        assert b"streambus_partition_high_watermark" in page.result()
+        return count
+
+    assert asyncio.run(turns()) > 3

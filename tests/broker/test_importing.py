@@ -51,7 +51,8 @@ def batch(base_offset: int, *values: bytes, epoch: int = 3, **options: Any) -> b
 
 
 def read(broker: EmbeddedBroker, **start: Any) -> list[tuple[int, bytes | None]]:
-    with Consumer(broker.address, "copy", **({"start": "earliest"} | start)) as consumer:
+    start.setdefault("start", "earliest")
+    with Consumer(broker.address, "copy", **start) as consumer:
         records = []
         while found := consumer.poll(timeout=0.3):
             records += [(each.offset, each.value) for each in found]
@@ -78,7 +79,7 @@ def test_an_import_is_the_only_way_in_until_it_is_ended(
 ) -> None:
     importer.append(COPY, batch(5, b"a"), start=0, end=9)
     with Producer(broker.address) as producer:
-        with pytest.raises(TopicIsImportingError, match="--reset importing"):
+        with pytest.raises(TopicIsImportingError, match="--unset importing"):
             producer.send("copy", b"too early")
         admin.alter_topic("copy", config={"importing": None})
         assert producer.send("copy", b"new").offset == 9

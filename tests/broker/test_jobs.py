@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_protocol import ErrorCode, MetadataRequest
-from tests.broker.conftest import config_for, wait_until
+from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path

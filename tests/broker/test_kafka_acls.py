@@ -96,6 +96,20 @@ def test_rules_of_a_running_broker(secured: Secured) -> None:  # noqa: F811 - th
         assert refused.error_code == Code.CLUSTER_AUTHORIZATION_FAILED
 
 
+def test_only_a_rule_for_the_offsets_topic_opens_it(secured: Secured) -> None:  # noqa: F811 - the fixture
+    name = "__consumer_offsets"
+    secured.grant("read *", f"read {name}")
+    with KafkaClient(secured.kafka_address, secured.bob.context()) as bob:
+        assert bob.fetch(name).error_code == Code.TOPIC_AUTHORIZATION_FAILED
+        secured.grant()
+        rules = (create_acls.AclCreation(*acl(READ, name, kind=kind)) for kind in (TOPIC, GROUP))
+        with KafkaClient(secured.kafka_address, secured.root.context()) as root:
+            root.ask(create_acls.CreateAclsRequest(tuple(rules)), 3)
+        granted = set(secured.admin.alter_grants()["bob"])
+        assert granted == {"read __coordination", f"read group:{name}"}
+        assert bob.fetch(name).error_code != Code.TOPIC_AUTHORIZATION_FAILED
+
+
 def test_broker_without_certificates_has_no_rules() -> None:
     with EmbeddedBroker(kafka=True) as broker, KafkaClient(broker.kafka_address or "") as client:
         answer = client.ask(

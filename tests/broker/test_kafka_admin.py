@@ -11,10 +11,12 @@ from streambus_protocol import kafka
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages import (
     alter_partition_reassignments,
+    alter_replica_log_dirs,
     create_topics,
     delete_topics,
     describe_configs,
     describe_log_dirs,
+    describe_quorum,
     describe_topic_partitions,
     elect_leaders,
     fetch,
@@ -27,8 +29,8 @@ from streambus_protocol.kafka.messages import (
     produce,
 )
 from streambus_protocol.kafka.messages.metadata import MetadataRequest, MetadataRequestTopic
-from tests.broker.conftest import wait_until
 from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -117,7 +119,7 @@ def test_offsets_by_topic_id(client: KafkaClient) -> None:
 
 
 def is_coordinated(client: KafkaClient) -> bool:
-    client.ask(MetadataRequest((MetadataRequestTopic(name="__coordination"),)), 12)
+    client.ask(MetadataRequest((MetadataRequestTopic(name="__consumer_offsets"),)), 12)
     groups = (offset_fetch.OffsetFetchRequestGroup("ids", topics=()),)
     (group,) = client.ask(offset_fetch.OffsetFetchRequest(groups=groups), 10).groups
     return not group.error_code
@@ -250,3 +252,18 @@ def test_impossible_name_is_said_to_be_one(client: KafkaClient) -> None:
     assert [one.error_code for one in found] == [
         Code.INVALID_TOPIC_EXCEPTION, Code.UNKNOWN_TOPIC_OR_PARTITION
     ]  # fmt: skip
+
+
+def test_quorum_is_described(client: KafkaClient) -> None:
+    [found] = client.ask(describe_quorum.DescribeQuorumRequest(), 2).topics[0].partitions
+    assert [voter.replica_id for voter in found.current_voters] == [found.leader_id] == [1]
+
+
+def test_replica_stays_in_the_only_directory(client: KafkaClient) -> None:
+    client.create("stays")
+    [only] = client.ask(describe_log_dirs.DescribeLogDirsRequest(None), 4).results
+    topics = (alter_replica_log_dirs.AlterReplicaLogDirTopic("stays", (0,)),)
+    for path, code in ((only.log_dir, 0), ("elsewhere", Code.LOG_DIR_NOT_FOUND)):
+        target = alter_replica_log_dirs.AlterReplicaLogDir(path, topics)
+        answer = client.ask(alter_replica_log_dirs.AlterReplicaLogDirsRequest((target,)), 2)
+        assert answer.results[0].partitions == ((0, code),)

@@ -1,4 +1,4 @@
-"""Whatever a Kafka client sends, it hears an answer or is disconnected, and nobody else notices."""
+"""Any input from a Kafka client gets an answer or a disconnect, and harms no other client."""
 
 from __future__ import annotations
 

@@ -20,9 +20,9 @@ from streambus_protocol.kafka.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     TopicPartitions,
 )
-from tests.broker.conftest import wait_until
 from tests.broker.test_kafka_admin import id_of
 from tests.broker.test_kafka_groups import commit, connect, fetch, join
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -44,7 +44,7 @@ def client(running: EmbeddedBroker) -> Iterator[KafkaClient]:
 
 
 class Member:
-    """A member as the Java client is one: what has not changed it does not send."""
+    """A member that omits unchanged fields, as the Java client does."""
 
     def __init__(self, client: KafkaClient, member_id: str, **options: Any) -> None:
         self.client = client
@@ -59,7 +59,7 @@ class Member:
         self.error = self.beat(self.first)
 
     def beat(self, request: ConsumerGroupHeartbeatRequest | None = None) -> int:
-        """Send a heartbeat, do what the answer says, and say so with another one."""
+        """Send a heartbeat, obey the answer, and confirm with another heartbeat."""
         beat = request or ConsumerGroupHeartbeatRequest("g", self.member_id, self.epoch)
         told = self.client.ask(beat, 1)
         self.epoch = self.generation_id = told.member_epoch

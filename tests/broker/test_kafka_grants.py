@@ -14,9 +14,11 @@ from streambus_client import Admin
 from streambus_protocol import kafka
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.errors import InvalidKafkaMessageError
-from tests.broker.conftest import config_for, wait_until
+from streambus_protocol.kafka.messages.describe_cluster import DescribeClusterRequest
+from tests.broker.conftest import config_for
 from tests.broker.secured import Certificates
 from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -26,16 +28,17 @@ OPEN = {
     "kafka_find_coordinator": "it names a broker, and nothing of the group",
     "kafka_describe_cluster": "it names the brokers, which every client needs",
     "kafka_list_groups": "it lists what the caller may see",
+    "kafka_list_transactions": "it lists what the caller may see",
     "kafka_list_config_resources": "it lists what the caller may see",
     "kafka_sasl_authenticate": "it is the login",
 }
-"""What everybody may ask who has logged in, and why."""
+"""The requests that every authenticated user may make, with reasons."""
 DENIED = {
     KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED,
     KafkaErrorCode.GROUP_AUTHORIZATION_FAILED,
     KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED,
     KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-    KafkaErrorCode.UNKNOWN_TOPIC_ID,  # who names an id does not learn whether it exists
+    KafkaErrorCode.UNKNOWN_TOPIC_ID,  # a caller does not learn whether an id exists
 }
 NUMBERS = {"acks": -1, "max_wait_ms": 0, "timeout_ms": 1000, "partition_max_bytes": 1000}
 
@@ -150,3 +153,10 @@ def test_each_api_is_refused_without_a_grant(callers: Callers, served: Any) -> N
         with KafkaClient(callers.address, callers.root) as client:
             codes = codes_of(client.ask(request, version))
             assert not codes & DENIED, "the administrator may"
+
+
+def test_callers_learn_their_own_operations(callers: Callers) -> None:
+    request = DescribeClusterRequest(include_cluster_authorized_operations=True)
+    for caller, count in ((callers.root, 7), (callers.bob, 0)):
+        with KafkaClient(callers.address, caller) as client:
+            assert client.ask(request, 1).cluster_authorized_operations.bit_count() == count

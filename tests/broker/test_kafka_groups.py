@@ -24,8 +24,9 @@ from streambus_protocol.kafka.messages import (
     offset_fetch,
     sync_group,
 )
-from tests.broker.conftest import config_for, wait_until
+from tests.broker.conftest import config_for
 from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -121,7 +122,7 @@ def test_offsets_with_all_that_belongs_to_them(client: KafkaClient) -> None:
     everything = offset_fetch.OffsetFetchRequest("g", None)
     for version in range(2, 8):
         (topic,) = client.ask(everything, version).topics
-        assert topic.partitions[0][:2] == (1, 42)
+        assert topic.partitions[0][:3] == (1, 42, 7 if version >= 5 else -1)
     assert commit(client, 1, member._replace(generation_id=99)) == Code.ILLEGAL_GENERATION
     assert commit(client, 1, member._replace(member_id="x")) == Code.UNKNOWN_MEMBER_ID
     assert commit(client, 1) == Code.UNKNOWN_MEMBER_ID, "the group has a member"

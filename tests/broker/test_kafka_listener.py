@@ -1,4 +1,4 @@
-"""Kafka's clients and StreamBus's own share topics; whoever speaks neither language is closed."""
+"""Kafka's clients and StreamBus's own share topics; other protocols are disconnected."""
 
 from __future__ import annotations
 
@@ -31,15 +31,16 @@ from streambus_protocol.kafka.messages import (
     metadata,
     produce,
 )
-from tests.broker.conftest import config_for, wait_until
+from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-NOW_MS = 1_790_000_000_000
+NOW_MS = time.time_ns() // 1_000_000  # retention deletes older records
 
 
 @pytest.fixture(scope="module")
@@ -210,6 +211,33 @@ def test_forgotten_producer_goes_on_where_it_was(client: KafkaClient, topic: str
     identity = client.ask(init_producer_id.InitProducerIdRequest(None, 1000), 4)
     stamp = ProducerStamp(identity.producer_id, 0, 1234)
     assert client.produce(topic, batch(b"a", producer=stamp)).error_code == 0
+    earlier = client.produce(topic, batch(b"a", producer=ProducerStamp(identity.producer_id, 0, 0)))
+    assert earlier.error_code == Code.OUT_OF_ORDER_SEQUENCE_NUMBER, "a duplicate counts as stored"
+
+
+def test_second_batch_does_not_overtake_a_refused_first_one(client: KafkaClient) -> None:
+    identity = client.ask(init_producer_id.InitProducerIdRequest(None, 1000), 4)
+    first, second = (
+        batch(b"a", producer=ProducerStamp(identity.producer_id, 0, n)) for n in (0, 1)
+    )
+    assert Code(client.produce("coming", first).error_code).retriable
+    client.create("coming")
+    assert client.produce("coming", second).error_code == Code.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert [client.produce("coming", each).base_offset for each in (first, second)] == [0, 1]
+
+
+def test_first_request_may_be_a_large_batch(running: EmbeddedBroker, topic: str) -> None:
+    assert running.kafka_address is not None
+    with KafkaClient(running.kafka_address) as fresh:
+        assert fresh.produce(topic, batch(bytes(900_000))).error_code == 0
+
+
+def test_consumer_can_start_at_every_offset(client: KafkaClient, topic: str) -> None:
+    for size in (1, 4, 2, 3):
+        client.produce(topic, batch(*[b"a"] * size))
+    for start in range(10):
+        read = [offset for one in client.read(topic, start) for offset in one.offsets]
+        assert read[read.index(start) :] == list(range(start, 10))
 
 
 # --- order and waiting ---------------------------------------------------------------------------
@@ -252,6 +280,7 @@ def test_waiting_fetch_is_answered_by_a_native_record(
 
 
 def test_fetch_beyond_the_end(client: KafkaClient, topic: str) -> None:
+    assert not client.fetch(topic).records, "an empty partition is answered too"
     client.produce(topic, batch(b"a"))
     at_end = client.fetch(topic, offset=1)
     assert (at_end.error_code, at_end.high_watermark, bytes(at_end.records)) == (0, 1, b"")
@@ -318,19 +347,47 @@ def test_topics_are_created_on_first_use_unless_the_client_forbids_it(client: Ka
     assert ask("on-demand", create=False) == 0
 
 
-def test_offsets_by_time(client: KafkaClient, topic: str) -> None:
-    client.produce(topic, batch(b"a", b"b", b"c", timestamp_deltas=[0, 100, 50]))
+def test_topic_can_be_used_as_soon_as_it_is_created(client: KafkaClient) -> None:
+    for number in range(200):
+        name, is_automatic = f"at-once-{number}", bool(number % 2)
+        if not is_automatic:
+            wanted = create_topics.CreatableTopic(name, 1, 1)
+            client.ask(create_topics.CreateTopicsRequest((wanted,), 60_000), 7)
+        topics = (metadata.MetadataRequestTopic(name=name),)
+        [found] = client.ask(metadata.MetadataRequest(topics, is_automatic), 12).topics
+        if not (is_automatic and found.error_code):  # a slow creation says so
+            assert client.produce(name, batch(b"a"), acks=1).error_code == 0
+            assert client.fetch(name).high_watermark == 1
 
-    def find(timestamp_ms: int) -> int:
+
+def test_deletion_inside_a_batch_survives_a_restart() -> None:
+    with EmbeddedBroker(kafka=True) as broker:
+        assert broker.kafka_address is not None
+        with KafkaClient(broker.kafka_address) as client:
+            client.create("t")
+            client.produce("t", batch(b"a", b"b"))
+            rows = (delete_records.DeleteRecordsPartition(0, 1),)
+            topics = (delete_records.DeleteRecordsTopic("t", rows),)
+            client.ask(delete_records.DeleteRecordsRequest(topics, 60_000), 2)
+        broker.restart()
+        with Consumer(broker.address, "t", start="earliest") as consumer:
+            assert [record.value for record in consumer.poll(timeout=60)] == [b"b"]
+
+
+def test_offsets_by_time(client: KafkaClient, topic: str) -> None:
+    def find(timestamp_ms: int) -> tuple[int, int]:
         partition = list_offsets.ListOffsetsPartition(0, -1, timestamp_ms)
         topics = (list_offsets.ListOffsetsTopic(topic, (partition,)),)
         answer = client.ask(list_offsets.ListOffsetsRequest(-1, 0, topics), 7)
         found = answer.topics[0].partitions[0]
         assert found.error_code == 0
-        return int(found.offset)
+        return found.offset, found.timestamp
 
+    assert find(0) == (-1, -1)
+    client.produce(topic, batch(b"a", b"b", b"c", timestamp_deltas=[0, 100, 50]))
+    assert find(NOW_MS + 1) == (1, NOW_MS + 100)
     times = (-2, -1, -3, 0, NOW_MS + 1, NOW_MS + 101)
-    assert [find(one) for one in times] == [0, 3, 1, 0, 1, -1]
+    assert [find(one)[0] for one in times] == [0, 3, 1, 0, 1, -1]
 
 
 def test_records_before_an_offset_are_deleted(client: KafkaClient, topic: str) -> None:
@@ -344,12 +401,12 @@ def test_records_before_an_offset_are_deleted(client: KafkaClient, topic: str) -
         _, start, code = answer.partitions[0]
         return start, code
 
-    assert delete(5) == (4, 0), "the batch that holds the offset stays"
-    assert client.fetch(topic, offset=3).error_code == Code.OFFSET_OUT_OF_RANGE
-    assert [one.header.base_offset for one in client.read(topic, offset=4)] == [4, 6, 8]
+    assert delete(5) == (5, 0), "also in the middle of a batch"
+    assert client.fetch(topic, offset=4).error_code == Code.OFFSET_OUT_OF_RANGE
+    assert [one.header.base_offset for one in client.read(topic, offset=5)] == [4, 6, 8]
     assert delete(11) == (-1, Code.OFFSET_OUT_OF_RANGE)
     assert delete(-1) == (10, 0)
-    assert delete(0, "__coordination") == (-1, Code.INVALID_REQUEST)
+    assert delete(0, "__consumer_offsets") == (-1, Code.INVALID_REQUEST)
     assert client.produce(topic, batch(b"c")).base_offset == 10
 
 
@@ -442,6 +499,7 @@ def test_compacted_topic_is_read_to_its_end(tmp_path: Path) -> None:
                 return sum(len(one.values) for one in rows) < 100
 
             wait_until(is_clean)
+            end = client.fetch("state").high_watermark  # another pass may write a mark behind it
             read = client.read("state")
             last = {
                 key: value
@@ -452,5 +510,5 @@ def test_compacted_topic_is_read_to_its_end(tmp_path: Path) -> None:
             assert last == {b"%d" % key: b"%d" % (295 + key) for key in range(5)} | {
                 b"%d" % key: b"%d" % (297 + key) for key in range(3)
             }
-            assert read[-1].header.next_offset == client.fetch("state").high_watermark
+            assert read[-1].header.next_offset >= end
             assert any(one.header.flags for one in read), "a mark is among them"

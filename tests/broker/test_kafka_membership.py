@@ -143,6 +143,7 @@ def test_member_with_a_fixed_name_returns_without_a_new_round() -> None:
     group.sync("new", 1, {}, 5, synced.append)
     assert synced == [Synced(0, b"A")]
     assert group.heartbeat("id-0", 1, 5) == Code.UNKNOWN_MEMBER_ID
+    assert [group.is_replaced(each, "one") for each in ("id-0", "new")] == [True, False]
 
 
 def test_strangers_are_refused() -> None:
@@ -176,3 +177,24 @@ def test_everybody_is_answered_when_the_coordinator_ends() -> None:
         group.join(said(), 0, answer, new_id=str(number), asks_twice=False)
     group.end()
     assert told == ["0", "1"]
+
+
+def test_id_that_is_never_used_blocks_nobody() -> None:
+    """A client asks for an id twice, and joins with the second (librdkafka#5570)."""
+    group, answers = ClassicGroup(), list[Joined]()
+    joined(group, 0, said())
+    group.sync("id-0", 1, {}, 1, lambda _: None)
+    for new_id in ("unused", "second"):
+        group.join(said(), 2, lambda _: None, new_id=new_id, asks_twice=True)
+    for member_id in ("second", "id-0"):
+        group.join(said(member_id), 2, answers.append, new_id="", asks_twice=True)
+    assert [(each.error, each.generation) for each in answers] == [(0, 2), (0, 2)]
+
+
+@pytest.mark.parametrize(
+    ("metadata", "topics"), [(b"\0\1\0\0\0\2\0\1a\0\2bc...", {"a", "bc"}), (b"\xff" * 9, None)]
+)
+def test_subscriptions_are_read(metadata: bytes, topics: set[str] | None) -> None:
+    group = ClassicGroup()
+    joined(group, 0, said(protocols={"range": metadata}))
+    assert group.subscribed_topics() == topics

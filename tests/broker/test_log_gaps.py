@@ -140,9 +140,16 @@ class Run:
         model.end = base + count
 
     def commit(self) -> None:
-        ends = [each.end for each in self.model.batches if each.end > self.model.watermark]
-        if ends:
-            self.model.watermark = self.random.choice(ends)
+        """Commit to a batch's end, or into the gap behind it.
+
+        A broker knows an older high watermark after a restart. What lay below it may be compacted
+        away by then.
+        """
+        beyond = [each for each in self.model.batches if each.end > self.model.watermark]
+        bounds = [each.end for each in beyond] + [each.base for each in beyond]
+        bounds = [each for each in bounds if each > self.model.watermark]
+        if bounds:
+            self.model.watermark = self.random.choice(bounds)
             self.replica.log.advance_high_watermark(self.model.watermark)
 
     def truncate(self) -> None:
@@ -179,9 +186,8 @@ class Run:
             if model.start < model.watermark:
                 offset = random.randint(model.start, model.watermark - 1)
                 if random.random() < 0.7:
-                    offset = max(
-                        model.start, random.choice(model.readable()).base - random.randint(0, 2)
-                    )
+                    offset = random.choice(model.batches).base - random.randint(0, 2)
+                    offset = min(max(model.start, offset), model.watermark - 1)
                 found = [
                     header.base_offset
                     for header, _ in iterate_batches(store.read(log, offset, 1 << 30))

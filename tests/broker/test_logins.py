@@ -1,4 +1,4 @@
-"""Users with passwords: who gets in, for how long, and what nobody gets to know."""
+"""Passwords: who may log in, for how long, and which facts stay secret."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import time
 import urllib.error
 import urllib.request
 from contextlib import ExitStack
+from http.client import HTTPSConnection
 from typing import TYPE_CHECKING, Any
 
 import anyio
@@ -44,12 +45,14 @@ from streambus_protocol import (
     MetadataRequest,
 )
 from streambus_protocol.sasl import PLAIN, SCRAM_SHA_256, make_keys, write_plain
-from tests.broker.conftest import config_for, wait_until
+from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
 from tests.broker.test_grants import FREE, TABLE
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
+    import ssl
     from collections.abc import Iterator
     from pathlib import Path
 
@@ -182,8 +185,28 @@ def test_http_takes_the_same_password(tmp_path: Path) -> None:
                 return False
 
         wait_until(is_up)
+        _check_one_connection(world, context)
         assert [status("ann", "wrong"), status("nobody", PASSWORD), status("", "")] == [401] * 3
         assert status("bob", PASSWORD) == 403
+
+
+def _check_one_connection(world: World, context: ssl.SSLContext) -> None:
+    """A login is checked again if the password of its user has changed meanwhile."""
+    world.admin.add_user("eve", PASSWORD)
+    world.admin.alter_grants("eve", add=["monitor"])
+    connection = HTTPSConnection(str(world.running.http_address), timeout=20, context=context)
+
+    def status(password: str = PASSWORD) -> int:
+        login = base64.b64encode(f"eve:{password}".encode()).decode()
+        connection.request("GET", "/metrics", headers={"Authorization": f"Basic {login}"})
+        answer = connection.getresponse()
+        answer.read()
+        return answer.status
+
+    assert [status(), status(), status("wrong"), status()] == [200, 200, 401, 200]
+    world.admin.change_password("eve", "another-one")
+    assert [status(), status("another-one")] == [401, 200]
+    connection.close()
 
 
 # --- staying out -------------------------------------------------------------------------------
@@ -395,7 +418,7 @@ def test_users_survive_a_snapshot_and_the_log() -> None:
         (RemoveUser("bob"), "there is no user 'bob'"),
         (SetPassword("bob", True, (), b""), "no keys of a password"),
         (SetPassword("bob", True, (("MD5", b"s" * 16, 4096, b"", b""),), b""), "no keys"),
-        (SetPassword("bob", True, ((*keys_of("a")[0][:2], 1, b"", b""),), b""), "no keys"),
+        (SetPassword("bob", True, ((SCRAM_SHA_256, b"s" * 16, 1, b"", b""),), b""), "no keys"),
     ],
 )
 def test_what_is_no_user_is_refused(command: Any, problem: str) -> None:

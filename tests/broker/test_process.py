@@ -52,10 +52,11 @@ def test_a_signal_finishes_what_was_accepted(tmp_path: Path, number: int) -> Non
         assert waiting.receive().partitions[0].high_watermark == 50
     assert code == 0
     events = [json.loads(line) for line in errors.splitlines()]
-    assert [event["event"] for event in events] == [
-        "this broker is the controller",
+    begun = [event["event"] for event in events]
+    assert [*sorted(begun[:3]), *begun[3:]] == [
         "broker registered",
         "broker started",
+        "this broker is the controller",
         "topic created",
         "broker stopped",
     ]

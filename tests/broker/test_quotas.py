@@ -1,4 +1,4 @@
-"""Quotas: whoever uses more than it may is told, waits, and gets no error."""
+"""Quotas: a client over its quota is throttled, and gets no error."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A broker with certificates: who gets in, who does not, and what both are told."""
+"""A broker with certificates: accepted and refused clients, and their messages."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import ssl
 import urllib.error
 import urllib.request
 from contextlib import ExitStack
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import anyio
@@ -24,26 +25,43 @@ from streambus_broker.requests.rules import Callers
 from streambus_broker.security.credentials import Credentials, CredentialsError
 from streambus_broker.security.principal import Principal, parse_uri, principal_of
 from streambus_broker.telemetry.logs import LogSink
-from streambus_client import Admin, AsyncConsumer, AsyncProducer, Consumer, Producer, Security
-from streambus_client.errors import BrokerUnreachableError, NotAllowedError
+from streambus_client import (
+    Admin,
+    AsyncConsumer,
+    AsyncProducer,
+    Consumer,
+    Producer,
+    Record,
+    Retry,
+    Security,
+)
+from streambus_client.errors import BrokerUnreachableError, CertificateRefusedError, NotAllowedError
 from streambus_protocol import (
+    BackupCheckRequest,
+    BackupEndsRequest,
+    BackupSaveRequest,
     BrokerHeartbeatRequest,
     EnlistRequest,
     ErrorCode,
+    LinkOffsetsRequest,
+    LinkProgressRequest,
     RaftMessagesRequest,
     ReplicaFetchRequest,
     ReplicaProgressRequest,
+    SavedObject,
     WriteMarkersRequest,
 )
-from tests.broker.conftest import config_for, wait_until
+from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+NO_OBJECT = SavedObject("", 0, b"", ())
 BETWEEN_BROKERS: dict[str, Any] = {
     "fetch": lambda node: ReplicaFetchRequest(node, 0, b"x" * 16, 0, 1 << 20, (), ()),
     "heartbeat": lambda node: BrokerHeartbeatRequest(node, 0, b"x" * 16, 0),
@@ -51,6 +69,11 @@ BETWEEN_BROKERS: dict[str, Any] = {
     "progress": lambda _: ReplicaProgressRequest(()),
     "enlist": lambda node: EnlistRequest(node, ()),
     "markers": lambda node: WriteMarkersRequest(node, ()),
+    "progress of a link": lambda node: LinkProgressRequest(node, 0, "prod"),
+    "offsets of a link": lambda node: LinkOffsetsRequest(node, 0, (), (), ()),
+    "ends to save": lambda node: BackupEndsRequest(node, 0),
+    "save": lambda node: BackupSaveRequest(node, "/tmp/backup", (), 1),
+    "check what is saved": lambda node: BackupCheckRequest(node, "/tmp/backup", NO_OBJECT),
 }
 
 
@@ -108,6 +131,35 @@ def test_a_client_with_a_certificate_sends_and_reads(
     assert found == [b"first", *values]
 
 
+@pytest.mark.parametrize("shell", ["blocking", "async"])
+def test_dead_letters_take_the_way_of_their_consumer(
+    shell: str, secure: EmbeddedBroker, alice: Security
+) -> None:
+    """The producer that stores them shows the same certificate."""
+    topic, dead = f"orders-{shell}", f"dead-{shell}"
+    options: dict[str, Any] = {"start": "earliest", "security": alice}
+    with Producer(secure.address, security=alice) as producer:
+        producer.send(topic, b"bad")
+        producer.send(topic, b"last")
+
+    async def run() -> None:
+        async with AsyncConsumer(secure.address, topic, group=shell, **options) as consumer:
+            await consumer.run(partial(handle, consumer), dead_letters=dead, retry=Retry(1))
+
+    def handle(consumer: Any, record: Record) -> None:
+        if record.value == b"bad":
+            raise ValueError
+        consumer.stop()
+
+    if shell == "async":
+        anyio.run(run)
+    else:
+        with Consumer(secure.address, topic, group=shell, **options) as consumer:
+            consumer.run(partial(handle, consumer), dead_letters=dead, retry=Retry(1))
+    with Consumer(secure.address, dead, **options) as reader:
+        assert [record.value for record in reader.poll(timeout=20)] == [b"bad"]
+
+
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 def test_an_async_client_sends_and_reads(
     secure: EmbeddedBroker, alice: Security, backend: str
@@ -133,8 +185,8 @@ def test_a_client_without_tls_is_told_what_it_lacks(secure: EmbeddedBroker) -> N
 def test_a_client_of_another_authority_is_refused(secure: EmbeddedBroker, tmp_path: Path) -> None:
     stranger = Certificates(tmp_path).user("alice")
     with (
-        Admin(secure.address, security=stranger, request_timeout_ms=500) as admin,
-        pytest.raises(BrokerUnreachableError, match="certificate is refused"),
+        Admin(secure.address, security=stranger) as admin,
+        pytest.raises(CertificateRefusedError, match="certificate is refused"),
     ):
         admin.list_topics()
 

@@ -29,8 +29,9 @@ from streambus_protocol import (
     encode_batch,
     iterate_batches,
 )
-from tests.broker.conftest import config_for, wait_until
+from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -352,7 +353,7 @@ def test_repeated_requests_are_answered_as_the_first_one(client: RawClient) -> N
 def test_a_large_request_is_served_in_turns_and_whole(
     broker: EmbeddedBroker, client: RawClient
 ) -> None:
-    """Its batches are appended over several turns of the loop; nothing of that is to be seen."""
+    """Its batches are appended over several turns of the loop; clients do not notice."""
     client.create_topic("t", 2)
     batches = [
         encode_batch([bytes([number]) * 200_000], base_timestamp_ms=1) for number in range(8)
@@ -408,7 +409,7 @@ def test_deleting_a_topic_gives_its_space_back(tmp_path: Path) -> None:
         tree = broker.broker.data_tree
         wait_until(lambda: tree.stats().table_bytes > 2_000_000)
         client.call(DeleteTopicsRequest(("gone",), 20_000, False))
-        for _ in range(8):  # what still lies in memory goes with the next flushes
+        for _ in range(8):  # the next flushes drop the data still in memory
             client.produce("kept", b"x" * 50_000)
         wait_until(lambda: tree.stats().table_bytes < 1_000_000)
         assert values_of(client.fetch("kept", 0, size=1).batches) == [b"v"]

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.commands.supervision import notify
 from streambus_client import Admin
+from tests.support.ports import free_ports
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -53,6 +54,19 @@ def test_systemd_is_told_and_a_hangup_does_nothing(tmp_path: Path) -> None:
                 broker.kill()
 
 
+def test_a_broker_serves_although_its_output_is_on_a_full_disk(tmp_path: Path) -> None:
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    command = [*SERVE[:-1], address, "--http", "off", "--data-dir", str(tmp_path)]
+    with open("/dev/full", "wb") as full, subprocess.Popen(command, stdout=full) as broker:
+        try:
+            with Admin(address, request_timeout_ms=TIMEOUT_S * 1000) as admin:
+                admin.create_topic("served")
+            broker.terminate()
+            assert broker.wait(TIMEOUT_S) == 0
+        finally:
+            broker.kill()
+
+
 def hear_hangups() -> None:
     """Undo what nohup did, if the tests run under it."""
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
@@ -79,11 +93,11 @@ def test_a_closed_terminal_stops_a_broker_in_good_order(tmp_path: Path) -> None:
 
 
 def test_a_supervisor_that_is_gone_ends_no_broker(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "nobody"))
     notify("READY=1")
-    assert "could not be told READY=1" in capsys.readouterr().err
+    assert "could not be told READY=1" in caplog.text
     name = f"streambus-{os.getpid()}-{threading.get_ident()}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
         supervisor.bind(f"\0{name}")

@@ -10,9 +10,7 @@ def test_reads_begin_with_the_batch_that_holds_the_offset() -> None:
     for base in (0, 10, 20):
         tail.add(1, base, base + 10, b"%d" % base * 50)
     cut = tail.read(1, 15, 30, 10_000)
-    assert cut is not None
-    assert cut.values == [b"10" * 50, b"20" * 50]
-    assert cut.size_bytes == 200
+    assert cut == [b"10" * 50, b"20" * 50]
     assert tail.read(1, 30, 30, 10_000) is None
     assert tail.read(2, 0, 30, 10_000) is None
 
@@ -23,13 +21,13 @@ def test_a_read_stops_at_the_watermark_and_at_the_limit_but_gives_one() -> None:
         tail.add(1, base, base + 10, b"x" * 100)
     stopped = tail.read(1, 0, 20, 10_000)
     assert stopped is not None
-    assert len(stopped.values) == 2
+    assert len(stopped) == 2
     limited = tail.read(1, 0, 30, 150)
     assert limited is not None
-    assert len(limited.values) == 1
+    assert len(limited) == 1
     tiny = tail.read(1, 0, 30, 1)
     assert tiny is not None
-    assert len(tiny.values) == 1
+    assert len(tiny) == 1
 
 
 def test_a_read_from_within_a_gap_begins_with_the_batch_behind_it() -> None:
@@ -39,9 +37,17 @@ def test_a_read_from_within_a_gap_begins_with_the_batch_behind_it() -> None:
     assert tail.read(1, 5, 40, 100) is None  # there may be older batches
     for offset, values in ((15, [b"x", b"y"]), (20, [b"y"]), (29, [b"y"]), (35, [b"y"])):
         cut = tail.read(1, offset, 40, 100)
-        assert cut is not None
-        assert cut.values == values
+        assert cut == values
     assert tail.read(1, 40, 40, 100) is None
+
+
+def test_a_read_from_a_gap_below_the_watermark_gives_nothing_from_behind_it() -> None:
+    tail = TailCache(100_000)
+    tail.add(1, 0, 10, b"x")
+    tail.add(1, 30, 40, b"y")
+    for offset, stop_offset in ((10, 20), (19, 20), (25, 30)):
+        cut = tail.read(1, offset, stop_offset, 100)
+        assert cut == []
 
 
 def test_any_order_of_operations_keeps_the_limit_and_serves_only_what_was_added() -> None:
@@ -67,8 +73,8 @@ def test_any_order_of_operations_keeps_the_limit_and_serves_only_what_was_added(
             cut = tail.read(number, offset, start, random.randint(1, 2000))
             if cut is not None:
                 index = next(i for i, (_, stop, _) in enumerate(log) if offset < stop)
-                expected = [value for _, _, value in log[index : index + len(cut.values)]]
-                assert cut.values == expected, seed
+                expected = [value for _, _, value in log[index : index + len(cut)]]
+                assert cut == expected, seed
         assert tail.held_bytes <= 20_000, seed
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Literal
 
 import pytest
@@ -79,3 +80,18 @@ def test_a_lone_broker_serves_before_the_first_tick_of_its_quorum() -> None:
         return cluster.now_s
 
     assert cluster.run(program) < TICK_S
+
+
+@pytest.mark.parametrize(("brokers", "steps_per_s_max"), [(1, 50), (3, 400)])
+def test_idle_brokers_sleep(brokers: int, steps_per_s_max: int) -> None:
+    """Without rest it were 143 callbacks a second, and 587."""
+    cluster = SimulatedCluster(1, brokers=brokers)
+    loop = cluster.simulation.loop
+
+    async def program() -> int:
+        await asyncio.sleep(5)
+        before = loop.steps
+        await asyncio.sleep(10)
+        return loop.steps - before
+
+    assert cluster.run(program) / 10 <= steps_per_s_max

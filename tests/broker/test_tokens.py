@@ -297,3 +297,35 @@ def test_a_client_logs_in_with_a_token(keys_file: Path, tmp_path: Path) -> None:
         with Admin(world.address, security=made) as admin, signed_wrongly:
             admin.list_topics()
         assert "eyJ" not in world.log.getvalue() + repr(security)
+
+
+def test_a_token_function_that_fails_for_a_moment_costs_no_record(
+    keys_file: Path, tmp_path: Path
+) -> None:
+    outages = iter([True, False, True, True])
+
+    def ask_provider() -> str:
+        if next(outages, False):
+            raise RuntimeError("the identity provider is away")
+        return token_of()
+
+    with ExitStack() as held:
+        world = World(tmp_path, held, **settings_of(keys_file))
+        world.admin.alter_grants("shop", add=["write t", "manage t"])
+        security = Security(world.authority, token=ask_provider)
+        for offset in range(2):
+            with Producer(world.address, security=security) as producer:
+                assert producer.submit("t", b"v").result().offset == offset
+
+
+def test_a_token_file_is_found_after_the_program_has_changed_its_directory(
+    keys_file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with ExitStack() as held:
+        world = World(tmp_path, held, **settings_of(keys_file))
+        (tmp_path / "token").write_text(token_of())
+        monkeypatch.chdir(tmp_path)
+        security = Security(world.authority, token=(tmp_path / "token").relative_to(tmp_path))
+        monkeypatch.chdir(tmp_path.parent)
+        with Admin(world.address, security=security) as admin:
+            assert not admin.list_topics()

@@ -12,7 +12,8 @@ from opentelemetry.sdk.trace import TracerProvider
 from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, AsyncProducer, Consumer, Producer
 from tests.broker.collector import running_collector
-from tests.broker.conftest import config_for, wait_until
+from tests.broker.conftest import config_for
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

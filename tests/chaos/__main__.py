@@ -1,14 +1,15 @@
 """``hatch run chaos --minutes N [--seed S] [--faults A,B]``: real processes, real faults.
 
-Three broker processes, each in a network namespace of its own and with a small disk of its own
-where that can be had (Linux, root), under load from idempotent producers and a reader. Every
-``--every`` seconds one fault, drawn from the seed; after each, records have to flow again within
-10 s where the network failed and 30 s elsewhere, and all replicas to be in sync within a minute.
-At the end the log is read as a whole and compared with all that was acknowledged and read. Ends
-with 8 if anything does not hold; the brokers' logs and what the load was told are kept then.
+Three broker processes run under load from idempotent producers and a reader. As root on Linux, each
+gets its own network namespace and small disk. Every ``--every`` seconds, the seed chooses one
+fault. Records must flow again within 10 s after a network fault, and 30 s after any other. All
+replicas must be in sync within a minute.
 
-SIGINT or SIGTERM ends the run early: the fault that lasts is mended, and what there is is judged
-and reported as ever. A second one ends it at once.
+At the end the log is read as a whole and compared with all that was acknowledged and read. If a
+check fails, the run exits with 8, and keeps the brokers' logs and the clients' history.
+
+SIGINT or SIGTERM ends the run early. The current fault is undone, and the run is judged and
+reported as usual. A second one ends it at once.
 """
 
 from __future__ import annotations
@@ -27,19 +28,21 @@ import time
 import traceback
 import urllib.request
 from collections import Counter
-from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
 from streambus_broker.demo.server import BrokerDiedError
-from streambus_client import Admin
+from streambus_client import Admin, Security
 from streambus_client.errors import ClientError
 from tests.chaos import disk, network, pinned, tools
+from tests.chaos.copiers import COPIES, Copiers
 from tests.chaos.crew import Crew
 from tests.chaos.disk import SmallDisk
 from tests.chaos.faults import ALL_FAULTS, NETWORK_FAULTS, Faults
 from tests.chaos.load import TOPIC, Load
+from tests.chaos.security import PLAIN, PROFILE, Credentials, tls_context
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -51,14 +54,17 @@ HEALED_S_MAX, RESTARTED_S_MAX, IN_SYNC_S_MAX = 10.0, 30.0, 60.0
 CAUGHT_UP_S_MAX = 60.0
 RATE_HELD = 1_000
 COPIED_RECORDS_PER_S = 20_000
-"""Of a log in small batches, to a broker that was rebuilt, on a busy machine."""
+"""The rate at which a rebuilt broker copies a log of small batches on a busy machine."""
 DISK_BYTES, DISK_BYTES_PER_MINUTE = 512 * 1024 * 1024, 32 * 1024 * 1024
-_FLAGS = ("--retention-check-ms", "1000", "--memtable-bytes", "1MiB")
-"""Retention and flushes often, so that clocks and failing calls have something to spoil."""
+_FLAGS = (
+    "--retention-check-ms", "1000", "--memtable-bytes", "1MiB", "--transaction-timeout-ms", "10000",
+)  # fmt: skip
+"""Retention and flushes often, so that clocks and failing calls have something to spoil. What a
+killed worker has open ends soon."""
 _METRIC = "streambus_follower_reads_total "
 _LOOK_S = 2.0
 _SAME_SIGNAL_S = 2.0
-"""A terminal tells every process of a group, and whoever started this one may tell it as well."""
+"""A terminal signals the whole process group, and the parent may forward the signal as well."""
 
 
 class Run:
@@ -71,6 +77,7 @@ class Run:
         seconds: Records acknowledged in each second.
         load: The load, once it has begun.
         crew: The workers of a consumer group, once they have begun.
+        copiers: Those of another one, which work in transactions.
         interrupted: Whether it was told to end early.
     """
 
@@ -84,6 +91,7 @@ class Run:
         self._stop_asked_s = 0.0
         self._followers_served: Counter[int] = Counter()
         self.crew: Crew | None = None
+        self.copiers: Copiers | None = None
         self._options = options
         self._directory = directory
         self._dice = random.Random(options.seed)
@@ -98,18 +106,20 @@ class Run:
         for node, clock in clocks.items():
             prefixes[node] += clock.prefix()
         net = None if network.missing() else network.Network(nodes)
-        addresses, flags = local_addresses(BROKERS), list(_FLAGS)
+        addresses = local_addresses(BROKERS)
         http = local_addresses(BROKERS)
         if net is not None:
             addresses = [f"{net.host(node)}:{PORT}" for node in nodes]
             http = [f"{net.host(node)}:{PORT + 1}" for node in nodes]
-            flags.append("--insecure")
             prefixes = {node: (*net.prefix(node), *prefixes[node]) for node in nodes}
         self._http = dict(zip(nodes, http, strict=True))
-        own = {node: ("--rack", rack_of(node), "--http", self._http[node]) for node in nodes}
+        self._credentials = Credentials(directory, addresses) if options.secure else None
+        os.environ[PROFILE] = PLAIN if self._credentials is None else self._credentials.admin
+        own = {node: self._flags_of(node) for node in nodes}
         self.cluster = ClusterProcesses(
-            str(directory), addresses, TOPIC, flags=flags, own_flags=own, prefixes=prefixes
-        )
+            str(directory), addresses, TOPIC, flags=_FLAGS, own_flags=own, prefixes=prefixes,
+            security=Security.chosen(),
+        )  # fmt: skip
         if not disk.missing():
             size = DISK_BYTES + int(options.minutes * DISK_BYTES_PER_MINUTE)
             self._disks = {n: SmallDisk(directory / str(n) / "data", size) for n in nodes}
@@ -117,6 +127,18 @@ class Run:
             self.cluster, directory, self._dice, net, self._disks, clocks, options.pause_max,
             options.patience,
         )  # fmt: skip
+
+    def _flags_of(self, node: int) -> tuple[str, ...]:
+        security = ("--insecure",) if self._credentials is None else self._credentials.flags(node)
+        return "--rack", rack_of(node), "--http", self._http[node], *security
+
+    def _admit_workers(self) -> str:
+        """Give the workers their grants; return their profile."""
+        if self._credentials is None:
+            return PLAIN
+        groups = [f"group:{crew.group}" for crew in (Crew, Copiers)]
+        self._credentials.admit_workers(reads=[TOPIC, *groups], writes=[COPIES])
+        return self._credentials.worker
 
     @property
     def follower_reads(self) -> int:
@@ -138,14 +160,15 @@ class Run:
         if not kinds:
             raise SystemExit("none of the faults asked for can be made here")
         self.cluster.start()
-        with Admin(self.cluster.address) as admin:
+        with Admin(self.cluster.address, security=Security.chosen()) as admin:
             admin.create_topic(TOPIC, partitions=PARTITIONS, replication_factor=BROKERS)
             admin.create_topic(pinned.TOPIC, partitions=1, replication_factor=BROKERS)
+            admin.create_topic(COPIES, partitions=PARTITIONS, replication_factor=BROKERS)
         racks = tuple(map(rack_of, range(1, BROKERS + 1)))
         self.load = load = Load(self.cluster.address, PARTITIONS, options.rate, racks)
-        self.crew = self.faults.crew = crew = Crew(
-            self.cluster.address, self._directory, self._dice
-        )
+        told = self.cluster.address, self._directory, self._dice, self._admit_workers()
+        self.crew, self.copiers = crews = Crew(*told), Copiers(*told)
+        self.faults.crews = crews
         threading.excepthook = self._thread_failed
         counted = threading.Event()
         counters = [
@@ -174,8 +197,12 @@ class Run:
         judges: tuple[Callable[[], list[str]], ...] = (
             lambda: self._wait_whole("at the end"),
             load.problems,
-            lambda: crew.problems(load.senders, CAUGHT_UP_S_MAX * options.patience),
+            *(
+                partial(each.problems, load.senders, CAUGHT_UP_S_MAX * options.patience)
+                for each in crews
+            ),
             lambda: self.faults.promises.judge(self.cluster.address),
+            lambda: [] if self._credentials is None else self._credentials.problems(),
         )
         for judge in judges:
             try:
@@ -200,7 +227,7 @@ class Run:
         self.problems.append(f"a thread of the load failed: {text}")
 
     def _count(self, load: Load, stop: threading.Event) -> None:
-        """Count what is acknowledged, second by second."""
+        """Count the acknowledged records, second by second."""
         before = 0
         while not stop.wait(1.0):
             now = load.acknowledged
@@ -208,12 +235,14 @@ class Run:
             before = now
 
     def _watch_followers(self, stop: threading.Event) -> None:
-        """Count what brokers answer as followers; what a dying one counted last is missed."""
+        """Count the fetches that followers answer; a dying broker's last counts are missed."""
         known: dict[int, int] = {}
+        tls = tls_context()
         while not stop.wait(_LOOK_S):
             for node, address in self._http.items():
+                url = f"{'http' if tls is None else 'https'}://{address}/metrics"
                 try:
-                    with urllib.request.urlopen(f"http://{address}/metrics", timeout=1) as page:
+                    with urllib.request.urlopen(url, timeout=1, context=tls) as page:
                         text = page.read().decode()
                 except OSError:
                     continue
@@ -224,7 +253,7 @@ class Run:
                 self._followers_served[node] += now - before if now >= before else now
 
     def _try_fault(self, load: Load, kind: str) -> None:
-        """Where it cannot be made or mended the run ends, and what was promised is judged."""
+        """If the fault cannot be injected or undone, the run ends and is judged."""
         try:
             self._fault(load, kind)
         except (BrokerDiedError, ClientError, OSError, subprocess.SubprocessError) as error:
@@ -256,26 +285,19 @@ class Run:
         )
 
     def _wait_whole(self, said: str) -> list[str]:
-        """Wait until all replicas are in sync; rebuild what has to be rebuilt."""
+        """Wait until all replicas are in sync; rebuild damaged brokers."""
         limit_s = IN_SYNC_S_MAX * self._options.patience
-        if self.load is not None:  # whoever was rebuilt copies everything
+        if self.load is not None:  # a rebuilt broker copies everything
             copies_s = self.load.acknowledged / COPIED_RECORDS_PER_S
             limit_s += copies_s * self._options.patience
-        ends_s = time.monotonic() + limit_s
-        while True:
-            for more in self.faults.mend_ended():
-                said = f"{said}; {more}"
-                print(more, file=sys.stderr, flush=True)
-            with suppress(BrokerDiedError, ClientError):
-                self.cluster.wait_in_sync(timeout_s=2.0)
-                return []
-            if time.monotonic() > ends_s:
-                return [f"{said}: not all replicas in sync after {limit_s:g} s"]
+        if self.faults.wait_whole(limit_s):
+            return []
+        return [f"{said}: not all replicas in sync after {limit_s:g} s"]
 
     def close(self) -> None:
         """End everything."""
-        if self.crew is not None:
-            self.crew.close()
+        for crew in self.faults.crews:
+            crew.close()
         for server in self.cluster.servers.values():
             server.resume_and_stop()
         for each in self._disks.values():
@@ -295,6 +317,9 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--pause-max", type=float, default=15.0, help="seconds of the longest")
     parser.add_argument(
         "--faults", default=",".join(ALL_FAULTS), help=f"of {', '.join(ALL_FAULTS)}"
+    )
+    parser.add_argument(
+        "--secure", action="store_true", help="with TLS, logins, grants, quotas and the audit log"
     )
     parser.add_argument("--json", type=Path, default=None, help="where to write the result")
     options = parser.parse_args(arguments)
@@ -374,6 +399,7 @@ def summary(options: argparse.Namespace, run: Run, took_s: float) -> dict[str, A
         "rebuilt": run.faults.refused, "calls_failed": run.faults.io_errors,
         "leaders_deposed": promises.deposed, "promises_kept": len(promises.kept),
         "handled_twice": run.crew.twice if run.crew else 0,
+        "copied_ranges": run.copiers.transactions if run.copiers else 0,
         "refusals": promises.refusals, "faults": dict(run.counts),
         "recoveries": {
             kind: {
@@ -398,7 +424,8 @@ def report(options: argparse.Namespace, run: Run, took_s: float) -> None:
         f" {run.faults.handed_over} brokers without room led no more,"
         f" {run.faults.refused} brokers rebuilt after damage, {run.faults.io_errors} calls failed,"
         f" {run.faults.promises.deposed} leaders deposed under a client,"
-        f" {result['handled_twice']} records handled twice by a group;"
+        f" {result['handled_twice']} records handled twice by a group,"
+        f" {result['copied_ranges']} ranges copied in transactions;"
         f" {len(run.problems)} problems"
     )
     for kind, spreads in result["recoveries"].items():

@@ -1,43 +1,45 @@
 """A consumer group under the same faults: worker processes that share the topic, and are hit, too.
 
-Each worker notes what it has handled before it asks for more. What must hold in the end: every
-acknowledged record was handled by somebody, and the group's offsets reach the end of the log. That
-a record is handled twice is allowed behind a fault, and counted.
+Each worker notes what it has handled before it asks for more. In the end, a worker must have
+handled every acknowledged record, and the group's offsets must reach the end of the log. That a
+record is handled twice is allowed behind a fault, and counted.
 """
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import sys
 import time
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
-from streambus_client import Admin
+from streambus_client import Admin, Security
 from streambus_client.errors import ClientError
 from tests.chaos.load import TOPIC, UNKNOWN
+from tests.chaos.security import PROFILE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
-    from pathlib import Path
     from random import Random
 
     from tests.chaos.load import Sender
 
-GROUP = "crew"
 WORKERS = 3
-_LOOK_S = 0.1
+LOOK_S = 0.1
 _PROGRAM = """
 import sys
-from streambus_client import Consumer
+from streambus_client import Consumer, Security
 from streambus_client.errors import ClientError
 
 address, topic, group, notes = sys.argv[1:]
+user = Security.chosen()
 with open(notes, "a") as file:
     while True:
         try:
-            with Consumer(address, topic, group=group, start="earliest") as consumer:
+            with Consumer(address, topic, group=group, start="earliest", security=user) as consumer:
                 for each in consumer.batches():
                     print(each.partition, each.offsets[0], each.offsets[-1] + 1, file=file)
                     file.flush()
@@ -50,28 +52,37 @@ class Crew:
     """The workers.
 
     Args:
-        address: Of the cluster.
+        address: The cluster's address.
         directory: Where they note what they have handled.
         dice: Decides whom a fault meets.
+        profile: The client profile that the workers log in with.
 
     Attributes:
         twice: Records that were handled more than once; known after `problems`.
     """
 
-    def __init__(self, address: str, directory: Path, dice: Random) -> None:
+    name = "worker"
+    group = "crew"
+    program = _PROGRAM
+
+    def __init__(self, address: str, directory: Path, dice: Random, profile: str) -> None:
         self.twice = 0
         self._address = address
         self._directory = directory
         self._dice = dice
+        self._environment = {**os.environ, PROFILE: profile}
         self._workers = [self._start(number) for number in range(WORKERS)]
 
     def _start(self, number: int) -> subprocess.Popen[bytes]:
-        notes = self._directory / f"worker-{number}"
-        with (self._directory / f"worker-{number}.log").open("ab") as log:
+        told = self._address, TOPIC, self.group, self._writes_to(number)
+        with (self._directory / f"{self.name}-{number}.log").open("ab") as log:
             return subprocess.Popen(
-                [sys.executable, "-c", _PROGRAM, self._address, TOPIC, GROUP, str(notes)],
-                stderr=log,
+                [sys.executable, "-c", self.program, *told], stderr=log, env=self._environment
             )
+
+    def _writes_to(self, number: int) -> str:
+        """Where a worker notes what it has handled."""
+        return str(self._directory / f"{self.name}-{number}")
 
     # --- faults --------------------------------------------------------------------------------
 
@@ -82,7 +93,7 @@ class Crew:
         self._workers[number].wait()
         last(self._dice.uniform(0, 4))
         self._workers[number] = self._start(number)
-        return f"worker {number} killed"
+        return f"{self.name} {number} killed"
 
     def pause(self, last: Callable[[float], None], for_s: float) -> str:
         """Stop a worker for a while, as a machine that swaps does."""
@@ -92,20 +103,23 @@ class Crew:
             last(for_s)
         finally:
             self._workers[number].send_signal(signal.SIGCONT)
-        return f"worker {number} paused for {for_s:.1f} s"
+        return f"{self.name} {number} paused for {for_s:.1f} s"
 
     # --- judgement -----------------------------------------------------------------------------
 
     def problems(self, senders: Sequence[Sender], limit_s: float) -> list[str]:
-        """What does not hold; the cluster is whole, and nobody writes any more."""
+        """List the violations; call it when the cluster is healthy and writes have ended."""
         ends_s = time.monotonic() + limit_s
         problem: str | None = "the group was not looked at"
         while problem is not None and time.monotonic() < ends_s:
-            time.sleep(_LOOK_S)
+            time.sleep(LOOK_S)
             problem = self._unfinished()
         if problem is not None:
             return [f"{limit_s:g} s after the last fault {problem}"]
-        notes = [self._directory / f"worker-{number}" for number in range(WORKERS)]
+        return self._judge(senders)
+
+    def _judge(self, senders: Sequence[Sender]) -> list[str]:
+        notes = [Path(self._writes_to(number)) for number in range(WORKERS)]
         lines = [line for each in notes if each.exists() for line in each.read_text().splitlines()]
         counts = count(lines)
         self.twice = sum(times.count(2) for times in counts.values())
@@ -116,9 +130,10 @@ class Crew:
 
     def _unfinished(self) -> str | None:
         """What the group has not done yet."""
-        with suppress(ClientError), Admin(self._address) as admin:
-            group = admin.describe_group(GROUP)
-            if group.lag == 0 and group.partitions:
+        with suppress(ClientError), Admin(self._address, security=Security.chosen()) as admin:
+            group = admin.describe_group(self.group)
+            # A partition without a committed offset has no known lag, and adds nothing to the sum.
+            if group.partitions and all(0 in (each.lag, each.latest) for each in group.partitions):
                 return None
             return f"the group has a lag of {group.lag}: {group.partitions}"
         return "the group's coordinator does not answer"
@@ -134,7 +149,7 @@ def count(notes: Iterable[str]) -> dict[int, bytearray]:
     """By partition and offset: how often a record was handled, 2 for more.
 
     Args:
-        notes: ``partition start stop``, for what was handled at once.
+        notes: ``partition start stop``, for each run of handled records.
     """
     counts: dict[int, bytearray] = {}
     for line in notes:

@@ -1,7 +1,7 @@
 """A small file system of its own for a broker's data: it can be full, and lose its power.
 
-Power is cut by ext4's own request to shut down without flushing its journal. What was not synced
-is gone then, as after a real cut; the next mount recovers by the journal.
+Power is cut by ext4's own request to shut down without flushing its journal. Unsynced data is gone
+then, as after a real cut; the next mount recovers by the journal.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class SmallDisk:
 
     Args:
         directory: Where it is mounted; the file lies beside.
-        size_bytes: Of the file.
+        size_bytes: The size of the backing file.
     """
 
     def __init__(self, directory: Path, size_bytes: int) -> None:
@@ -90,8 +90,8 @@ class SmallDisk:
         with open("/proc/self/mounts", encoding="utf-8") as mounts:
             [device] = [line.split()[0] for line in mounts if f" {self._directory} " in line]
         subprocess.run(["umount", str(self._directory)], check=True)
-        # A child of a broker that was killed may see its end a moment later, and has the disk in a
-        # mount namespace until then: mounted now, it would be the same one, which is shut down.
+        # A killed broker's child may live a moment longer, and keep the disk in its mount
+        # namespace. A mount during that time would get the old, shut-down file system.
         in_use = Path("/sys/fs/ext4") / Path(device).name
         ends_s = time.monotonic() + _RELEASED_S_MAX
         while in_use.exists():

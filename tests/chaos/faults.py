@@ -1,8 +1,8 @@
-"""What can happen to a cluster, one fault at a time, each mended again by its own method.
+"""The faults of a chaos run; each method injects one fault and undoes it.
 
-A method returns when the fault is mended; that everything flows again is the caller's to check. It
-is mended also where the method fails, and early where the run is to end: what is judged is a
-cluster that is whole.
+A method returns when the fault is mended; that everything flows again is the caller's to check. A
+fault is also undone if its method fails or the run is stopping. So the final checks see a healthy
+cluster.
 """
 
 from __future__ import annotations
@@ -11,21 +11,22 @@ import shutil
 import sys
 import threading
 import time
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, TypeVar
 
 from streambus_broker.demo.server import BrokerDiedError
-from streambus_client import Admin
+from streambus_client import Admin, Security
 from streambus_client.errors import ClientError
 from streambus_protocol import ErrorCode
 from tests.broker.raw import RawClient
 from tests.chaos.load import TOPIC as LOAD
 from tests.chaos.pinned import TOPIC as DEPOSED
 from tests.chaos.pinned import Pinned, Promises
+from tests.chaos.security import tls_context
 from tests.chaos.tools import RIGHT, SYSTEM_CALLS, FailingCalls, WallClock, no_strace
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
     from pathlib import Path
     from random import Random
 
@@ -58,7 +59,7 @@ _AnswerT = TypeVar("_AnswerT")
 
 
 class Faults:
-    """See the module.
+    """Injects faults into a cluster of real brokers.
 
     Args:
         cluster: Whose faults they are.
@@ -71,14 +72,14 @@ class Faults:
         patience: Times how long brokers may take to start, to answer and to be whole.
 
     Attributes:
-        stopping: Set where the run is to end: a fault that lasts is mended at once then.
+        stopping: Set when the run must end; the current fault is then undone at once.
         handed_over: How often a broker without room was seen to lead no more than it must.
         refused: How often a broker refused to start with damaged data, or ended when it met the
             damage, and was rebuilt.
         io_errors: System calls that were made to fail.
         promises: What brokers acknowledged while they could not know whether they still led.
         problems: What did not go as it has to.
-        crew: The workers of a consumer group.
+        crews: The workers of consumer groups.
     """
 
     def __init__(
@@ -93,7 +94,7 @@ class Faults:
         patience: float,
     ) -> None:
         self.stopping = False
-        self.crew: Crew
+        self.crews: Sequence[Crew] = ()
         self.handed_over = 0
         self.refused = 0
         self.io_errors = 0
@@ -147,7 +148,7 @@ class Faults:
         self._start(*self._cluster.servers)
 
     def _start(self, *nodes: int) -> bool:
-        """Start brokers at once; one that does not listen after long is ended.
+        """Start brokers concurrently; kill a broker that takes too long to listen.
 
         Returns:
             Whether one was rebuilt, because it refused to start with its damaged data.
@@ -186,17 +187,30 @@ class Faults:
         return f"broker {node} paused for {for_s:.1f} s"
 
     def _worker_kill(self) -> str:
-        return self.crew.kill(self._last)
+        return self._dice.choice(self.crews).kill(self._last)
 
     def _worker_pause(self) -> str:
-        return self.crew.pause(self._last, self._some_time())
+        return self._dice.choice(self.crews).pause(self._last, self._some_time())
 
     def _rolling(self) -> str:
         for node, server in self._cluster.servers.items():
             server.stop()
             self._start(node)
-            self._cluster.wait_in_sync(_WHOLE_S_MAX * self._patience)
+            if not self.wait_whole(_WHOLE_S_MAX * self._patience):
+                self.problems.append(f"not all replicas in sync after the restart of broker {node}")
         return "rolling restart"
+
+    def wait_whole(self, limit_s: float) -> bool:
+        """Wait until all replicas are in sync, and rebuild damaged brokers meanwhile."""
+        ends_s = time.monotonic() + limit_s
+        while True:
+            for said in self.mend_ended():
+                print(said, file=sys.stderr, flush=True)
+            with suppress(BrokerDiedError, ClientError):
+                self._cluster.wait_in_sync(timeout_s=2.0)
+                return True
+            if time.monotonic() > ends_s:
+                return False
 
     def _damage(self) -> str:
         """Flip a byte, or cut off the end, of one file of one broker that is down.
@@ -312,7 +326,7 @@ class Faults:
     # --- disks ---------------------------------------------------------------------------------
 
     def _disk_full(self) -> str:
-        """Reads go on, and whoever writes is refused in a way that lets him try again."""
+        """Reads continue, and writes get a retriable error."""
         node, for_s = self._leader_mostly(), self._dice.uniform(_FULL_S_MIN, _FULL_S_MAX)
         disk, answered = self._disks[node], 0
         with self._pinned(node):
@@ -333,7 +347,7 @@ class Faults:
     def _read_at(self, node: int) -> bool:
         """Read from a broker, as from a leader; whether it answered."""
         try:
-            with RawClient(self._cluster.servers[node].address) as client:
+            with RawClient(self._cluster.servers[node].address, tls=tls_context()) as client:
                 answer = client.fetch(LOAD, 0, partition=self._led_by(node), wait_ms=0)
         except OSError:  # on a busy machine
             return False
@@ -347,7 +361,7 @@ class Faults:
         return next((each.partition for each in partitions if each.leader == node), 0)
 
     def _power_cut(self) -> str:
-        """All disks lose what was not synced, and all brokers end, at once."""
+        """All disks lose their unsynced data, and all brokers end, at once."""
         servers = self._cluster.servers
         for disk in self._disks.values():
             disk.cut_power()
@@ -422,7 +436,7 @@ class Faults:
         ends_s = time.monotonic() + _ASK_S_MAX * self._patience
         while True:
             try:
-                with Admin(self._cluster.address) as admin:
+                with Admin(self._cluster.address, security=Security.chosen()) as admin:
                     return question(admin)
             except ClientError:
                 if time.monotonic() > ends_s:

@@ -1,10 +1,10 @@
-"""The load under which faults happen, and the judgement over what became of it.
+"""The load during the faults, and the checks of its outcome.
 
 Each producer has a partition to itself and numbers its records. What must hold in the end:
 
-- what was acknowledged is in the log, at the offset that was named;
+- every acknowledged record is in the log, at its acknowledged offset;
 - no record is there twice, and a producer's records are in the order of their numbers;
-- what a reader saw at an offset at any time is what the log has there in the end.
+- every record that a reader saw is at the same offset in the final log.
 
 One reader stays with the leaders; the other one names the brokers' racks, one after the other, and
 so reads from followers. Numbers and offsets are kept in arrays: an hour has millions of them.
@@ -20,7 +20,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from streambus_client import Consumer, Producer
+from streambus_client import Consumer, Producer, Security
 from streambus_client.errors import ClientError
 
 if TYPE_CHECKING:
@@ -65,7 +65,11 @@ class Sender:
         """Send until told to stop."""
         self.last_s = time.monotonic()
         with Producer(
-            address, acks="all", request_timeout_ms=5_000, delivery_timeout_ms=_DELIVERY_TIMEOUT_MS
+            address,
+            acks="all",
+            request_timeout_ms=5_000,
+            delivery_timeout_ms=_DELIVERY_TIMEOUT_MS,
+            security=Security.chosen(),
         ) as producer:
             if self.number == 0:
                 self._send_singly(producer, stop)
@@ -136,7 +140,7 @@ class Reader:
     Attributes:
         racks: Where it stands, one after the other; an empty one is nowhere.
         seen: Partition → the numbers of the records, in the order of their offsets.
-        problems: What no reader may ever see.
+        problems: The violations that this reader saw.
     """
 
     racks: tuple[str, ...] = ("",)
@@ -148,7 +152,9 @@ class Reader:
         for rack in itertools.cycle(self.racks):
             if stop.is_set() or self.problems:
                 return
-            with Consumer(address, TOPIC, start="earliest", client_rack=rack) as consumer:
+            with Consumer(
+                address, TOPIC, start="earliest", client_rack=rack, security=Security.chosen()
+            ) as consumer:
                 if not self._go_on(consumer):
                     continue
                 ends_s = time.monotonic() + _STAY_S
@@ -156,7 +162,7 @@ class Reader:
                     self._poll(consumer)
 
     def _go_on(self, consumer: Consumer) -> bool:
-        """Have a new consumer begin behind what was read; whether it could find out where."""
+        """Start a new consumer after the last record read; return whether it found its position."""
         try:
             for partition, log in self.seen.items():
                 consumer.seek(TOPIC, partition, len(log))
@@ -168,7 +174,7 @@ class Reader:
     def run_to_end(self, address: str) -> None:
         """Read until nothing is left."""
         came_s = time.monotonic()
-        with Consumer(address, TOPIC, start="earliest") as consumer:
+        with Consumer(address, TOPIC, start="earliest", security=Security.chosen()) as consumer:
             total = found = 0
             while (not total or found < total) and not self.problems:
                 try:
@@ -211,7 +217,7 @@ class Load:
     """All producers and two readers, each in a thread.
 
     Args:
-        address: Of the cluster.
+        address: The cluster's address.
         partitions: How many, each with a producer.
         rate: Records a second, of all producers together, at most.
         racks: Where brokers stand.
@@ -235,7 +241,7 @@ class Load:
             thread.start()
 
     def stop(self) -> None:
-        """End, after what is under way."""
+        """Stop after the requests in flight."""
         self._stop.set()
         for thread in self._threads:
             thread.join()
@@ -265,7 +271,7 @@ class Load:
         return time.monotonic() - began_s
 
     def problems(self) -> list[str]:
-        """What was promised and does not hold; the cluster is whole, and the load has ended."""
+        """List broken guarantees; call it when the cluster is healthy and the load has ended."""
         final = Reader()
         final.run_to_end(self._address)
         found = final.problems + [each for one in self.readers for each in one.problems]
@@ -282,7 +288,7 @@ class Load:
 
 
 def judge(sender: Sender, log: array[int]) -> list[str]:
-    """What was promised to a producer and does not hold.
+    """List the broken guarantees of one producer.
 
     Args:
         sender: The producer.

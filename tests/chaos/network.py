@@ -1,8 +1,8 @@
 """A network of its own for each broker, so that links between them can fail.
 
 Everything lives in namespaces of this process alone: `enter` runs the program again inside of new
-network and mount namespaces. What is made there (bridge, links, firewall rules, mounts) ends with
-the program, also if that is killed.
+network and mount namespaces. Their bridge, links, firewall rules and mounts end with the program,
+even if it is killed.
 
 Needs root, and the commands ``unshare``, ``ip`` and ``nft``.
 """
@@ -41,7 +41,7 @@ def enter(arguments: list[str]) -> int | None:
     command = ["unshare", "--net", "--mount", "--propagation", "private", "--"]
     command += [sys.executable, "-m", "tests.chaos", *arguments]
     inside = subprocess.Popen(command, env={**os.environ, _INSIDE: "1"})
-    # It is told in any case, be it twice; what it still has to say is wanted.
+    # Always forward the signal, even twice, and wait for the child's report.
     for each in (signal.SIGTERM, signal.SIGINT):
         signal.signal(each, lambda number, _: inside.send_signal(number))
     return inside.wait()
@@ -96,7 +96,7 @@ class Network:
     def deafen(self, node: int, to: Iterable[str], percent: int = 100) -> None:
         """Drop what a broker would receive from some addresses: all of it, or a share.
 
-        It replaces what was dropped there before.
+        It replaces the earlier drop rules there.
         """
         self.heal(node)
         chance = "" if percent == 100 else f"numgen random mod 100 < {percent} "

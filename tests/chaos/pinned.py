@@ -1,9 +1,8 @@
 """A client that stays with one broker, whatever the metadata says: is a deposed leader honest?
 
 It writes to a topic of its own at the broker that led it, while that broker is paused or cut off,
-and a moment longer. What counts is what the broker acknowledges: records with ``acks=all`` always,
-with ``acks=1`` those that were answered when the others had elected another leader already. All of
-them have to be in the log in the end.
+and a moment longer. All ``acks=all`` acknowledgements are checked. An ``acks=1`` acknowledgement is
+checked if another leader had been elected by then. All of them have to be in the log in the end.
 """
 
 from __future__ import annotations
@@ -14,10 +13,11 @@ import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from streambus_client import Admin, Consumer
+from streambus_client import Admin, Consumer, Security
 from streambus_client.errors import ClientError
 from streambus_protocol import ErrorCode, encode_batch
 from tests.broker.raw import RawClient
+from tests.chaos.security import tls_context
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -37,7 +37,7 @@ class Promises:
         kept: Value → offset.
         deposed: How often another leader was elected while a client was pinned.
         refusals: Error codes that were answered, and how often.
-        problems: What was answered and should not have been.
+        problems: The answers that should not have been given.
     """
 
     kept: dict[bytes, int] = field(default_factory=dict)
@@ -46,10 +46,10 @@ class Promises:
     problems: list[str] = field(default_factory=list)
 
     def judge(self, address: str) -> list[str]:
-        """Read the topic, and say what is not there."""
+        """Read the topic, and list the missing records."""
         log: list[bytes | None] = []
         ends_s = time.monotonic() + _READ_TIMEOUT_S
-        with Consumer(address, TOPIC, start="earliest") as consumer:
+        with Consumer(address, TOPIC, start="earliest", security=Security.chosen()) as consumer:
             end = -1
             while end < 0 or (len(log) < end and time.monotonic() < ends_s):
                 with contextlib.suppress(ClientError):
@@ -95,7 +95,9 @@ class Pinned:
         """Notice when the others have elected another leader."""
         while not self._stop.wait(0.1):
             try:
-                with Admin(self._others, request_timeout_ms=1_000) as admin:
+                with Admin(
+                    self._others, request_timeout_ms=1_000, security=Security.chosen()
+                ) as admin:
                     while not self._stop.wait(0.05):
                         leader = admin.describe_topic(TOPIC).partitions[0].leader
                         if leader not in (self._node, -1) and self._moved_s == float("inf"):
@@ -108,7 +110,7 @@ class Pinned:
         number = 0
         while not self._stop.is_set():
             try:
-                with RawClient(self._leader, timeout_s=_PATIENCE_S) as client:
+                with RawClient(self._leader, timeout_s=_PATIENCE_S, tls=tls_context()) as client:
                     while not self._stop.wait(_PAUSE_S):
                         number += 1
                         self._one(client, number)

@@ -29,7 +29,7 @@ def chaos(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-@pytest.mark.timeout(600)  # what takes seconds may take minutes on a busy machine
+@pytest.mark.timeout(600)  # seconds may become minutes on a busy machine
 def test_nothing_is_lost_in_a_few_seconds_of_chaos(tmp_path: Path) -> None:
     faults = ["kill", "worker_kill"]
     faults += [] if network.missing() else ["partition"]

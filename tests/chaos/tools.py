@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 SYSTEM_CALLS = ("fdatasync", "fdatasync", "pwrite64", "pwrite64", "fsync", "pwritev", "rename")
-"""What a store does and nothing else in a broker; the frequent ones more often."""
+"""System calls that only a broker's storage makes; frequent calls are listed repeatedly."""
 
 _LIBRARIES = (
     "/usr/lib/*/faketime/libfaketimeMT.so.1",
@@ -91,6 +91,8 @@ class WallClock:
             "env", f"PYTHONPATH={_INSIDE}",
             f"LD_PRELOAD={faketime_library()}", f"FAKETIME_TIMESTAMP_FILE={self._path}",
             "FAKETIME_DONT_FAKE_MONOTONIC=1", "FAKETIME_CACHE_DURATION=1",
+            # With this "fix" timed waits end at once, and threads spin for the interpreter's lock.
+            "FAKETIME_FORCE_MONOTONIC_FIX=0",
         )  # fmt: skip
 
     def set(self, offset: str) -> None:

@@ -29,7 +29,8 @@ def _quiet_lines(path: str) -> frozenset[int]:
     """Lines before which no handler can run: the interpreter looks for signals at calls and jumps.
 
     So a line behind a plain assignment is none of its places. Nor is the `with` line that tracing
-    visits again when the block is left: the release of the lock follows without a look.
+    visits again when the block is left: the release of the lock follows without a look. Nor is a
+    plain assignment that opens a `finally` block: the last look was within the `try`.
     """
     quiet: set[int] = set()
     _visit(ast.parse(Path(path).read_text(encoding="utf-8")).body, False, quiet)
@@ -40,18 +41,25 @@ def _visit(block: list[ast.stmt], is_quiet: bool, quiet: set[int]) -> None:
     for statement in block:
         if is_quiet or isinstance(statement, ast.With):
             quiet.add(statement.lineno)
+        if isinstance(statement, ast.FunctionDef) and statement.name == "__exit__":
+            quiet.add(statement.body[0].lineno)  # Python offers no guard there (bpo-29988)
         if isinstance(statement, ast.If):
             inner = is_quiet and not _calls(statement.test)
             _visit(statement.body, inner, quiet)
             _visit(statement.orelse, inner, quiet)
         else:
             for name in ("body", "orelse", "finalbody"):
-                _visit(getattr(statement, name, []), False, quiet)
+                inside = getattr(statement, name, [])
+                _visit(inside, name == "finalbody" and bool(inside) and _is_plain(inside[0]), quiet)
             for handler in getattr(statement, "handlers", []):
                 _visit(handler.body, False, quiet)
         if not isinstance(statement, ast.If):
             is_quiet = isinstance(statement, ast.Assign)
         is_quiet = is_quiet and not _calls(statement)
+
+
+def _is_plain(statement: ast.stmt) -> bool:
+    return isinstance(statement, ast.Assign) and not _calls(statement)
 
 
 def _calls(node: ast.AST) -> bool:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 def slow_link(target: str, delay_s: float) -> Iterator[str]:
     """Give an address behind which the broker at ``target`` is ``delay_s`` away.
 
-    What the broker says of itself is changed on the way, so that clients stay on the link.
+    The broker's advertised address is rewritten on the way, so that clients stay on the link.
     """
     host, port = target.split(":")
     started = threading.Event()

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+from itertools import count
+
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from streambus_client._accumulator import Accumulator
 from streambus_client._batch import PendingBatch, columns_bytes, slices
+from streambus_client._burst import Burst
+from streambus_client._outcome import Submitted
 from streambus_client._types import TopicPartition
 from streambus_client.errors import ClientClosedError, DeliveryTimedOutError, RequestTimedOutError
+from tests.client.interrupting import interrupted
 
 WHERE = TopicPartition("t", 0)
 
@@ -104,6 +110,36 @@ def test_columns_fill_in_when_the_first_key_header_or_other_time_comes() -> None
     assert batch.keys == [None, b"k", None, None]
     assert batch.headers == [None, ["h", b"x"], None, None]
     assert batch.timestamps_ms == [5, 6, 5, 5]
+
+
+def test_what_a_signal_handler_submits_meanwhile_is_counted() -> None:
+    """Records that came the short way, too: else the buffer would take more than it may."""
+    for step in count(1):
+        accumulator = make(batch_bytes_max=10_000, buffer_bytes_max=100_000)
+        add(accumulator, b"before", 0.0)
+
+        def handle(accumulator: Accumulator = accumulator) -> None:
+            batch = add(accumulator, b"amid", 0.0)
+            batch.burst = Burst(
+                Submitted._at(0, (batch.outcome, WHERE, 5, None)),
+                start=batch.count,
+                until=1.0,
+                clock=lambda: 0.0,
+                item_bytes_max=100,
+                records_max=10,
+                lock=nullcontext(),
+            )
+            assert batch.burst.add(b"the short way", None, None)
+
+        def extend(accumulator: Accumulator = accumulator) -> None:
+            accumulator.extend(WHERE, None, [b"1", b"2"], 5, 60, 0.0)
+
+        place = interrupted(extend, step, handle)
+        held = sum(batch.size_bytes for batch in accumulator.pending())
+        assert accumulator.buffered_bytes >= held, place
+        if place is None:
+            break
+    assert step > 10
 
 
 @given(

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import time
+from functools import partial
+from inspect import Parameter, isgenerator, signature
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from streambus_client import Admin, AsyncProducer, Consumer, Producer, Timestamp
+from streambus_client import Admin, AsyncProducer, Consumer, Producer, Security, Timestamp
 from streambus_client.errors import InvalidArgumentError
 from tests.client.both import SHELLS, Shell, ready, run_on
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
 
 class Whole:
@@ -34,9 +36,10 @@ WRONG_RECORDS: list[tuple[dict[str, Any], str]] = [
     ({"partition": "0"}, "partition is '0', not a whole number"),
     ({"partition": -1}, "partition is -1"),
     ({"key": "k"}, "key is str, not bytes; encode it first"),
-    ({"headers": [("a", "b")]}, "headers are neither pairs"),
-    ({"headers": {"a": "b"}}, "headers are neither pairs"),
-    ({"headers": "ab"}, "headers are neither pairs"),
+    ({"headers": [("a", "b")]}, "header 'a' has a value that is str, not bytes"),
+    ({"headers": {1: b"b"}}, "header 1 has a name that is int, not str"),
+    ({"headers": "ab"}, r'headers is \'ab\'; use pairs, as \[\("name", b"value"\)\]'),
+    ({"headers": [("a",)]}, "headers .* use pairs"),
     ({"value": bytearray(b"x")}, r"value is bytearray, not bytes; use bytes\(...\) of it"),
     ({"value": 1}, "value is int, not bytes"),
     ({"topic": None}, "topic is None, not a name"),
@@ -218,3 +221,96 @@ def test_wrong_calls_of_an_admin_send_nothing(address: str) -> None:
             with pytest.raises(InvalidArgumentError):
                 call()
         assert admin.list_topics() is not None
+
+
+USABLE: dict[str, Any] = {
+    "url": "/nowhere",
+    "metadata": b"",
+    "action": "promote",
+    "brokers": [7],
+    "factor": 1,
+    "handler": print,
+    "method": "GET",
+    "moves": {},
+    "name": "any",
+    "new_id": 2,
+    "node_id": 1,
+    "offsets": {},
+    "old_id": 1,
+    "partition": 0,
+    "partitions": [("any", 0)],
+    "password": "p",
+    "path": "/subjects",
+    "replicas": [1],
+    "source": "127.0.0.1:1",
+    "to": 0,
+    "topic": "any",
+    "topics": "any",
+    "transaction_id": 5,
+    "user": "u",
+    "value": b"",
+    "values": [b""],
+}
+
+
+def calls_with(nonsense: object, method: Callable[..., Any]) -> Iterator[Callable[[], Any]]:
+    """Calls of a method, each with one wrong argument."""
+    parameters = signature(method).parameters
+    for name, parameter in parameters.items():
+        if parameter.kind is Parameter.VAR_POSITIONAL:
+            yield partial(method, nonsense)
+            continue
+        needed = [each for each in parameters if parameters[each].default is Parameter.empty]
+        usable = {each: USABLE[each] for each in needed if each != name and each in USABLE}
+        yield partial(method, **usable, **{name: nonsense})
+
+
+@pytest.mark.parametrize("kind", ["producer", "consumer", "member", "admin"])
+def test_every_argument_of_every_method_is_checked(
+    kind: str, address: str, new_topic: Callable[..., str]
+) -> None:
+    """And of the constructor; also of those that will be added."""
+    topic = new_topic()
+    makers: dict[str, Callable[..., Any]] = {
+        "producer": partial(Producer, address),
+        "consumer": partial(Consumer, address, topic),
+        "member": partial(Consumer, address, topic, group="checked"),
+        "admin": partial(Admin, address),
+    }
+    nonsense, checked = object(), 0
+    for name in signature(makers[kind]).parameters:
+        if name not in ("brokers", "topics"):
+            with pytest.raises(InvalidArgumentError):
+                makers[kind](**{name: nonsense})
+    with makers[kind]() as client:
+        for name in dir(client):
+            method = getattr(client, name)
+            if name.startswith("_") or not callable(method) or name == "close":
+                continue
+            for call in calls_with(nonsense, method):
+                with pytest.raises(InvalidArgumentError):
+                    result = call()
+                    if isgenerator(result):
+                        next(result)
+                    pytest.fail(f"{call} is not refused")
+                checked += 1
+    assert checked >= 9
+
+
+def test_a_header_name_that_cannot_be_encoded_takes_no_neighbour_with_it(
+    address: str, new_topic: Callable[..., str]
+) -> None:
+    topic, futures = new_topic(), []
+    with Producer(address) as producer:
+        for _ in range(20):
+            futures.append(producer.submit(topic, b"", headers={"größe": b""}))
+            with pytest.raises(InvalidArgumentError, match="surrogate"):
+                producer.submit(topic, b"", headers={"\udc80": b""})
+    assert [future.result().offset for future in futures] == list(range(20))
+
+
+@pytest.mark.parametrize("name", ["authority", "user", "password", "token"])
+def test_a_secret_of_a_wrong_type_is_refused_at_once(name: str) -> None:
+    wrong: dict[str, Any] = {name: b"bytes"}
+    with pytest.raises(InvalidArgumentError, match=f"^{name} is"):
+        Security(**wrong)

@@ -129,7 +129,7 @@ def test_a_fault_in_the_background_cancels_nobody(
 def test_waits_shorter_than_a_round_trip_get_there(
     backend: str, address: str, new_topic: Callable[..., str]
 ) -> None:
-    """What is under way goes on when its caller is cancelled; no record is lost by that."""
+    """A request in flight continues when its caller is cancelled, and no record is lost."""
     topic = new_topic()
     with Producer(address) as writer:
         for number in range(20):
@@ -197,3 +197,21 @@ def test_cancelling_the_block_ends_everything(address: str, new_topic: Callable[
         assert len(asyncio.all_tasks()) == 1
 
     asyncio.run(main())
+
+
+def test_a_program_that_only_submits_lets_others_run(
+    address: str, new_topic: Callable[..., str]
+) -> None:
+    """Its records are sent meanwhile, and Ctrl-C reaches it."""
+    topic = new_topic()
+
+    async def submit() -> bool:
+        async with AsyncProducer(address) as producer:
+            first = await producer.submit(topic, b"")
+            for _ in range(500_000):
+                await producer.submit(topic, b"")
+                if first.done():
+                    return True
+        return False
+
+    assert asyncio.run(submit())

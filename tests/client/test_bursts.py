@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_client import Consumer, Producer, Record
+from streambus_client._arguments import header_bytes, headers_of
+from streambus_client._burst import _plain_headers
 from tests.client.interrupting import interrupted
 
 if TYPE_CHECKING:
@@ -201,3 +203,18 @@ def test_a_record_after_the_close_is_refused(address: str, new_topic: Callable[.
         with pytest.raises(ClientClosedError):
             producer.submit(topic, b"late")
     assert len(read_all(address, topic)) == 1_000
+
+
+@pytest.mark.parametrize("headers", [[("a", b"1"), ("a", b"")], (("é", b"22"),), {"a": b"1"}])
+def test_usual_headers_are_those_of_the_general_way(headers: Any) -> None:
+    flat = headers_of(headers)
+    assert _plain_headers(headers, header_bytes(flat)) == flat
+    assert _plain_headers(headers, header_bytes(flat) - 1) is None
+
+
+@pytest.mark.parametrize(
+    "headers",
+    [[("a", "1")], [(b"a", b"1")], [("a",)], ["ab"], 7, iter([("a", b"1")]), [("a", b"")] * 1_001],
+)
+def test_unusual_headers_are_left_to_the_general_way(headers: Any) -> None:
+    assert _plain_headers(headers, 1 << 20) is None

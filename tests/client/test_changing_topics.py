@@ -148,7 +148,7 @@ def test_topic_that_is_made_again_with_fewer_partitions_is_used_on(
 def test_records_on_their_way_to_a_partition_that_is_gone_go_to_others(
     name: str, address: str, new_topic: Callable[..., str], caplog: Any
 ) -> None:
-    """All but those whose partition the caller chose, whatever shares a batch with them."""
+    """All records move, except records with an explicit partition, even within one batch."""
     topic = new_topic(partitions=6)
 
     async def scenario(shell: Shell) -> None:

@@ -34,7 +34,7 @@ def test_a_circuit_opens_after_failures_in_a_row_and_tries_one_connection() -> N
     assert circuits.refuses(HERE, 0.2), "others wait for its end"
     circuits.answered(HERE)
     assert circuits.refuses(HERE, 0.2) is None
-    assert not circuits
+    assert not circuits.troubled
     assert circuits.states(0.2) == ()
 
 

@@ -1,7 +1,7 @@
 """The ``streambus`` command against a real broker: data, messages and exit codes.
 
-Most of it runs in this process, with files for the standard streams; what is about processes
-(signals, pipes, imports) runs as one.
+Most of it runs in this process, with files for the standard streams. Tests of signals, pipes and
+imports start a real process.
 """
 
 from __future__ import annotations

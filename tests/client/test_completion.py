@@ -1,4 +1,4 @@
-"""Tab completion: what is offered, and that shells load it."""
+"""Tab completion: the candidates, and that shells load it."""
 
 from __future__ import annotations
 

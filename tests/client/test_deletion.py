@@ -36,7 +36,7 @@ def described(topic_id: bytes) -> DescribeTopicsResponse:
 
 
 def delete(found: Any, *answers: Any) -> list[DeleteTopicsRequest]:
-    """Delete a topic; return what was asked of the controller."""
+    """Delete a topic; return the requests to the controller."""
     options = ClientOptions.make(
         "a:1", client_id="test", connect_timeout_ms=1000, request_timeout_ms=1000,
         retry_backoff_ms=100, retry_backoff_ms_max=1000, metadata_age_ms_max=60_000,

@@ -1,4 +1,4 @@
-"""Batches that are too large for their topic (KIP-126)."""
+"""Batches that a topic refuses: one invalid record does not fail the others."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from streambus_client.errors import RecordTooLargeError
+from streambus_client.errors import MissingKeyError, RecordTooLargeError
 from tests.client.both import SHELLS, Shell, ready, run_on
 
 if TYPE_CHECKING:
@@ -44,5 +44,35 @@ def test_a_batch_over_the_limit_of_its_topic_is_divided(
             while len(seen) < 452:
                 seen += [record.value for record in await ready(consumer.poll(timeout=40))]
         assert seen == values[:150] + values[151:] + values[:150] + [b"", b""]
+
+    run_on(name, scenario)
+
+
+@pytest.mark.parametrize("name", SHELLS)
+def test_a_record_without_a_key_ends_no_other(
+    name: str, address: str, new_topic: Callable[..., str]
+) -> None:
+    """A compacted topic refuses the batch; the records with a key are sent again, in order."""
+    topic = new_topic(cleanup_policy="compact")
+    keys = [None if number % 7 == 3 else b"%d" % number for number in range(100)]
+
+    async def scenario(shell: Shell) -> None:
+        async with shell.producer(address, linger_ms=50) as producer:
+            futures = [
+                await ready(producer.submit(topic, b"%d" % number, key=key, headers={"n": b""}))
+                for number, key in enumerate(keys)
+            ]
+            errors = [await ready(future.exception(timeout=40)) for future in futures]
+            assert [error is None for error in errors] == [key is not None for key in keys]
+            assert {type(error) for error in errors if error} == {MissingKeyError}
+            places = [
+                (await ready(future.result())).offset
+                for future, error in zip(futures, errors, strict=True)
+                if error is None
+            ]
+            assert places == list(range(len(places)))
+        async with shell.consumer(address, topic, start="earliest") as consumer:
+            records = await ready(consumer.poll(timeout=40))
+        assert [record.value for record in records] == [key for key in keys if key is not None]
 
     run_on(name, scenario)

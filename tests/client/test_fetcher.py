@@ -130,7 +130,7 @@ def test_batch_that_begins_before_the_position_is_cut() -> None:
 
 
 def test_position_passes_control_batches_and_offsets_without_records() -> None:
-    """So it reaches the end of a compacted log, and whoever waits for that goes on."""
+    """So the position reaches the end of a compacted log, and a waiting caller continues."""
     fetcher = make(1)
     control = encode_batch(
         [b"mark"], base_timestamp_ms=0, flags=int(BatchFlags.CONTROL), base_offset=5

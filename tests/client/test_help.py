@@ -1,4 +1,4 @@
-"""Help and usage errors: one form for every command, whoever wrote it."""
+"""Help and usage errors: one form for every command of every package."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_every_option_says_in_plain_words_what_it_takes(name: str) -> None:
         assert done.returncode == 0
         text = done.stdout.decode()
         assert text.startswith(f"Usage: streambus {path} [OPTIONS]"), path
-        assert re.search(r"^  -h, --help +This\.$", text, re.MULTILINE), path
+        assert re.search(r"^  -h, --help +Show this help\.$", text, re.MULTILINE), path
         assert "<" not in text, f"{path} shows a type of Python"
         assert done.stdout == streambus(*path.split(), "--help").stdout
         for parameter in command.params:

@@ -1,7 +1,7 @@
 """Numbered batches: whatever is lost on the way, a record is written once and in order.
 
-The sender is driven through a network that loses requests and answers, against what a broker
-remembers of producers; the shells send through a proxy that swallows the answers of a real broker.
+The sender is driven through a network that loses requests and answers, against a broker's producer
+state. The shells send through a proxy that swallows the answers of a real broker.
 """
 
 from __future__ import annotations
@@ -130,7 +130,7 @@ class Partition:
 
 
 class LossyRun:
-    """One sender, two partitions, and a network that draws what is lost."""
+    """One sender, two partitions, and a network with random losses."""
 
     def __init__(self, seed: int, *, delivery_timeout_ms: float) -> None:
         self.dice, self.clock = Random(seed), Clock()
@@ -151,7 +151,7 @@ class LossyRun:
         self.delayed: list[tuple[int, bytes]] = []
 
     def deliver(self, call: ProduceCall) -> None:
-        """Carry one request and its answer, or lose either; deliver what was late before."""
+        """Carry one request and its answer, or lose either; deliver earlier delayed messages."""
         dice, now = self.dice, self.clock.now
         for batch in call.batches:
             encode_pending(batch, 0)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from streambus_broker import EmbeddedBroker
 from streambus_client import (
     Admin,
     AsyncAdmin,
@@ -117,8 +118,9 @@ def test_consumer_misses_and_doubles_nothing_after_an_exception_at_each_line(
         assert sorted(seen) == sorted(b"%d" % n for n in range(1, step + 1) for _ in (0, 1))
 
 
-def test_admin_lives_on_after_an_exception_at_each_line(address: str) -> None:
-    with Admin(address, request_timeout_ms=5_000) as admin:
+def test_admin_lives_on_after_an_exception_at_each_line() -> None:
+    """On a broker of its own: each topic of other tests would add lines."""
+    with EmbeddedBroker() as broker, Admin(broker.address, request_timeout_ms=5_000) as admin:
         for step in count(1):
             place = interrupted(admin.list_topics, step)
             assert admin.list_topics() is not None
@@ -165,7 +167,7 @@ def steps(stride: int) -> Iterator[int]:
 def test_member_of_a_group_goes_on_after_an_exception_at_any_line(
     way: str, address: str, new_topic: Callable[..., str]
 ) -> None:
-    """It joins, reads and commits; what it had taken comes again, and nothing is left out."""
+    """The member joins, reads and commits; taken records are redelivered, and none is skipped."""
     topic = new_topic(partitions=2)
     with Producer(address) as producer:
         for partition in (0, 1):

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from streambus_client import Record
-from streambus_client._cli._json_records import as_json, from_json
+from streambus_client._cli._json_records import from_json, record_as_json
 
 DATA = st.none() | st.binary(max_size=20) | st.text(max_size=20).map(str.encode)
 
@@ -25,14 +25,14 @@ def test_nothing_is_lost(
     timestamp_ms: int,
 ) -> None:
     record = Record("t", 3, 7, timestamp_ms, key, value, tuple(headers))
-    line = as_json(record).encode()
+    line = record_as_json(record).encode()
     assert b"\n" not in line
     assert from_json(line) == (key, value, headers, timestamp_ms, 3)
 
 
 def test_text_stays_readable() -> None:
     record = Record("t", 0, 0, 0, None, "Grüße".encode(), ())
-    assert '"value":"Grüße"' in as_json(record)
+    assert '"value":"Grüße"' in record_as_json(record)
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import os
 import pickle
@@ -12,10 +13,12 @@ import threading
 import time
 from typing import TYPE_CHECKING, Any
 
+import anyio
 import pytest
 
-from streambus_client import Admin, AsyncProducer, Consumer, Producer, SendFuture
-from streambus_client.errors import OtherProcessError
+from streambus_client import Admin, AsyncConsumer, AsyncProducer, Consumer, Producer, SendFuture
+from streambus_client.errors import ClientClosedError, OtherProcessError
+from tests.client.both import Shell, ready, run_on
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -242,3 +245,77 @@ def test_other_dropped_clients_warn(kind: Any, address: str, new_topic: Callable
 def test_a_client_that_is_sent_to_another_process_says_what_to_do(client: Any) -> None:
     with pytest.raises(TypeError, match="open one there"):
         pickle.dumps(client("127.0.0.1:1"))
+
+
+def test_an_async_client_refuses_the_child_of_a_fork(broker_process: BrokerProcess) -> None:
+    """With the parent's producer id, the child's records would be dropped as duplicates."""
+    topic, producer = broker_process.new_topic(), AsyncProducer(broker_process.address)
+    with asyncio.Runner() as runner:
+        runner.run(producer.send(topic, b"before"))
+        answer = in_child(lambda: runner.run(producer.send(topic, b"child")))
+        assert answer.startswith("OtherProcessError")
+        runner.run(producer.send(topic, b"after"))
+        runner.run(producer.close())
+    assert values(broker_process.address, topic) == [b"before", b"after"]
+
+
+@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+def test_dropped_async_clients_flush_leave_their_group_and_end_their_tasks(
+    backend: str, address: str, new_topic: Callable[..., str]
+) -> None:
+    topic = new_topic()
+
+    async def use() -> None:
+        await AsyncProducer(address).submit(topic, b"kept")
+        member = AsyncConsumer(address, topic, group=topic, start="earliest")
+        member.done(await anext(member))
+
+    async def scenario() -> None:
+        before = len(anyio.get_running_tasks())
+        with anyio.fail_after(CHILD_S_MAX):
+            await use()
+            while len(anyio.get_running_tasks()) > before:
+                await anyio.sleep(0.1)
+                gc.collect()
+
+    with pytest.warns(ResourceWarning, match="dropped and not closed"):
+        anyio.run(scenario, backend=backend)
+    with Consumer(address, topic, group=topic) as consumer:
+        assert list(consumer.committed().values()) == [1]
+
+
+@pytest.mark.parametrize("shell", ["blocking", "asyncio"])
+def test_sys_exit_within_the_block_flushes_and_ctrl_c_counts_the_losses(
+    shell: str, address: str, new_topic: Callable[..., str], caplog: pytest.LogCaptureFixture
+) -> None:
+    topic = new_topic()
+
+    async def scenario(clients: Shell) -> None:
+        for end in (SystemExit, KeyboardInterrupt):
+            with pytest.raises(end):
+                async with clients.producer(address, linger_ms=60_000) as producer:
+                    await ready(producer.submit(topic, end.__name__.encode()))
+                    raise end
+
+    run_on(shell, scenario)
+    assert values(address, topic) == [b"SystemExit"]
+    assert caplog.text.count("closed before 1 submitted record(s)") == 1
+
+
+def test_an_async_producer_writes_all_that_it_accepted_while_it_was_closed(
+    address: str, new_topic: Callable[..., str]
+) -> None:
+    topic, accepted = new_topic(), []
+
+    async def scenario() -> None:
+        producer = AsyncProducer(address, linger_ms=60_000)
+        accepted.append(await producer.submit(topic, b""))
+        closing = asyncio.create_task(producer.close())
+        with pytest.raises(ClientClosedError):
+            while True:
+                accepted.append(await producer.submit(topic, b""))
+                await asyncio.sleep(0)
+        await closing
+
+    asyncio.run(scenario())
+    assert len(values(address, topic)) == len(accepted)

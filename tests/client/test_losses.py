@@ -7,7 +7,7 @@ import signal
 import socket
 import threading
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -19,6 +19,7 @@ from streambus_client.errors import (
     ClientError,
     ConnectionLostError,
     DeliveryTimedOutError,
+    NotLeaderError,
     ProtocolViolationError,
     RequestTimedOutError,
 )
@@ -165,7 +166,13 @@ def test_without_retries_a_lost_connection_is_the_callers_to_judge(
             future = await ready(producer.submit(topic, b"3"))
             assert isinstance(await ready(future.exception()), ClientError)
             broker.start()
-            assert (await ready(producer.send(topic, b"4"))).offset == 2
+            sent = None
+            while sent is None:
+                with suppress(
+                    NotLeaderError
+                ):  # it was not written: the broker has yet to take over
+                    sent = await ready(producer.send(topic, b"4"))
+            assert sent.offset == 2
 
     run_on(name, scenario)
 

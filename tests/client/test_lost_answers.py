@@ -1,4 +1,4 @@
-"""Administration whose answer is lost: asked again, it is not taken for somebody else's."""
+"""Admin requests whose answer is lost: a retry is recognised as the same request."""
 
 from __future__ import annotations
 

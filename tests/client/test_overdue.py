@@ -90,7 +90,7 @@ def finish(
             reply = failure = None
             if isinstance(effect, Call):
                 asks = effect.request == MetadataRequest(())
-                assert asks or effect.request == MetadataRequest(("t",))
+                assert asks or effect.request == MetadataRequest(("t",), create=False)
                 if asks and alive:
                     reply = metadata()
                 elif effect.address == OTHER and answer is not None:
@@ -196,7 +196,7 @@ def test_without_retries_nobody_looks() -> None:
 
 
 def first_attempt(world: World, *, repeatable: bool, retries_max: int | None = None) -> Call:
-    """What is asked of the leader first."""
+    """The first request to the leader."""
     operation = at_leader(
         world.session, T0, MetadataRequest(()), lambda _: (0, None), world.now + 60,
         repeatable=repeatable, retries_max=retries_max,

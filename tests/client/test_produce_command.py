@@ -1,4 +1,4 @@
-"""``streambus produce``: what becomes a record, and what is said of what did not."""
+"""``streambus produce``: how input becomes records, and how failures are reported."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What the producer's background decides: when, where to, and what an answer means. No sockets."""
+"""The producer's background decisions: when and where to send, and how to handle answers.
+
+No sockets.
+"""
 
 from __future__ import annotations
 
@@ -192,7 +195,7 @@ def test_who_has_nothing_to_send_does_not_ask_every_millisecond() -> None:
     core.sender.failed(call, ConnectionLostError("a:1", "gone"), 0.0)
     assert batch.retry_at > 0
     assert core.sender.pause_s(0.0) == pytest.approx(batch.retry_at)
-    # What comes sooner is not missed.
+    # An earlier event is not missed.
     submit(core, 1)
     assert core.sender.pause_s(batch.retry_at - 0.005) == pytest.approx(0.005)
 

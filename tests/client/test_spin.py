@@ -1,4 +1,4 @@
-"""A spin sees what comes at once, ends in time, and rests after it was in vain."""
+"""A spin sees a prompt answer, ends in time, and backs off after a miss."""
 
 from __future__ import annotations
 

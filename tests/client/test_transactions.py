@@ -19,6 +19,7 @@ from streambus_client.errors import (
 )
 from tests.client.both import SHELLS, Shell, ready, run_on
 from tests.client.test_groups import PATIENCE_S, fill, group_name
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -83,18 +84,8 @@ def test_records_of_a_transaction_count_together_or_not(
 
     run_on(shell, scenario)
     expected = sorted([b"beside", *(b"%d" % number for number in range(30))])
-    wait_for(lambda: sorted(values(address, topic)) == expected)
+    wait_until(lambda: sorted(values(address, topic)) == expected)
     assert values(address, other) == [b"all"]
-
-
-def wait_for(condition: Callable[[], bool]) -> None:
-    """The outcome is on its way to the partitions."""
-    ends = threading.Event()
-    timer = threading.Timer(PATIENCE_S, ends.set)
-    timer.start()
-    while not condition():
-        assert not ends.is_set()
-    timer.cancel()
 
 
 @pytest.mark.parametrize("shell", SHELLS)
@@ -128,7 +119,7 @@ def test_each_input_counts_once_though_transactions_fail(
 
     run_on(shell, scenario)
     expected = sorted(b"%d" % number for number in range(200))
-    wait_for(lambda: sorted(values(address, target)) == expected)
+    wait_until(lambda: sorted(values(address, target)) == expected)
     with Admin(address) as admin:
         assert admin.describe_group(group).lag == 0
 
@@ -139,9 +130,9 @@ def test_uncommitted_readers_see_everything_at_once(
     topic = new_topic()
     with Producer(address, batch_bytes_max=1000) as producer, producer.transaction() as transaction:
         transaction.send(topic, bytes(2000))  # fills a batch, which leaves at once
-        wait_for(lambda: len(values(address, topic, "uncommitted")) == 1)
+        wait_until(lambda: len(values(address, topic, "uncommitted")) == 1)
         assert values(address, topic) == []
-    wait_for(lambda: len(values(address, topic)) == 1)
+    wait_until(lambda: len(values(address, topic)) == 1)
 
 
 def test_misuse_is_a_clear_error_and_harms_nothing(
@@ -185,7 +176,7 @@ def test_misuse_is_a_clear_error_and_harms_nothing(
             Consumer(address, topic, isolation="none")  # type: ignore[arg-type]  # on purpose
         with producer.transaction() as transaction:
             transaction.send(topic, b"7")
-    wait_for(lambda: values(address, topic) == [b"1", b"4", b"7"])
+    wait_until(lambda: values(address, topic) == [b"1", b"4", b"7"])
 
 
 def test_a_consumer_commits_with_its_transaction_alone(
@@ -228,7 +219,7 @@ def test_a_forked_child_leaves_the_transaction_to_its_parent(
                 os._exit(1)
         _, status = os.waitpid(child, 0)
         assert os.waitstatus_to_exitcode(status) == 7
-    wait_for(lambda: values(address, topic) == [b"parent"])
+    wait_until(lambda: values(address, topic) == [b"parent"])
 
 
 def test_a_cancelled_transaction_is_aborted(address: str, new_topic: Callable[..., str]) -> None:
@@ -245,4 +236,4 @@ def test_a_cancelled_transaction_is_aborted(address: str, new_topic: Callable[..
                 await transaction.send(topic, b"later")
 
     anyio.run(scenario)
-    wait_for(lambda: values(address, topic) == [b"later"])
+    wait_until(lambda: values(address, topic) == [b"later"])

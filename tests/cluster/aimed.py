@@ -1,8 +1,7 @@
 """Troubles of the simulated cluster that aim at one decision: `nemesis` makes them with the others.
 
-Each of them brings about what happens seldom by itself: a heartbeat in the moment in which a
-session is ended, a change of controllers while one of them sleeps, a request that arrives long
-after its sender has given it up.
+Each provokes a rare event. Examples are a heartbeat during fencing, a change of controllers while
+one sleeps, and a request that arrives long after its timeout.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ _LOOK_S = 0.005
 
 
 class AimedTroubles:
-    """See the module; a part of `nemesis.Nemesis`, which says what the attributes are."""
+    """The targeted faults; a part of `nemesis.Nemesis`, which documents the attributes."""
 
     simulation: Simulation
     hosts: Hosts
@@ -122,7 +121,7 @@ class AimedTroubles:
             late_s = self._session_s * self._random.uniform(0.3, 0.8)
             network.slow(controller.name, other.name, late_s)
             await asyncio.sleep(2 * late_s)
-            way = (other.name, controller.name)  # what the controller has said yet still arrives
+            way = (other.name, controller.name)  # the controller's messages still arrive
             await self._block([way], 1.5 * self._session_s)
             network.slow(controller.name, other.name, 0.0)
 
@@ -217,7 +216,7 @@ class AimedTroubles:
     async def _late_send(self) -> None:
         """What clients send to a leader arrives when they have given it up, and sent other things.
 
-        One way is slow for a moment; what is on it stays there, what is sent later is faster.
+        One route is briefly slow, so later messages overtake the delayed ones.
         """
         found = self._some_leader()
         if found is None:

@@ -33,7 +33,7 @@ class CalmCluster:
 
     Args:
         seed: Decides latencies and elections.
-        shape: What the cluster is like.
+        shape: The cluster's configuration.
     """
 
     def __init__(self, seed: int, shape: Shape | None = None) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
@@ -12,22 +11,14 @@ import pytest
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.embedded import EmbeddedBroker
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
     from pathlib import Path
 
     from streambus_broker.broker import Broker
     from streambus_broker.controller.records import TopicRecord
-
-
-def wait_until(holds: Callable[[], bool], what: str, timeout_s: float = 40.0) -> None:
-    """Wait for something that comes by itself, and fail if it does not."""
-    ends_s = time.monotonic() + timeout_s
-    while not holds():
-        if time.monotonic() > ends_s:
-            pytest.fail(f"{what}: not within {timeout_s:g} s")
-        time.sleep(0.01)
 
 
 class Cluster:
@@ -100,7 +91,7 @@ class Cluster:
 def wait_for_failure(
     cluster: Cluster, node_id: int, config: BrokerConfig | None = None
 ) -> Exception:
-    """Start a broker that is to end by itself, and return what ended it."""
+    """Start a broker that should fail, and return its error."""
     broker = EmbeddedBroker(config or cluster.config(node_id))
     broker.start()
     inside = broker.broker

@@ -1,9 +1,9 @@
-"""What consumers may be given, and by whom, with followers that serve them.
+"""The invariants of reading from followers.
 
 - Nobody is given a record that is not committed: that lies beyond every high watermark there is.
 - A leader sends consumers only to a follower that holds what they ask for, as far as it knows.
-- A follower that serves is at most `STALE_S` behind what the latest leader knows to be committed;
-  one that is out of touch refuses.
+- A serving follower is at most `STALE_S` behind the latest leader's high watermark. A follower
+  without contact refuses reads.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ one; the rest is the network's."""
 
 
 class FollowerReads:
-    """See the module.
+    """Checks the records that brokers serve to consumers.
 
     Args:
         hosts: The brokers.
-        history: What clients know; asks here whether a record may be read.
+        history: The clients' history, which asks here whether a record may be read.
 
     Attributes:
         problem: To whom a consumer was sent in vain; the next look raises it.
@@ -86,7 +86,7 @@ class FollowerReads:
         """Look at one replica.
 
         Raises:
-            CheckFailedError: It would serve what is long out of date.
+            CheckFailedError: A follower would serve stale data.
         """
         if self.problem is not None:
             raise CheckFailedError(self.problem)

@@ -27,7 +27,7 @@ PORT = 9092
 _RETRY_S = 0.2
 _GRACE_S = 5.0
 _EXPECTED = (JoinError, DuplicateBrokerError)
-"""What ends a broker whose disk is fine: nobody to join answers, or its former life is not over."""
+"""Errors of a broker with a healthy disk: no peer answers, or its old session is still live."""
 
 
 _Heard = Callable[[str, str], None]
@@ -85,8 +85,8 @@ class Host(Machine):
         failing: Whether its disk fails, so that the broker may give up at any time.
         full: Whether its disk was full at some time in its process's life.
         wiped: Whether its disk was emptied at some time.
-        removed: How often it was told that it was removed; it was emptied then, and joins anew.
-        skew_ms: What its wall clock is ahead.
+        removed: How often it was told that it was removed; it was emptied then, and joins again.
+        skew_ms: How far its wall clock is ahead.
         rate: How fast its steady clock runs, 1 for as time does.
         lowest: By partition, what its high watermark may not fall below.
         lapsed_s: Until when its broker's lease lasted, where it was over when it was looked at.
@@ -122,11 +122,11 @@ class Hosts:
 
     Args:
         simulation: The world.
-        shape: How many there are, and what they are like.
+        shape: The number and configuration of the brokers.
 
     Attributes:
         hosts: All of them, by node id.
-        all: The same in order; not to be changed.
+        all: The hosts in order; do not modify.
         bootstrap: Where clients begin.
         rebuilding: Whose disk was damaged or emptied, until all is in sync again: one at a time.
         opened: Told of each broker when it is open.
@@ -170,7 +170,7 @@ class Hosts:
         serving.add_done_callback(lambda done: self._ended(host, done))
 
     def kill(self, host: Host, *, power_loss: bool, mode: str = "random") -> None:
-        """End a broker between two instructions; what it had not synced may go, too."""
+        """End a broker between two instructions; its unsynced data may be lost, too."""
         host.kill(power_loss=power_loss, mode=mode)
         host.failing = host.full = False
 
@@ -194,7 +194,7 @@ class Hosts:
             host.joins = True
 
     def _empty(self, host: Host) -> None:
-        """Have a removed broker begin anew: it held nothing, so nobody counted on its disk."""
+        """Empty a removed broker's disk, on which no partition depends."""
         if host.damaged:
             self.wipe(host, "it was removed from the cluster")
         else:
@@ -256,6 +256,8 @@ class Hosts:
             transaction_timeout_ms=8000,
             memtable_bytes=shape.memtable_bytes,
             tail_cache_bytes=random.choice((0, 4096, 1 << 20)),
+            scrub_interval_ms=shape.scrub_interval_ms,
+            scrub_bytes_per_s=1 << 30,
         )
 
     def _ended(self, host: Host, serving: asyncio.Task[None]) -> None:
@@ -264,10 +266,10 @@ class Hosts:
         error = serving.exception()
         if error is None:
             return
-        # One that runs stands still while there is no room; one that starts may need some.
+        # A running broker pauses on a full disk; a starting broker may fail.
         no_room = host.full and isinstance(error, DataDirectoryError)
         removed = isinstance(error, RemovedBrokerError)
-        # Of damage a broker says so: whoever operates it has to know that it is to be emptied.
+        # A broker must report damage, so that its operator knows to empty it.
         damage = host.damaged and isinstance(error, DataDirectoryError)
         trouble = host.failing or damage or no_room or removed
         if not trouble and not isinstance(error, _EXPECTED):
@@ -282,7 +284,7 @@ class Hosts:
         self.simulation.loop.call_later(_RETRY_S, self._start_again, host, host.process)
 
     def _start_again(self, host: Host, ended: SimulatedProcess) -> None:
-        """What an operator, or whoever restarts failed programs, does."""
+        """Restart a broker, as an operator or a supervisor would."""
         if host.process is not ended:
             return  # somebody was faster
         if host.damaged:

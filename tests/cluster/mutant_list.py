@@ -28,7 +28,7 @@ _DURABILITY = [
         "DurabilityQueue.when_durable",
         "self._waiting.append((sequence, call))\n    if self._idle:",
         "self._loop.call_soon(call, None)\n    if False:",
-        "whoever waits for a sync is told at once",
+        "waiters for a sync are called at once",
     ),
     Mutant(
         "sync-covers-later-writes",
@@ -80,8 +80,8 @@ _DURABILITY = [
     ),
     Mutant(
         "end-of-later-append-is-synced",
-        "partitions.node",
-        "Node.synced_later",
+        "partitions.committing",
+        "synced_later",
         "leading.synced(written.end)",
         "leading.synced(written.end + 5)",
         "a leader's sync counts for records that it has not appended yet",
@@ -171,9 +171,9 @@ _COMMIT = [
     Mutant(
         "acknowledged-before-committed",
         "requests.produce",
-        "ProduceApi._acknowledge",
-        "elif acks == ACKS_ALL and leading.high_watermark < end.offset:",
-        "elif acks == ACKS_ALL and leading.log_end < end.offset:",
+        "_is_committed",
+        "replica.leading.high_watermark >= end",
+        "replica.leading.log_end >= end",
         "acks=all is answered when the leader has written",
     ),
     Mutant(
@@ -204,8 +204,8 @@ _COMMIT = [
         "recovered-is-committed",
         "partitions.replica_log",
         "ReplicaLog.recover",
-        "log.high_watermark = max(log.log_start_offset, min(watermark, log.next_offset))",
-        "log.high_watermark = max(log.log_start_offset, log.next_offset)",
+        "log.high_watermark = max(log.earliest_offset, min(watermark, log.next_offset))",
+        "log.high_watermark = max(log.earliest_offset, log.next_offset)",
         "what is found after a restart counts as committed",
     ),
     Mutant(
@@ -297,7 +297,7 @@ _ELECTION = [
         "Node._take_place",
         "if leading is None or replica.stored.log.leader_epoch != record.leader_epoch:",
         "if leading is None:",
-        "a leader that is elected anew does not begin anew",
+        "a re-elected leader keeps its old state",
     ),
     Mutant(
         "reassignment-ends-too-early",

@@ -9,7 +9,7 @@ LEASES = [
         "appends-without-lease",
         "partitions.appending",
         "leading_of",
-        "if leading is None or node.closing or node.lapsed():",
+        "if leading is None or node.closing or (node.leads_until_s != math.inf and node.lapsed()):",
         "if leading is None or node.closing:",
         "a leader takes records although others may lead by now",
     ),
@@ -67,7 +67,7 @@ LEASES = [
         "Living.follow",
         "if self._epochs.get(broker_id) != epoch:",
         "if broker_id not in self._ends_s:",
-        "a broker that registers anew is fenced for what its former life did not say",
+        "a restarted broker is fenced for its previous process's silence",
     ),
     Mutant(
         "cut-off-is-taken-for-dead",
@@ -99,7 +99,7 @@ LEASES = [
         "Registration.watch_office",
         "self.lease.shortened(node.steady_s(), self._control.office.own_lease_s)",
         "pass",
-        "whoever becomes the controller goes on with the longer lease that another granted",
+        "a new controller keeps the longer lease that its predecessor granted",
     ),
 ]
 

@@ -1,9 +1,9 @@
 """Independent tries to find a seeded bug, and the record of them.
 
-A try is a process of its own, forked from one that has imported everything: it plants the bug and
-runs the simulator seed after seed, from a first seed that no other try comes near, until something
-is noticed or its CPU time is used up. The time is the process's own, so how busy the machine is
-does not matter. The record is written after each try; who is interrupted goes on where it stopped.
+Each try is a process, forked after all imports. It plants the bug and simulates its own range of
+seeds, until a check fails or its CPU time is used up. The time is the process's own, so how busy
+the machine is does not matter. The record is written after each try, so an interrupted run resumes
+where it stopped.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Try:
         found: Whether the bug was noticed in time.
         cpu_s: CPU seconds used.
         seeds: How many were run to their end, or to the find.
-        how: What was noticed first.
+        how: The first failure.
     """
 
     number: int
@@ -78,18 +78,18 @@ class Tried:
 
     @property
     def median_s(self) -> float:
-        """Median of the CPU seconds of a try; one that found nothing took all its time."""
+        """Median of the CPU seconds of a try; a miss counts with its full time."""
         return statistics.median(each.cpu_s for each in self.tries)
 
 
 class Record:
     """The tries of all mutants, in a file.
 
-    What was tried with another change under the same name does not count, and is dropped.
+    Tries of an older change with the same name are dropped.
 
     Args:
         path: The file; it need not exist.
-        mutants: Those that there are now.
+        mutants: The current mutants.
     """
 
     def __init__(self, path: Path, mutants: list[Mutant]) -> None:
@@ -98,7 +98,7 @@ class Record:
         self._read()
 
     def add(self, mutant: Mutant, outcome: Try) -> None:
-        """Take note of a try; the file is whole at any moment, whoever else writes into it."""
+        """Record a try; the file stays valid even with concurrent writers."""
         with self._alone():
             self._read()
             self.tried[mutant.name].tries.append(outcome)
@@ -148,7 +148,7 @@ def attempt(mutant: Mutant, number: int, cpu_s: float) -> Try:
 
     Args:
         mutant: What to plant.
-        number: Of the try.
+        number: The try's number.
         cpu_s: How much CPU time it may use.
     """
     reading, writing = os.pipe()
@@ -184,7 +184,7 @@ def _hunt(mutant: Mutant, number: int, cpu_s: float, answer: int) -> NoReturn:
         os.write(answer, json.dumps(asdict(outcome)).encode())
         os._exit(0)
 
-    # An exception would be caught by the simulated loop, and taken for what is looked for.
+    # An exception would be caught by the simulated loop, and mistaken for a finding.
     signal.signal(signal.SIGPROF, lambda *_: end(""))
     signal.setitimer(signal.ITIMER_PROF, cpu_s)
     while True:

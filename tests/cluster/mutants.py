@@ -1,12 +1,12 @@
 """``hatch run mutants cluster [NAME ...] [--tries K] | --table``: is each bug found?
 
 Each mutant is the broker with one change to one module's source, made while scenarios run in a
-process of its own. The simulator, running seed after seed, has to notice it within 60 CPU seconds:
-a promise broken, a cluster that cannot settle, or an error that nobody handles. The list is in
-``mutant_list``.
+process of its own. The simulator, running seed after seed, has to notice it within 60 CPU seconds.
+It may find a broken guarantee, a cluster that cannot settle, or an error that nobody handles. The
+list is in ``mutant_list``.
 
-With ``--tries K`` there are K independent tries of each, those that are recorded already included;
-a mutant is given up as soon as it cannot come to 95 % any more. Each try goes into the record,
+With ``--tries K`` there are K independent tries of each, including recorded tries. A mutant is
+given up as soon as it cannot come to 95 % any more. Each try goes into the record,
 ``docs/internals/cluster-mutants.json``, at once. After an interruption the same command goes on.
 Several may work at the same time, each at its ``--part``. ``--table`` makes the table in
 ``docs/internals/cluster-mutants.md`` of it. Without ``--tries``, each is tried once and nothing is
@@ -40,7 +40,7 @@ def misses_max(tries: int) -> int:
 
 
 def table(record: Record) -> str:
-    """What was tried, as a table with its heading."""
+    """The tries, as a table with its heading."""
     rows = [(mutant, tried) for mutant in MUTANTS if (tried := record.tried[mutant.name]).tries]
     good = sum(1 for _, tried in rows if is_good(tried))
     made = sum(len(tried.tries) for _, tried in rows)

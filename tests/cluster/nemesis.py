@@ -1,8 +1,7 @@
 """What goes wrong in a simulated cluster: one method for each kind of trouble of `shape.SOMETIMES`.
 
 Some troubles are aimed: at the moment after an acknowledgement, at a leader with records that
-nobody else has, at a follower that lags behind. What is broken by one trouble may still be broken
-when the next one begins; `heal` ends everything.
+nobody else has, at a follower that lags behind. Faults may overlap; `heal` ends all of them.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ _VOTERS_MIN = 3
 
 
 class Nemesis(Operators, AimedTroubles):
-    """See the module.
+    """Injects the faults of a simulated run.
 
     Args:
         simulation: The world.
@@ -153,7 +152,7 @@ class Nemesis(Operators, AimedTroubles):
             self._later(self._again(host, 1.0))
 
     async def _after_ack(self) -> None:
-        """The moment that a record is acknowledged, those that hold it lose what is not synced."""
+        """Right after an acknowledgement, the record's replicas lose their unsynced data."""
         record = await self._next_acknowledged(1.0)
         if record is None:
             return
@@ -164,7 +163,7 @@ class Nemesis(Operators, AimedTroubles):
         for host in members:
             if who < 0.4 or (host is leader) == (who < 0.7):  # all, the leader, or the others
                 self._kill_now(host, power_loss=True, mode="drop")
-                # Whoever is back first may lead, with what it had synced.
+                # The first broker to return may lead, with only its synced data.
                 self._later(self._again(host, self._random.choice((0.0, 0.1, 2.5))))
 
     async def _next_acknowledged(self, within_s: float) -> Sent | None:
@@ -287,7 +286,7 @@ class Nemesis(Operators, AimedTroubles):
         self._later(self._block(ways, session_s * self._random.uniform(0.5, 3.0)))
 
     async def _cut_off_clients(self, leader: Host, after_s: float) -> None:
-        """Have clients send again what a leader cannot commit."""
+        """Make clients resend the records that a leader cannot commit."""
         await asyncio.sleep(after_s)
         self.simulation.network.cut(leader.name, self._process.host)
 
@@ -342,8 +341,8 @@ class Nemesis(Operators, AimedTroubles):
         if (effect == "lost" and kind != "sync") or (effect == "partial" and kind != "append"):
             effect = "none"
         if effect == "lost":
-            # What is read from then on is not what is on the disk, and nobody can tell before the
-            # power goes: an operator replaces such a disk.
+            # Reads now differ from the disk's contents, undetectably until a power cut. An operator
+            # replaces such a disk.
             if self.hosts.rebuilding is None and self._storages_are_known():
                 self.hosts.rebuilding = host
                 host.damaged = True
@@ -380,8 +379,8 @@ class Nemesis(Operators, AimedTroubles):
     async def _damage(self) -> None:
         """A flipped bit, or a file that is cut, on one broker; the others must make up for it.
 
-        A log that is cut while it is written to looks like one that lost power before a sync: no
-        log can tell the two apart (docs/formats/wal.md), so that is not done.
+        A log is never cut while it is being written. That would look exactly like a power cut
+        before a sync (docs/formats/wal.md).
         """
         random = self._random
         if self.hosts.rebuilding is not None or not self._storages_are_known():
@@ -408,8 +407,8 @@ class Nemesis(Operators, AimedTroubles):
     def _storages_are_known(self) -> bool:
         """Whether the metadata group would notice that a voter lost its disk, and can do without.
 
-        See docs/raft.md. Of two voters, be it that an operator wants no more, or is just taking
-        one away, it can lose none.
+        See docs/raft.md. A quorum of two voters can lose neither, whether that size is intended or
+        temporary.
         """
         if self.asking:
             return False

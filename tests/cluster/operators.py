@@ -25,12 +25,12 @@ _ADMIN_S = 3.0
 
 
 class Operators:
-    """See the module; a part of the nemesis.
+    """The operators' actions; a part of the nemesis.
 
     Args:
         simulation: The world.
         hosts: The machines.
-        shape: What the cluster is like.
+        shape: The cluster's configuration.
         process: From where they ask.
 
     Attributes:
@@ -78,11 +78,11 @@ class Operators:
         action: MemberAction = self._random.choice(("promote", "demote"))
         node_id = self._any().node_id
         if action == "demote" and self.hosts.rebuilding is not None:
-            return  # of the voters that are left a majority may be one whose disk is lost
+            return  # the remaining majority might depend on a lost disk
         self._ask(lambda admin: admin.alter_member(node_id, action))
 
     async def _replace(self) -> None:
-        """A broker takes everything over from another, which is removed, and joins anew."""
+        """A broker takes everything over from another, which is removed, and rejoins."""
         if self.hosts.rebuilding is not None:
             return  # as in `_vote`
         brokers = [host.node_id for host in self.hosts.all]
@@ -92,7 +92,7 @@ class Operators:
             self._later(self._call_off(lambda admin: admin.cancel_replacement(old)))
 
     async def _remove(self) -> None:
-        """A broker that holds nothing is removed; it joins anew."""
+        """A broker that holds nothing is removed; it rejoins."""
         held = {
             each
             for host in self.hosts.all if host.node is not None

@@ -1,9 +1,9 @@
 """A cluster of brokers and its clients in the simulator, with every kind of trouble, checked.
 
-Each broker has a simulated disk and host of its own. What a run looks like is drawn from its seed
-(`shape`), what goes wrong is `nemesis`, what nobody may ever see is `watch`, and what clients may
-rely on is `tests.support.history`. At the end everything is healed; then every broker must come to
-have a session, every replica must be in sync, all of them equal, and the whole log is read.
+Each broker has a simulated disk and host of its own. `shape` draws a run from its seed, and
+`nemesis` injects the faults. `watch` checks the brokers' invariants, and `tests.support.history`
+the clients' guarantees. At the end everything is healed. Then every broker must come to have a
+session, every replica must be in sync, all of them equal. The whole log is read.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 CLIENTS = "10.0.0.100"
 SETTLE_S = 30.0
 _LIMIT_S = 120.0
-"""What a run takes beside its troubles, at most; where something hangs, it ends here."""
+"""The time limit of a run beyond its faults; a hanging run ends here."""
 
 
 @dataclass(slots=True)
@@ -182,8 +182,8 @@ class Scenario:
     async def _compare(self) -> None:
         """See that all replicas are equal to the last byte.
 
-        What lay on a damaged disk and was read by nobody is found out now; that broker is rebuilt,
-        and all are compared again.
+        This finds damage that no read had hit. That broker is rebuilt, and all replicas are
+        compared again.
         """
         for host in self.hosts.all:
             if host.damaged and not self._sound(host):

@@ -1,8 +1,7 @@
 """What one simulated run looks like: how many brokers, clients and faults, drawn from its seed.
 
-Most runs are short and dense with faults, some are long; in each about half of the kinds of
-trouble, or all but a few, are switched off, so that those which are on meet each other more often
-(swarm testing).
+Most runs are short and dense with faults, some are long. Each run disables half or most of the
+kinds of fault, so that the rest coincide more often (swarm testing).
 """
 
 from __future__ import annotations
@@ -10,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.testing import Faults
 from tests.support.clients import Writing
 
@@ -64,13 +64,13 @@ STEADY_S = 120.0
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """See the module.
+    """The parameters of one simulated run.
 
     Attributes:
         voters: Brokers that form the cluster; where one begins alone, the others get votes, too.
         joined: Brokers that join it.
-        replication_factor: Of the topic.
-        partitions: Of the topic.
+        replication_factor: The topic's replication factor.
+        partitions: The topic's number of partitions.
         writers: The producers.
         client_racks: Where each consumer stands; None reads from leaders.
         duration_s: Virtual seconds of trouble.
@@ -78,12 +78,13 @@ class Shape:
         patience: How often the next trouble waits until the cluster works again.
         looks: How often the disks are looked at before a trouble.
         troubles: Kind → weight.
-        faults: What the network does by itself.
+        faults: The network's random faults.
         sync_s_max: How long a disk takes to sync, at most.
         session_ms: The brokers' broker_timeout_ms.
         lag_ms_max: The brokers' replica_lag_ms_max.
-        memtable_bytes: Of the brokers' data trees.
+        memtable_bytes: The memtable size of the brokers' data trees.
         drift: By what share of the time brokers' clocks run fast or slow, at most.
+        scrub_interval_ms: The brokers' pause between two rounds of scrubbing.
     """
 
     voters: int
@@ -103,6 +104,7 @@ class Shape:
     lag_ms_max: int
     memtable_bytes: int
     drift: float
+    scrub_interval_ms: int = 1000
 
     @property
     def brokers(self) -> int:
@@ -183,8 +185,19 @@ def steady(random: Random, duration_s: float | None = None) -> Shape:
     )
 
 
+def with_default_timing(shape: Shape) -> Shape:
+    """Give the brokers their default timeouts instead of the shortened ones."""
+    defaults = BrokerConfig(data_dir="/broker")
+    return replace(
+        shape,
+        session_ms=defaults.broker_timeout_ms,
+        lag_ms_max=defaults.replica_lag_ms_max,
+        scrub_interval_ms=defaults.scrub_interval_ms,
+    )
+
+
 def _writers(random: Random, rate: float) -> tuple[Writing, ...]:
-    """One that is content with the leader's word, one that sends one by one, one in batches."""
+    """Three kinds of producer: with acks=1, record by record, and in batches."""
     writers = [
         Writing(1, rate, records_max=random.choice((1, 6))),
         Writing("all", rate, retries=random.random() < 0.5),

@@ -1,7 +1,7 @@
 """``hatch run simulate cluster --seeds N [--first F] [--steady] | --seed S [--trace]``.
 
 ``--steady`` has each seed run for two virtual minutes under a load of about 200 operations a
-second, with a trouble every five seconds; without it, most seeds are short and full of troubles.
+second, with a trouble every five seconds. Without it, most seeds are short and full of troubles.
 """
 
 from __future__ import annotations

@@ -114,7 +114,7 @@ def test_a_rate_begins_at_once_and_ends_with_its_window() -> None:
     assert rate.bytes_per_s(100.0) == 4_000  # not divided by a moment
     assert rate.bytes_per_s(104.0) == 1_000
     assert rate.bytes_per_s(100.0 + WINDOW_S + 0.1) == 0
-    rate.took(500, 200.0)  # a copy that goes on later begins anew
+    rate.took(500, 200.0)  # a resumed copy gets a fresh rate
     assert rate.bytes_per_s(200.0) == 500
 
 

@@ -10,9 +10,10 @@ import pytest
 from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer
 from streambus_client.errors import NotAllowedError
-from tests.broker.conftest import config_for, wait_until
+from tests.broker.conftest import config_for
 from tests.broker.secured import Certificates
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -52,12 +53,12 @@ def test_a_running_cluster_changes_over_to_certificates(tmp_path: Path) -> None:
                         brokers[index].start()
                         if optional:
                             producer.send("t", b"%d" % sent)
-                            wait_until(lambda: _all_in_sync(plain), 60.0)
+                            wait_until(lambda: _all_in_sync(plain), timeout_s=60.0)
                         else:
                             with Producer(bootstrap, acks="all", security=admin) as secured:
                                 secured.send("t", b"%d" % sent)
                             with Admin(bootstrap, security=admin) as looking:
-                                wait_until(lambda: _all_in_sync(looking), 60.0)
+                                wait_until(lambda: _all_in_sync(looking), timeout_s=60.0)
                         sent += 1
         with Consumer(bootstrap, "t", start="earliest", security=admin) as consumer:
             found = [record.value for _, record in zip(range(sent), consumer, strict=False)]

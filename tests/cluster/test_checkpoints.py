@@ -1,4 +1,4 @@
-"""What replicas know of their producers is noted now and then, and holds nobody up."""
+"""Replicas save their producer state periodically, without delaying requests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which replica is read from: the choice, and what of a follower may be read."""
+"""The choice of the replica to read from, and the readable part of a follower."""
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ def test_another_leader_epoch_or_another_connection_begins_anew() -> None:
     session = told(1)
     session.follow(1, 4, 10, 2, 10)
     assert not in_step(session)
-    session.received((data_of(1, epoch=3),), 0.0)  # what the leader before has to say
+    session.received((data_of(1, epoch=3),), 0.0)  # data from the previous leader
     assert not in_step(session)
     session.request(0.0)
     session.received((data_of(1, epoch=4),), 0.0)

@@ -19,7 +19,7 @@ from streambus_protocol import ErrorCode, FetchPartition, FetchRequest
 from tests.broker.raw import RawClient
 from tests.client.both import Shell, ready, run_on
 from tests.client.test_command_line import streambus
-from tests.cluster.conftest import wait_until
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -188,7 +188,7 @@ def test_metrics_tell_which_brokers_reach_each_other(racked: RackedCluster) -> N
 
 
 def test_records_reach_a_consumer_at_the_end_of_the_log_soon(racked: RackedCluster) -> None:
-    """A follower is told what is committed when it is, not when its long poll is over."""
+    """A follower learns of a commit at once, not at the end of its long poll."""
     leader, follower = racked.make_topic("soon")
     del leader
 
@@ -209,8 +209,8 @@ def test_records_reach_a_consumer_at_the_end_of_the_log_soon(racked: RackedClust
                     began_s = time.monotonic()
                     await reading.read_to(number + 1)
                     took_s.append(time.monotonic() - began_s)
-                # Half a second for each, if it were told with the answer to its next long poll; the
-                # middle one, because a busy machine may make any of them late.
+                # Waiting for the next long poll would take half a second each. Use the median,
+                # because a busy machine may delay any one record.
                 assert statistics.median(took_s) < 0.3, took_s
                 if racked.metric(follower, "follower_refusals_total") == refused:
                     assert racked.metric(follower, "follower_reads_total") >= reads + 50

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import time
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -11,8 +12,11 @@ from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.errors import BrokerError, ConfigError, StoredStateError
 from streambus_client import Admin, Consumer, Producer
 from streambus_client.errors import ClientError
-from tests.cluster.conftest import Cluster, wait_until
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
+
+if TYPE_CHECKING:
+    from tests.cluster.conftest import Cluster
 
 
 def values(cluster: Cluster, topic: str, count: int) -> list[bytes]:

@@ -30,7 +30,7 @@ def test_fewer_than_most_agree_on_nothing() -> None:
     time = CommonTime()
     time.heard(1, NOW_MS, 0.0)
     time.heard(7, NOW_MS, 0.0)  # removed since
-    time.heard(2, -1, 0.0)  # of an earlier version: it does not say
+    time.heard(2, -1, 0.0)  # an earlier version reports no time
     assert time.agreed_ms({1, 2}, 0.0) == UNKNOWN_MS
     assert time.agreed_ms({1}, 0.0) == NOW_MS
     time.left()

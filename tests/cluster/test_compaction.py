@@ -46,7 +46,7 @@ class Compacted:
         )
 
     async def write(self, producer: AsyncProducer) -> None:
-        """Send new values for some keys, and deletions; remember what was acknowledged."""
+        """Send new values for some keys, and deletions; remember the acknowledged writes."""
         for _ in range(20):
             key = b"k%d" % self.random.randrange(KEYS)
             value = None if self.random.random() < 0.3 else self.random.randbytes(400)
@@ -99,8 +99,13 @@ def batches(replica: ReplicaLog) -> list[bytes]:
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_replicas_are_equal_and_hold_each_keys_last_value(seed: int) -> None:
-    world = Compacted(seed)
+    compacted_topic_survives(Compacted(seed), every=12)
+
+
+def compacted_topic_survives(world: Compacted, every: int) -> None:
+    """Write to a compacted topic through troubles, one after so many rounds, and check it."""
     cluster = world.cluster
+    seed = cluster.simulation.seed
 
     async def script() -> None:
         await cluster.ready()
@@ -110,7 +115,7 @@ def test_replicas_are_equal_and_hold_each_keys_last_value(seed: int) -> None:
         async with AsyncProducer(bootstrap, acks="all", random=Random(2)) as producer:
             for number in range(ROUNDS):
                 await world.write(producer)
-                if number % 12 == 6:
+                if number % every == every // 2:
                     await world.trouble()
                 await asyncio.sleep(0.3)
         await cluster.until(world.in_sync, "all replicas are in sync")

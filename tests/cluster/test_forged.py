@@ -18,10 +18,12 @@ from streambus_protocol import (
     ReplicaProgressRequest,
 )
 from tests.broker.raw import RawClient
-from tests.cluster.conftest import Cluster, wait_until
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+    from tests.cluster.conftest import Cluster
 
 SENT = 10
 
@@ -44,7 +46,7 @@ class Target:
         brokers = self.node.state.brokers
         wait_until(lambda: brokers[self.follower].fenced, "the follower's session is over")
         with RawClient(self.address) as client:
-            # What nobody may take for committed.
+            # This record must not count as committed.
             assert client.produce("t", b"more", acks=1).error == 0
 
     @property
@@ -102,7 +104,7 @@ def test_a_forged_follower_moves_nothing(target: Target) -> None:
         assert answer.error == ErrorCode.STALE_BROKER_EPOCH, (broker_id, epoch)
         assert answer.partitions == ()
         assert str(broker_id) in answer.detail
-    # A session that is yet to come: whoever has it knows more, and is to ask again.
+    # A future session: its owner has newer metadata, and must retry.
     answer = target.fetch(target.outsider, target.node.state.index + 1_000, b"x" * 16)
     assert answer.error == ErrorCode.OFFSET_NOT_AVAILABLE
     assert answer.partitions == ()

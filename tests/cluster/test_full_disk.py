@@ -66,7 +66,7 @@ def test_a_broker_without_room_for_metadata_resumes_by_itself(role: str) -> None
             await cluster.until(lambda: broker.quorum.full is not None, "it stands still")
             assert not broker.health().ready
             assert "no room for metadata" in str(broker.health())
-            for partition in range(6):  # whoever led it
+            for partition in range(6):  # regardless of its former leader
                 await producer.send(TOPIC, b"full", partition=partition)
             found = 0
             while found < 7:
@@ -139,7 +139,12 @@ def test_a_leader_without_room_for_records_hands_over_until_it_has_room(role: st
                 lambda: all(state.topics[TOPIC].partitions[each].leader == number for each in led),
                 "it leads again",
             )
-            assert broker.health().ready
+            # A flush that failed is tried again after half a second.
+            await cluster.until(
+                lambda: all(each.status == "ok" for each in broker.health().components),
+                "nothing is wrong any more",
+                1.0,
+            )
             for partition in range(6):
                 await producer.send(TOPIC, b"after", partition=partition)
             assert (host.starts, broker.failure) == (1, None)
@@ -295,7 +300,7 @@ def test_without_room_anywhere_the_cluster_stands_still_and_resumes() -> None:
             await producer.send(TOPIC, b"before")
             for host in cluster.hosts.all:
                 fill(host)
-            # What needs no change of metadata goes on.
+            # Requests that change no metadata still work.
             await producer.send(TOPIC, b"full")
             assert [each.value for each in await consumer.poll(timeout=5)] == [b"before", b"full"]
             with pytest.raises(ClientError) as caught:

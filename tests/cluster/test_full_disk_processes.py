@@ -12,8 +12,8 @@ from streambus_broker.demo.cluster import ClusterProcesses
 from streambus_client import Admin, Consumer, Producer, TopicPartition
 from streambus_client.errors import ClientError
 from tests.chaos.disk import SmallDisk, missing
-from tests.cluster.conftest import wait_until
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -104,7 +104,7 @@ def test_a_process_whose_records_have_no_room_is_led_by_others_until_it_has(tmp_
         value, sent = b"x" * 100_000, 0
         ends_s = time.monotonic() + PATIENCE_S
         while state() != "read_only" and time.monotonic() < ends_s:
-            for partition in range(3):  # none of these fails, whoever leads
+            for partition in range(3):  # no send fails, with any leader
                 producer.send("t", value, partition=partition)
                 sent += 1
         assert state() == "read_only"

@@ -13,8 +13,8 @@ from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.quorum.origin import NoClusterError
 from streambus_client import Admin, Consumer, Producer
 from tests.broker.conftest import config_for
-from tests.cluster.conftest import wait_until
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -1,4 +1,4 @@
-"""An encrypted cluster grows by tokens: the guide's commands, and whoever should not get in."""
+"""An encrypted cluster grows by tokens: the guide's commands, and refused attempts."""
 
 from __future__ import annotations
 
@@ -29,11 +29,12 @@ from streambus_broker.security.join_token import TokenText
 from streambus_client import Admin, Producer, Security
 from streambus_client.errors import BrokerError, ClientError
 from streambus_protocol import EnrolRequest, ErrorCode
-from tests.broker.conftest import config_for, wait_until
+from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
 from tests.repository.conftest import ROOT
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -67,7 +68,7 @@ def test_the_five_commands_of_the_guide_make_an_encrypted_cluster(tmp_path: Path
         )  # fmt: skip
     profile = tmp_path / ".config" / "streambus" / "default"
     try:
-        wait_until((profile / "client.crt").exists, 100)
+        wait_until((profile / "client.crt").exists, timeout_s=100)
         with Admin(address, security=Security.from_profile(str(profile))) as admin:
 
             def is_whole() -> bool:
@@ -76,7 +77,8 @@ def test_the_five_commands_of_the_guide_make_an_encrypted_cluster(tmp_path: Path
                 except ClientError:
                     return False
 
-            wait_until(is_whole, 100)
+            wait_until(is_whole, timeout_s=100)
+            assert (tmp_path / "token").stat().st_mode & 0o077 == 0
             admin.create_topic("orders", replication_factor=3)
             with Producer(address, security=Security.from_profile(str(profile))) as producer:
                 assert producer.send("orders", b"tea").offset == 0

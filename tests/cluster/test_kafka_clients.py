@@ -10,16 +10,19 @@ from streambus_client import Admin
 from streambus_protocol import kafka
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages import (
+    delete_records,
     find_coordinator,
     heartbeat,
     join_group,
     offset_commit,
     offset_fetch,
+    offset_for_leader_epoch,
     sync_group,
 )
 from streambus_protocol.kafka.messages.metadata import MetadataRequest, MetadataRequestTopic
-from tests.cluster.conftest import Cluster, running_cluster, wait_until
+from tests.cluster.conftest import Cluster, running_cluster
 from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -80,10 +83,60 @@ def test_clients_follow_the_leader(kafka_cluster: Cluster) -> None:
         second = kafka.encode_record_batch([b"second"], base_timestamp_ms=0)
         assert produce(client, second) == 1
         assert [one.values for one in client.read("t")] == [[b"first"], [b"second"]]
+        rows = (
+            offset_for_leader_epoch.OffsetForLeaderPartition(
+                0, partition.leader_epoch, partition.leader_epoch - 1
+            ),
+        )
+        topics = (offset_for_leader_epoch.OffsetForLeaderTopic("t", rows),)
+        ends = client.ask(offset_for_leader_epoch.OffsetForLeaderEpochRequest(-1, topics), 4)
+        assert ends.topics[0].partitions[0].end_offset == 1, "a consumer at 1 need not go back"
+
+
+def delete_before(client: KafkaClient, offset: int) -> Any:
+    """Delete records; ask again where a busy follower has taken too long."""
+    partition = delete_records.DeleteRecordsPartition(0, offset)
+    topic = delete_records.DeleteRecordsTopic("t", (partition,))
+    answers: list[Any] = []
+
+    def is_answered() -> bool:
+        (answer,) = client.ask(delete_records.DeleteRecordsRequest((topic,), 30_000), 2).topics
+        answers.append(answer.partitions[0])
+        code = answers[-1].error_code
+        return not code or not Code(code).retriable
+
+    wait_until(is_answered, "the records are deleted")
+    return answers[-1]
+
+
+@pytest.mark.parametrize(("offset", "start"), [(3, 3), (-1, 5)])
+def test_deleted_records_stay_deleted_with_the_next_leader(
+    kafka_cluster: Cluster, offset: int, start: int
+) -> None:
+    cluster = kafka_cluster
+    with Admin(cluster.bootstrap) as admin:
+        admin.create_topic("t", partitions=1, replication_factor=3)
+    leader, _ = cluster.record("t")
+    with connect(cluster, leader) as client:
+        for count in (2, 3):  # offset 3 lies inside a batch
+            produce(client, kafka.encode_record_batch([b"x"] * count, base_timestamp_ms=0))
+        answer = delete_before(client, offset)
+        assert (answer.error_code, answer.low_watermark) == (0, start)
+        again = delete_before(client, offset)
+        assert (again.error_code, again.low_watermark) == (0, start), "it may be asked for twice"
+    _, in_sync = cluster.record("t")
+    for number in in_sync:
+        log = cluster.broker(number).node.logs["t", 0]
+        assert log.earliest_offset == start, "whoever leads next begins there"
+    cluster.stop(leader)
+    wait_until(lambda: cluster.record("t")[0] not in (leader, -1), "another leads")
+    with connect(cluster, cluster.record("t")[0]) as client:
+        wait_until(lambda: client.fetch("t", offset=5).error_code == 0, "it serves")
+        assert client.fetch("t", offset=start - 1).error_code == Code.OFFSET_OUT_OF_RANGE
 
 
 def coordinator(cluster: Cluster, asked: int) -> int:
-    """Whom a broker names as the coordinator of group g, as soon as it names one that lives."""
+    """The coordinator of group g, as soon as a broker names a live one."""
     found: list[int] = []
 
     def is_named() -> bool:

@@ -22,7 +22,7 @@ _AWAY_S = 5.0  # two changes have been tried in vain meanwhile, one after the ot
 
 
 def test_a_change_whose_time_is_over_is_not_made() -> None:
-    """Found by reading: it was made when there was a quorum again, and undid what came since."""
+    """Found by reading: the change was applied when the quorum returned, and undid later ones."""
     cluster = CalmCluster(6)
     hosts = cluster.hosts
 
@@ -63,8 +63,8 @@ def test_a_change_whose_time_is_over_is_not_made() -> None:
 def test_a_controller_that_was_cut_off_does_not_wait_for_ever() -> None:
     """Found by reading: what a leader appended had no end before it heard of another one's log.
 
-    It waited for that with all that comes in turn, and one that was removed meanwhile would never
-    have asked the others what became of it.
+    That wait blocked all queued work. A controller that was removed meanwhile would never have
+    learned of its removal.
     """
     cluster = CalmCluster(6)
     hosts = cluster.hosts

@@ -1,4 +1,4 @@
-"""What is committed, and who is in sync, as the leader of a partition sees it."""
+"""The high watermark and the in-sync set, as a partition's leader sees them."""
 
 from __future__ import annotations
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import json
 
@@ -15,8 +16,9 @@ from streambus_client import Admin, Producer, TopicPartition
 from streambus_client._cli import cluster as cluster_command
 from streambus_client._cli import topic as topic_command
 from streambus_client.errors import BrokerError, ClientError
-from tests.cluster.conftest import Cluster, wait_for_failure, wait_until
+from tests.cluster.conftest import Cluster, wait_for_failure
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 
 
 def run(command: object, *arguments: str) -> tuple[int, str]:
@@ -99,12 +101,14 @@ def test_the_metrics_tell_of_replication(cluster: Cluster) -> None:
         producer.send("t", b"x")
     leader = cluster.record("t")[0]
     metrics = Metrics(cluster.broker(leader))
-    small, detail = metrics.page("small").decode(), metrics.page("detail").decode()
+    small, detail, kafka = (
+        asyncio.run(metrics.page(name)).decode() for name in ("small", "detail", "kafka")
+    )
     assert "streambus_partitions_led 1.0" in small
     assert 'streambus_brokers{state="alive"} 3.0' in small
     assert 'streambus_troubled_partitions{problem="offline"} 0.0' in small
     assert detail.count("streambus_replica_lag_records{") == 2
-    assert "kafka_brokers 3.0" in metrics.page("kafka").decode()
+    assert "kafka_brokers 3.0" in kafka
 
 
 def test_a_broker_on_its_own_is_all_of_its_cluster() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_client import Admin, Consumer, Producer, TopicPartition
-from tests.cluster.conftest import wait_until
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from tests.cluster.conftest import Cluster

@@ -23,7 +23,7 @@ from streambus_protocol import (
     encode_batch,
 )
 from tests.broker.raw import RawClient
-from tests.cluster.conftest import wait_until
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path

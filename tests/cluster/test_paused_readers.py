@@ -1,6 +1,6 @@
 """Clients of a broker that was stopped with SIGSTOP: others answer, and they go on with those.
 
-Every client here would wait for two minutes for what was asked of the paused broker.
+Every client here would wait for two minutes for the paused broker's answer.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from streambus_broker.demo.server import ServerProcess
 from streambus_client import Admin, Producer
 from streambus_client.errors import ClientError
 from tests.client.both import Shell, ready, run_on
-from tests.cluster.conftest import wait_until
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -102,7 +102,7 @@ def brokers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Brokers]:
 
 
 def send(address: str, topic: str, *values: bytes) -> None:
-    """Send to whoever leads by now."""
+    """Send to the current leader."""
     with Producer(address, delivery_timeout_ms=PATIENCE_S * 1000) as producer:
         for value in values:
             producer.send(topic, value)

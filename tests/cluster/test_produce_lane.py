@@ -15,7 +15,8 @@ from streambus_protocol import (
     encode_batch,
 )
 from tests.broker.raw import RawClient
-from tests.cluster.conftest import Cluster, running_cluster, wait_until
+from tests.cluster.conftest import Cluster, running_cluster
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -94,7 +95,7 @@ def test_the_lane_answers_as_the_general_path(tmp_path: Path) -> None:
 
 
 def again_has_lane(cluster: Cluster, acks: int) -> bool:
-    """Whether some connection is prepared for what is asked now."""
+    """Whether some connection is prepared for the current request."""
     connections = list(cluster.broker(1).node.server.connections)
     found = [each.produce_lane for each in connections if each.produce_lane is not None]
     return any(each.acks == acks and each.replica.topic == "again" for each in found)

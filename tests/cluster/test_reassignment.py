@@ -1,4 +1,4 @@
-"""Moving a partition: what is committed stays on as many disks as it must be, at every step."""
+"""Moving a partition: committed records stay on enough disks at every step."""
 
 from __future__ import annotations
 

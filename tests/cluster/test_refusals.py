@@ -22,8 +22,9 @@ from streambus_client import Admin, Producer
 from streambus_protocol import ErrorCode, HandshakeRequest
 from streambus_storage import LSMTree
 from tests.broker.raw import RawClient
-from tests.cluster.conftest import Cluster, running_cluster, wait_for_failure, wait_until
+from tests.cluster.conftest import Cluster, running_cluster, wait_for_failure
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -32,11 +33,11 @@ if TYPE_CHECKING:
     from streambus_broker.config.broker import BrokerConfig
 
 SESSION_MS = 500
-"""Of those that are to give up soon."""
+"""The session timeout of brokers that should give up soon."""
 
 
 class Untouched:
-    """What a refused broker must leave as it is."""
+    """The state that a refused broker must not change."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster

@@ -46,7 +46,7 @@ async def _replace(cluster: CalmCluster, old: int, new: int) -> None:
 
 
 def _gave_up(cluster: CalmCluster, host: Host) -> bool:
-    """Whether a broker ended as one that was removed, was emptied, and joined anew."""
+    """Whether a broker exited after its removal, was emptied, and rejoined."""
     return host.removed == 1 and cluster.has_session(host.node_id)
 
 
@@ -93,7 +93,7 @@ async def _soon(cluster: CalmCluster, holds: Callable[[], bool]) -> None:
 
 
 async def _join_anew_and_be_cut_off(cluster: CalmCluster, host: Host) -> Host:
-    """A broker joins anew, is a member of the group, and asks in vain to be registered.
+    """A broker rejoins, is a member of the group, and asks in vain to be registered.
 
     Returns:
         The controller, to which it could say so; all other voters are dead.
@@ -105,26 +105,23 @@ async def _join_anew_and_be_cut_off(cluster: CalmCluster, host: Host) -> Host:
     def group() -> MetadataQuorum | None:
         return host.broker.quorum if host.removed == 1 and host.broker and host.node else None
 
-    def is_member() -> bool:
-        found = group()
-        return found is not None and number in found.membership.members()
-
     def hears() -> bool:
         found = group()
         return found is not None and found.controller is not None
 
     hosts.start(host)
-    await _soon(cluster, is_member)
-    hosts.kill(host, power_loss=False)
+    await _soon(cluster, hears)
     controller = cluster.controller()
     assert controller.broker is not None
-    assert number not in controller.broker.quorum.state.brokers
-    hosts.start(host)
-    await _soon(cluster, hears)
+    # The controller can send its log without the other voters, but register nobody.
     for voter in controller.broker.quorum.membership.voters:
         if voter != controller.node_id:
             hosts.kill(hosts.hosts[voter], power_loss=False)
     await asyncio.sleep(0.4)  # it sees that it is a member, and has asked to be registered
+    found = group()
+    assert found is not None
+    assert number in found.membership.members()
+    assert number not in controller.broker.quorum.state.brokers
     for other in hosts.all:
         if other is not host:
             cluster.simulation.network.partition(host.name, other.name)
@@ -197,7 +194,7 @@ def test_a_removed_broker_does_not_wait_for_those_who_followed_it() -> None:
 
 
 def test_the_others_away_as_well_is_no_removal() -> None:
-    """One that is alone for long, or meets others that know no controller, goes on waiting."""
+    """A broker keeps waiting if it is alone, or if its peers know no controller."""
     cluster = _five()
 
     async def script() -> None:

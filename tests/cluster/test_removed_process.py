@@ -11,15 +11,15 @@ import pytest
 from streambus_broker.demo.cluster import ClusterProcesses
 from streambus_broker.demo.server import ServerProcess
 from streambus_client import Admin, Consumer, Producer
-from tests.cluster.conftest import wait_until
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 PATIENCE_S = 60.0
 NEVER = ("--shutdown-timeout-ms", "600000")
-"""Whoever waits for this is noticed."""
+"""A broker that waits for this timeout fails the test."""
 
 
 @pytest.mark.timeout(300)  # processes on a busy machine

@@ -1,4 +1,4 @@
-"""One broker takes everything over from another: what is planned, refused, and called off."""
+"""Replacing a broker: plans, refusals and cancellations."""
 
 from __future__ import annotations
 

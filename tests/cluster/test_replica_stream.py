@@ -48,7 +48,7 @@ def test_what_is_on_its_way_is_not_sent_again(seed: int) -> None:
             for number in range(SENT):
                 await producer.send(TOPIC, b"%d" % number, partition=random.randrange(6))
                 await asyncio.sleep(0.03 * random.random())
-                if number % 20 == 10:  # whoever follows one more asks while its last request waits
+                if number % 20 == 10:  # a new partition makes the follower send a second request
                     await admin.create_topic(f"other{number}", partitions=3, replication_factor=3)
         nodes = [host.node for host in cluster.hosts.all if host.node is not None]
         await cluster.until(

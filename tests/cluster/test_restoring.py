@@ -29,7 +29,7 @@ def _in_loop(check: Callable[[MetadataMachine, list[bytes]], Awaitable[None]]) -
 
 
 def test_the_state_changes_on_the_loop_alone() -> None:
-    """Found by reading: whoever looked meanwhile could see the new index with the old brokers."""
+    """Found by reading: a concurrent reader could see the new index with the old brokers."""
 
     async def check(machine: MetadataMachine, chunks: list[bytes]) -> None:
         threads: list[threading.Thread] = []

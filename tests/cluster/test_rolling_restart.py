@@ -1,91 +1,69 @@
-"""Every broker is restarted, one after the other, under load: no send fails, nothing is lost."""
+"""The guide to upgrades is followed under load: no send fails, nothing is lost."""
 
 from __future__ import annotations
 
-import threading
-from contextlib import ExitStack
+import re
+import shlex
+import sys
 from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.demo.cluster import ClusterProcesses
-from streambus_client import Admin, Consumer, Producer
-from tests.cluster.conftest import wait_until
-from tests.support.ports import free_ports
+from streambus_broker import EmbeddedBroker
+from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
+from streambus_client import Admin
+from tests.client.test_command_line import streambus
+from tests.cluster.loading import TOPIC, Loads
+from tests.repository.conftest import ROOT
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-TOPIC = "t"
 PARTITIONS = 3
-PATIENCE_S = 60.0
-
-
-class Load(threading.Thread):
-    """Sends to one partition, one record after the other; each must be acknowledged."""
-
-    def __init__(self, servers: str, partition: int) -> None:
-        super().__init__(daemon=True)
-        self.sent = 0
-        self.failures: list[Exception] = []
-        self.enough = threading.Event()
-        self._servers, self._partition = servers, partition
-
-    def run(self) -> None:
-        with Producer(self._servers, acks="all") as producer:
-            while not self.enough.wait(0.005):
-                try:
-                    producer.send(TOPIC, b"%d" % self.sent, partition=self._partition)
-                except Exception as error:  # noqa: BLE001 - each of them is what must not be
-                    self.failures.append(error)
-                    return
-                self.sent += 1
+GUIDE = (ROOT / "docs" / "guides" / "upgrading.md").read_text(encoding="utf-8")
+COMMANDS = dict.fromkeys(re.findall(r"^streambus .*$", GUIDE, re.MULTILINE))  # each one once
+assert "streambus cluster restart" in COMMANDS
 
 
 @pytest.mark.timeout(300)  # it starts six processes, and a busy machine takes its time
-def test_a_rolling_restart_fails_no_send(tmp_path: Path) -> None:
-    addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
-    cluster = ClusterProcesses(str(tmp_path), addresses, TOPIC)
-    with ExitStack() as stack:
-        stack.callback(cluster.stop)
+def test_the_commands_of_an_upgrade_fail_no_send(tmp_path: Path) -> None:
+    cluster = ClusterProcesses(str(tmp_path), local_addresses(3), TOPIC)
+    try:
         cluster.start()
         with Admin(cluster.address) as admin:
             admin.create_topic(TOPIC, partitions=PARTITIONS, replication_factor=3)
-        loads = [Load(cluster.address, number) for number in range(PARTITIONS)]
-        for load in loads:
-            stack.callback(load.join, PATIENCE_S)
-            stack.callback(load.enough.set)
-            load.start()
+            before = {each.node_id: each.epoch for each in admin.describe_cluster().members}
+            with Loads(cluster.address, PARTITIONS) as loads:
+                for line in COMMANDS:
+                    done = streambus(*shlex.split(line)[1:], address=cluster.address)
+                    assert done.returncode == 0, done.stderr
+                    loads.move_on()
+                again = f"{sys.executable} -m streambus_client -b {cluster.address} cluster restart"
+                done = streambus(
+                    "cluster", "restart", "2", "--run", again + " {node}", address=cluster.address
+                )
+                assert done.returncode == 0, done.stderr
+            after = {each.node_id: each.epoch for each in admin.describe_cluster().members}
+        assert all(after[node] > epoch for node, epoch in before.items())
+        loads.check()
+        cluster.check()  # the same processes: their supervisor has not noticed
+    finally:
+        cluster.stop()
 
-        def moves_on() -> None:
-            before = [load.sent for load in loads]
-            wait_until(
-                lambda: (
-                    any(load.failures for load in loads)
-                    or all(load.sent > count for load, count in zip(loads, before, strict=True))
-                ),
-                "every partition takes records",
-                PATIENCE_S,
-            )
 
-        moves_on()
-        for server in cluster.servers.values():
-            server.stop()  # SIGTERM
-            moves_on()  # without it
-            server.start()
-            cluster.wait_in_sync(PATIENCE_S)
-            moves_on()
-        for load in loads:
-            load.enough.set()
-            load.join(PATIENCE_S)
-            assert not load.is_alive()
-            assert load.failures == []
-            assert load.sent > 10
-        found: dict[int, list[bytes]] = {number: [] for number in range(PARTITIONS)}
-        with Consumer(cluster.address, TOPIC, start="earliest") as consumer:
-            for batch in consumer.batches(timeout=10):
-                found[batch.partition] += [value or b"" for value in batch.values]
-                if sum(map(len, found.values())) >= sum(load.sent for load in loads):
-                    break
-        for number, load in enumerate(loads):
-            assert found[number] == [b"%d" % each for each in range(load.sent)]
+@pytest.mark.parametrize(
+    ("options", "code", "problem"),
+    [
+        (("--run", "false {node}"), 1, "false 1 ended with 1; nothing more is restarted"),
+        (("--run", "ssh {hots}"), 2, "'hots'; {node}, {host} and {port} stand for the broker"),
+        (("--run", "no-such-program"), 2, "No such file or directory"),
+        (("7",), 2, "there is no broker 7 in this cluster"),
+        ((), 1, "this broker is part of another program, which alone can restart it"),
+    ],
+)
+def test_a_restart_that_cannot_be_ends_with_the_reason(
+    options: tuple[str, ...], code: int, problem: str
+) -> None:
+    with EmbeddedBroker() as running:
+        done = streambus("cluster", "restart", *options, address=running.address)
+    assert (done.returncode, problem in done.stderr.decode()) == (code, True), done.stderr

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.demo.server import ServerProcess
 from streambus_client import Admin
-from tests.cluster.conftest import wait_until
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -19,7 +19,7 @@ _LOOKS_PER_S_MAX = 20  # ten, and whatever the long polls add
 
 
 def _counted(sessions: ReplicaSessions) -> list[None]:
-    """Note each look at what is due to a follower."""
+    """Count each check of a follower's due partitions."""
     looks: list[None] = []
     gather = sessions._gather
 

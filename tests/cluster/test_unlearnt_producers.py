@@ -1,4 +1,4 @@
-"""A broker that is to lead, and cannot read who wrote what to its log: others lead meanwhile."""
+"""A broker cannot read its producer state, so other brokers lead meanwhile."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ def test_operators_hear_of_what_was_acknowledged_before_wherever_they_ask() -> N
 
 
 def _creating(seed: int) -> CalmCluster:
-    """A cluster whose brokers create what is asked for."""
+    """A cluster whose brokers create topics on first use."""
     cluster = CalmCluster(seed)
     plain = cluster.hosts._config
     cluster.hosts._config = lambda *given: replace(  # type: ignore[method-assign]  # a setting
@@ -49,7 +49,7 @@ def _creating(seed: int) -> CalmCluster:
 
 
 def test_topics_that_are_asked_for_without_a_quorum_wait_in_a_queue_with_an_end() -> None:
-    """Found by reading: whoever asked again and again made it longer, for as long as it took."""
+    """Found by reading: a client's retries made the queue grow without limit."""
     cluster = _creating(10)
     hosts = cluster.hosts
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from hypothesis import given
@@ -40,7 +39,7 @@ def member(
 def status(
     voters: tuple[int, ...], learners: tuple[int, ...] = (), **others: MemberStatus
 ) -> Status:
-    """What the controller, broker 1, sees; ``b3=member(...)`` says how broker 3 does."""
+    """The view of broker 1, the controller; ``b3=member(...)`` sets broker 3's state."""
     membership = Membership(tuple(map(NodeId, voters)), learners=tuple(map(NodeId, learners)))
     members = {NodeId(each): member() for each in (*voters, *learners) if each != CONTROLLER}
     members |= {NodeId(int(name[1:])): found for name, found in others.items()}
@@ -86,7 +85,7 @@ def test_a_learner_votes_once_it_is_near() -> None:
 
 def test_nobody_else_is_asked_while_a_change_is_under_way() -> None:
     state = state_of(4, b4=True)
-    assert votes.next_step(state, replace(status((1, 2, 3), (4,)), membership_pending=True)) == (
+    assert votes.next_step(state, status((1, 2, 3), (4,))._replace(membership_pending=True)) == (
         NOTHING
     )
 
@@ -95,7 +94,7 @@ def test_a_voter_becomes_a_learner_unless_that_stops_the_cluster() -> None:
     state = state_of(3, b3=False)
     demoted = Step(changes=(change(ChangeKind.LEARNER, 3),))
     assert votes.next_step(state, status((1, 2, 3))) == demoted
-    # Of the two that would be left one is away: nothing could be decided any more.
+    # One of the two remaining voters is down, so the quorum would be lost.
     assert votes.next_step(state, status((1, 2, 3), b2=member(active=False))) == NOTHING
 
 
@@ -120,13 +119,13 @@ def test_a_voter_with_another_disk_is_demoted_and_wished_back() -> None:
 
 
 def test_a_registered_broker_takes_part() -> None:
-    """The second half of its removal came after it had joined anew."""
+    """The second half of its removal came after it had rejoined."""
     taken_in = Step(changes=(Change(ChangeKind.LEARNER, NodeId(4)),))
     assert votes.next_step(state_of(4), status((1, 2, 3))) == taken_in
 
 
 def test_a_learner_with_another_disk_starts_afresh() -> None:
-    """It joined anew while the group still had its former self, by that one's storage."""
+    """The broker rejoined while the quorum still knew it by its old storage."""
     seen = status((1, 2, 3), (4,), b4=member(foreign=True))
     afresh = Step(changes=(Change(ChangeKind.REMOVE, NodeId(4)),))  # and taken in again
     assert votes.next_step(state_of(4), seen) == afresh

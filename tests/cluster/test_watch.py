@@ -1,4 +1,4 @@
-"""What the simulator takes for a record that a consumer must not be given."""
+"""How the simulator detects a record that a consumer must not get."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def test_what_was_given_was_committed_though_who_knew_it_is_gone() -> None:
     """A move ended, or the leader died, while the answer was on its way: none knows it any more."""
     cluster = CalmCluster(4)
     bootstrap, hosts = cluster.hosts.bootstrap, cluster.hosts
-    watch = Watch(hosts, cluster.history)  # which is not run: it sees what is given, and no more
+    watch = Watch(hosts, cluster.history)  # not running: it sees only served records
 
     async def script() -> None:
         await cluster.ready()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -61,14 +60,14 @@ def test_a_move_ends_when_the_added_have_caught_up() -> None:
 
 
 def test_who_leads_has_a_session_and_a_new_one_is_a_new_epoch() -> None:
-    fenced = BROKERS | {1: replace(BROKERS[1], fenced=True)}
+    fenced = BROKERS | {1: BROKERS[1]._replace(fenced=True)}
     assert "not in session" in str(judge(RECORD, RECORD, BROKERS, fenced))
-    anew = BROKERS | {1: replace(BROKERS[1], epoch=9)}
+    anew = BROKERS | {1: BROKERS[1]._replace(epoch=9)}
     assert "the leader epoch" in str(judge(RECORD, RECORD, BROKERS, anew))
     assert judge(RECORD, changed(leader_epoch=5), BROKERS, anew) is None
 
 
 def test_another_disk_is_in_sync_with_nobody() -> None:
-    lost = BROKERS | {3: replace(BROKERS[3], epoch=9, storage_id=b"other")}
+    lost = BROKERS | {3: BROKERS[3]._replace(epoch=9, storage_id=b"other")}
     assert "other disks" in str(judge(RECORD, RECORD, BROKERS, lost))
     assert judge(RECORD, changed(in_sync=(1, 2)), BROKERS, lost) is None

@@ -1,15 +1,15 @@
-"""What an observer who sees every broker at once must never see, while a run goes on.
+"""The invariants over all brokers, checked during a run.
 
 Looked at every few milliseconds of virtual time, and before a broker is killed:
 
 - A broker's high watermark never goes back while it lives, and never lies beyond its log's end.
 - In one leader epoch at most one broker leads a partition.
-- Whoever is in sync, by the newest metadata that any broker ever had, holds everything that was
-  ever committed: so whoever is elected next does.
+- Every in-sync replica, by the newest metadata that any broker has had, holds all committed
+  records. So the next leader does, too.
 - What a broker knows beside a log (leader epochs, producers, batches in memory) speaks of nothing
   beyond the log's end.
-- Where any broker knows that a living one's session is over, that one's lease is over too, whether
-  it runs or not; and with its lease over a leader neither appends nor lets clients read.
+- Once any broker sees a live broker as fenced, the fenced broker's lease has expired, even if it is
+  paused. A leader with an expired lease neither appends nor serves reads.
 
 When a record is acknowledged by all: it is on as many disks as it must be, as far as the brokers
 that live believe.
@@ -18,7 +18,7 @@ And at chosen moments, with a look at every disk as a loss of power would leave 
 
 - What a broker believes to be durable, its own records or its followers', is: also where a sync
   has failed.
-- What is committed is on as many disks as it must be (min_insync_replicas).
+- Committed records are on at least min_insync_replicas disks.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ if TYPE_CHECKING:
     from tests.support.history import History, Sent
 
 _PAUSE_S = 0.05
-_LOOKS_AFTER_TRUNCATION = 3  # what replaced the records is being synced
+_LOOKS_AFTER_TRUNCATION = 3  # the replacement records are being synced
 SENT_WHAT_DOES_NOT_FIT = "a leader sent what cannot be appended"
 """As `cluster.fetcher` says it."""
 _NO_DICE = random_source(0, "nothing is drawn in this mode")
 
 
 class Watch:
-    """See the module.
+    """Observes all brokers, and checks the invariants.
 
     Attributes:
         epochs: The highest leader epoch seen, by partition.
@@ -109,7 +109,7 @@ class Watch:
                     f" {watermark}"
                 )
             lowest[log] = watermark
-            before = self._ends.get(log, end)  # what it was opened with is no news
+            before = self._ends.get(log, end)  # records present at opening are not new
             if end < before:
                 self.suspicious = _LOOKS_AFTER_TRUNCATION
             elif end > before and self._led.get(log) == log.leader_epoch:
@@ -125,7 +125,7 @@ class Watch:
         look_at_sessions(host, node)
 
     def _note(self, replica: Replica) -> None:
-        """Take note of what a replica's broker knows of the partition."""
+        """Record a broker's view of one of its replicas."""
         number, watermark = replica.partition, replica.stored.log.high_watermark
         known = self._newest.get(number)
         if known is None or known.partition_epoch < replica.record.partition_epoch:
@@ -134,10 +134,10 @@ class Watch:
             self._history.watermarks[number] = watermark
 
     def _given(self, node: Node, log: PartitionLog) -> None:
-        """Note what is committed by whoever gives it to clients, at that moment.
+        """Record a broker's committed offset at the moment when it serves clients.
 
-        Nobody else may know yet, and before the next look, or before the answer arrives, that
-        broker may have died, or hold the partition no more: a move has ended.
+        No other broker may know that offset yet. Before the next check, this broker may die or lose
+        the partition to a move.
         """
         replica = node.replicas.get(log.partition_id)
         if replica is not None:
@@ -148,7 +148,7 @@ class Watch:
         self.reads.attach(host)
 
     def _heard(self, host: Host, operation: str, event: str) -> None:
-        """A broker logs something: look at what it has just truncated, and whether it is in need.
+        """On a broker's log event, check its latest truncation and whether it is in trouble.
 
         It is in need where its leader sends what does not fit, and nobody's disk was damaged.
         """
@@ -161,7 +161,7 @@ class Watch:
                     self._look_beside(host, replica)
             elif event == SENT_WHAT_DOES_NOT_FIT and all(map(_is_sound, self._hosts.all)):
                 raise CheckFailedError(f"broker {host.node_id}: {event}")
-        except CheckFailedError as error:  # for whoever looks next: a broker would catch it
+        except CheckFailedError as error:  # keep it for the next check: a broker would catch it
             self._metadata.problem = str(error)
 
     def _look_at_in_sync_sets(self) -> None:
@@ -216,11 +216,11 @@ class Watch:
 
     @staticmethod
     def _look_beside(host: Host, replica: Replica) -> None:
-        """What is known beside a log must not speak of what was truncated."""
+        """The state beside a log must not refer to truncated records."""
         stored = replica.stored
         end = stored.log.next_offset
         starts = stored.epochs.starts
-        empty = end == stored.log.log_start_offset  # an epoch of nothing is one of what comes
+        empty = end == stored.log.log_start_offset  # an empty log's epoch is for future records
         epoch = -1 if empty or not starts else starts[-1]
         batch = stored.producers.last_offset
         in_memory = stored.store.tail.end_of(replica.partition_id) - 1
@@ -323,14 +323,14 @@ def _replica_of(node: Node, partition: int) -> Replica | None:
 
 
 def _is_sound(host: Host) -> bool:
-    """Whether what was synced on the disk must be there."""
+    """Whether the disk must still hold its synced data."""
     return not (host.damaged or host.wiped)
 
 
 def _check_belief(
     who: int, whose: int, replica: Replica, believed: int, ends: dict[int, dict[int, int]]
 ) -> None:
-    """What one broker believes of its own disk or of another's, against what is there."""
+    """Compare a broker's belief about its own or another's disk with the disk itself."""
     found = ends.get(whose)
     if found is not None and believed > found.get(replica.partition_id, 0):
         raise CheckFailedError(

@@ -2,7 +2,7 @@
 
 - Up to where a leader has taken a follower's log for a beginning of its own, the same epochs wrote
   both.
-- A leader hears one session of each follower: an older one would undo what the newer says.
+- A leader serves one session per follower: an older session would undo the newer one's state.
 """
 
 from __future__ import annotations
@@ -47,14 +47,14 @@ def look_at_followers(hosts: Hosts, host: Host, replica: Replica) -> None:
 
 
 def _agree(one: LeaderEpochs, other: LeaderEpochs, begin: int, end: int) -> bool:
-    """Whether the same epochs wrote what lies in between, as both know."""
+    """Whether both logs record the same epochs for a range."""
     if one.starts == other.starts and one.epochs == other.epochs:  # nearly always
         return True
     return _epochs(one, begin, end) == _epochs(other, begin, end)
 
 
 def _epochs(known: LeaderEpochs, begin: int, end: int) -> list[tuple[int, int]]:
-    """Which epochs wrote what lies in between: each with where it begins there."""
+    """The epochs that wrote a range, each with its first offset there."""
     found = [
         (epoch, start) for epoch, start in zip(known.epochs, known.starts, strict=True)
         if begin < start < end

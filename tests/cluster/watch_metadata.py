@@ -1,8 +1,8 @@
-"""What no step of the metadata may ever do, whoever ordered it.
+"""The invariants of every metadata change.
 
 Looked at on every broker with every change that it carries out:
 
-- Leader epochs and partition epochs never fall; a partition epoch rises with each change, a leader
+- Leader epochs and partition epochs never fall. A partition epoch rises with each change, a leader
   epoch with each change of leader and with each new session of the leader's broker.
 - A leader is in sync and in session.
 - The in-sync set is part of the replicas. It does not fall below its minimum, except for a broker
@@ -24,10 +24,10 @@ if TYPE_CHECKING:
 
 
 class MetadataWatch:
-    """See the module.
+    """Checks each change of the metadata.
 
     Attributes:
-        problem: What was seen first; None while all is well.
+        problem: The first violation; None while all is well.
     """
 
     def __init__(self) -> None:

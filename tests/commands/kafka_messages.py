@@ -1,8 +1,8 @@
-"""Write Kafka's messages anew: ``python -m tests.commands.kafka_messages``.
+"""Regenerate Kafka's messages: ``python -m tests.commands.kafka_messages``.
 
-The schemas come from the ``kafka-clients`` jar, which Maven fetches. What is
-written are the facts of the wire in the notation of ``streambus_protocol.kafka._types``: one module
-for each API, a table of the APIs and a table of the error codes. All of it is committed.
+The schemas come from the ``kafka-clients`` jar, which Maven fetches. The output describes the wire
+in the notation of ``streambus_protocol.kafka._types``. It has one module for each API, a table of
+the APIs and a table of the error codes. All of it is committed.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from tests.support.kafka import VERSION, client_jar, jars
 PACKAGE = Path(__file__).parents[2] / "packages/streambus-protocol/src/streambus_protocol/kafka"
 API_KEYS = (
     *(0, 1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29),
-    *(30, 31, 32, 33, 35, 36, 37, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 60, 61, 65, 66, 68, 69),
-    *(74, 75),
+    *(30, 31, 32, 33, 34, 35, 36, 37, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 55, 60, 61, 65, 66),
+    *(68, 69, 74, 75),
 )
 """What clients and their tools ask a broker for."""
 

@@ -25,6 +25,7 @@ MODULES = (
     "streambus_broker.errors",
     "streambus_storage",
     "streambus_storage.errors",
+    "streambus_storage.plyvel",
     "streambus_storage.testing",
     "streambus_raft",
     "streambus_raft.errors",
@@ -57,7 +58,7 @@ def build(folder: Path, *, search: bool = True) -> list[str]:
 
 
 def _prepare(name: str) -> None:
-    """Make a module say to pdoc what it says to its users.
+    """Make pdoc see a module as its users do.
 
     Lazy names are loaded. Named tuples tell where the names of their types are known. Methods that
     a class has from a private base are its own: the base has no page.

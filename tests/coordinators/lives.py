@@ -1,7 +1,7 @@
 """One worker after the other reads a partition; each ends in its own way, and the next one goes on.
 
-What was finished does not come again, and what was in hand does. Only behind a kill, records that
-were finished since the last commit may come again.
+Finished records are not redelivered, and records in hand are. Only behind a kill, records that were
+finished since the last commit may come again.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Lives:
         self._random = Random(seed)
         self._cluster = SimulatedCluster(brokers=1, seed=seed)
         self._next = 0  # the record that has to come now
-        self._is_in_hand = False  # for good: its worker is to be killed
+        self._is_in_hand = False  # for good: its worker will be killed
         self._may_repeat = False
 
     def run(self) -> int:
@@ -80,7 +80,7 @@ class Lives:
         assert offset == self._next, f"{offset} came, and it was the turn of {self._next}"
 
     async def _leaves(self, random: Random, count: int) -> None:
-        """Commit what was finished, and leave."""
+        """Commit the finished records, and leave."""
         async with self._consumer(random) as consumer:
             while count > 0:
                 for record in await consumer.poll(min(count, 3)):

@@ -1,8 +1,8 @@
 """A group of workers on a simulated cluster: members and coordinators die, pause and are cut off.
 
-While a run goes on, no two workers that run may hand out records of one partition. At the end
-everything is healed: every record that was acknowledged was handled by somebody, the group's
-offsets reach the end of the log, and in a run without trouble nothing was handled twice.
+While a run goes on, no two workers that run may hand out records of one partition. At the end all
+faults are healed. Every acknowledged record must have been handled, and the group's offsets must
+reach the end of the log. A run without faults must handle no record twice.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from streambus_protocol import (
     iterate_batches,
 )
 from tests.cluster.hosts import Host, Hosts
-from tests.cluster.shape import draw
+from tests.cluster.shape import draw, with_default_timing
 from tests.coordinators.world import state_of
 from tests.support.history import CheckFailedError
 
@@ -41,6 +41,8 @@ PARTITIONS = 5
 _TIMEOUTS: dict[str, Any] = {"request_timeout_ms": 1_500, "connect_timeout_ms": 700}
 _PROGRESS_S = 40.0
 """A dead member is silent for a session, its partitions move, and a broker may just be electing."""
+_AGREEMENT_S = 5.0
+"""A broker that came back is given its share of leaderships, and takes office at its next look."""
 _LOOK_S = 0.02
 
 
@@ -103,7 +105,7 @@ class Worker:
             await asyncio.sleep(0.1)
 
     def _assigned(self, partitions: list[TopicPartition]) -> None:
-        """What was answered as committed is where the next owner begins, or before."""
+        """The next owner starts at or after the last acknowledged commit."""
         for where in partitions:
             claim, promised = self._claims().get(where), self._scenario.promised
             if claim is not None and claim.begins < promised.get(where, claim.begins):
@@ -138,6 +140,7 @@ class GroupScenario:
         seed: Decides everything.
         duration_s: Virtual seconds of trouble.
         troubles: Whether there is any.
+        default_timing: Whether the brokers keep their default timeouts; otherwise these are short.
         keep_trace: Keep the trace as text.
     """
 
@@ -150,12 +153,15 @@ class GroupScenario:
         duration_s: float | None = None,
         *,
         troubles: bool = True,
+        default_timing: bool = False,
         keep_trace: bool = False,
     ) -> None:
         self.simulation = Simulation(seed, keep_trace=keep_trace)
         random = self.simulation.random
         self.duration_s = duration_s or random.choice((4.0, 10.0, 25.0))
         shape = draw(random, self.duration_s)
+        if default_timing:
+            shape = with_default_timing(shape)
         self.shape = replace(shape, voters=3, joined=0, replication_factor=3, sync_s_max=0.01)
         faults = self.shape.faults if troubles else type(self.shape.faults)()
         self.simulation.network.use(faults)
@@ -208,17 +214,30 @@ class GroupScenario:
         await clients.start(self._await_progress)
         self.stopping = True
         watching.cancel()
-        await asyncio.sleep(3.0)
-        self._compare()
+        await self._await_agreement()
         for process in (
             *(each.process for each in self.workers),
             *(h.process for h in self.hosts.all),
         ):
             process.kill()
 
+    async def _await_agreement(self) -> None:
+        """Compare once nobody works any more, and while leaders change, a little later again."""
+        await asyncio.sleep(3.0)
+        ends_s = self.simulation.loop.time() + _AGREEMENT_S
+        while True:
+            try:
+                self._compare()
+            except CheckFailedError:
+                if self.simulation.loop.time() > ends_s:
+                    raise
+                await asyncio.sleep(0.2)
+            else:
+                return
+
     def _compare(self) -> None:
-        """What each replica's log says is what the coordinators know."""
-        led = 0
+        """Each replica's log matches the coordinators' state."""
+        led = self.cut = self.followed = 0
         for host in self.hosts.all:
             assert host.broker is not None
             node = host.broker.node
@@ -402,7 +421,7 @@ class GroupScenario:
             await asyncio.sleep(_LOOK_S)
 
     def _look_at_promises(self) -> None:
-        """Whatever was answered as committed is known to whoever coordinates."""
+        """The current coordinator knows every acknowledged commit."""
         for host in self.hosts.all:
             groups = (
                 []

@@ -1,4 +1,4 @@
-"""A group that comes back after its offsets have expired is told so, and does not begin anew."""
+"""A group that comes back after its offsets have expired is told so, and does not start over."""
 
 from __future__ import annotations
 

@@ -59,7 +59,7 @@ def test_every_order_of_few_events_keeps_one_owner(begin: str, depth: int) -> No
     assert count > 700
 
 
-def random_run(seed: int) -> None:
+def random_run(seed: int) -> World:
     """Many events in a random order, then peace."""
     dice = random.Random(seed)
     world = World(dice.randint(1, 4), dice.randint(1, 6))
@@ -72,6 +72,7 @@ def random_run(seed: int) -> None:
             events = [("recreate", 0)]
         world.happen(dice.choice([*events, *world.work()]))
     settled(world)
+    return world
 
 
 @pytest.mark.parametrize("number", range(30))

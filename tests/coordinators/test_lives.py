@@ -1,4 +1,4 @@
-"""What was finished does not come again, and what was in hand does: see `Lives`."""
+"""Finished records are not redelivered, and records in hand are: see `Lives`."""
 
 from __future__ import annotations
 

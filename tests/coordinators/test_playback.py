@@ -1,4 +1,4 @@
-"""Followers play the coordination log along: what is committed, and nothing that was taken back."""
+"""Followers replay the coordination log: only committed entries, never truncated ones."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
 from streambus_client import Admin, Consumer, Producer
 from streambus_client.errors import ClientError
 from streambus_protocol import COORDINATION_TOPIC, coordination_partition
-from tests.cluster.conftest import wait_until
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path

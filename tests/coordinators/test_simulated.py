@@ -31,7 +31,7 @@ MUTANTS = [
         "coordinators.coordinator",
         "Coordinator.refresh",
         "self.when_committed(partial(self._cut, self.shard.first_needed))",
-        "self._cut(self.shard.next_offset, None)",
+        "self._node.store.delete_before(log, log.next_offset, log.end_position)",
         "the old part of the log is deleted before its copy is committed",
     ),
 ]

@@ -56,7 +56,7 @@ class Coordinator:
             self.log.append((key, value))
 
     def settle(self, now: float) -> None:
-        """What a leader does after each request, and when time has passed."""
+        """Do a leader's work after each request, and when time has passed."""
         self.attendance.meet(self.group, now)
         silent = groups.dead(self.group, self.attendance, now)
         if silent:
@@ -90,7 +90,7 @@ class Coordinator:
         self.settle(now)
 
     def refresh(self, count: int) -> None:
-        """Write the oldest entries again, and delete what lies before those that count."""
+        """Rewrite the oldest entries, and delete the log before the live entries."""
         self.write(self.shard.oldest(count))
         del self.log[: self.shard.first_needed - self.first_offset]
         self.first_offset = self.shard.first_needed
@@ -121,7 +121,7 @@ class Commit(NamedTuple):
 
 
 class World:
-    """See the module."""
+    """A coordinator, its members, and the messages between them."""
 
     def __init__(self, members: int, partitions: int) -> None:
         placed = tuple(Placed(number + 1, "t", number) for number in range(partitions))
@@ -211,7 +211,7 @@ class World:
             self.members[number].answered(sent.request, sent.answer, sent.at)
 
     def _break(self, number: int) -> None:
-        """The connection ends: what is on its way is lost."""
+        """The connection ends: messages in flight are lost."""
         self.sent[number] = None
         self.members[number].lost_touch("broken", self.now)
         presence = self.coordinator.attendance.present.get(self.members[number].member_id)
@@ -231,7 +231,7 @@ class World:
         self.left[number] = True
 
     def _look(self, number: int) -> None:
-        """The program takes up what is new, and gives back what it was asked for."""
+        """The program takes up new partitions, and releases revoked ones."""
         member = self.members[number]
         member.changes = 0
         for claim in member.gained():
@@ -244,7 +244,7 @@ class World:
             member.gave_back(claim)
 
     def work(self) -> list[tuple[str, int]]:
-        """What programs may do next, beside being members."""
+        """The programs' possible next steps, apart from membership."""
         found = [("arrive", place) for place in range(len(self.commits))]
         found += [("refresh", 1), ("refresh", 5)]
         for number, member in enumerate(self.members):
@@ -280,7 +280,7 @@ class World:
             assert not progress.is_finished(offset)
             progress.hand(offset, offset + 1)
             progress.done(offset, offset + 1)
-            if claim.epoch in self.coordinator.group.by_epoch:  # of the topic as it is now
+            if claim.epoch in self.coordinator.group.by_epoch:  # a claim on the current topic
                 self.finished[where.partition].add(offset)
 
     def _commit(self, number: int) -> None:
@@ -340,7 +340,7 @@ class World:
         )
 
     def fingerprint(self) -> str:
-        """The same for worlds that go on in the same way."""
+        """A value that is equal for worlds with the same future."""
         coordinator, now = self.coordinator, self.now
         presences = [
             (name, now - each.heard_s, each.broken_s and now - each.broken_s)

@@ -1,8 +1,8 @@
 """``hatch run fuzz protocol [TARGET] [--seconds N]``: coverage-guided fuzzing.
 
-Each target feeds a decoder whatever the fuzzer finds; anything but the package's own typed errors,
-more than a second or one allocation above 64 MiB for one input is a finding. The fuzzer stops at
-the first one and writes the input to a file that it names; keep it as a test in tests/regressions.
+Each target feeds a decoder the fuzzer's input. A finding is any error but the package's own, a run
+above one second, or an allocation above 64 MiB. The fuzzer stops at the first one and writes the
+input to a file that it names; keep it as a test in tests/regressions.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Frames survive any division of the stream; what is not a frame is refused before it is held."""
+"""Frames survive any division of the stream; an invalid frame is refused before buffering."""
 
 from __future__ import annotations
 

@@ -76,8 +76,6 @@ def test_what_is_read_of_changed_bytes_is_what_the_general_decoder_reads(
         columns = decode_columns(bytes(changed))
     except BatchError as error:
         raise AssertionError("the short way read what the general one refuses") from error
-    assert (list(columns.offsets), columns.values) == ([record.offset], [record.value])
-    assert (columns.keys or [None], list(columns.timestamps_ms)) == (
-        [record.key],
-        [record.timestamp_ms],
-    )
+    offset, timestamp_ms, key, value = record
+    assert (list(columns.offsets), columns.values) == ([offset], [value])
+    assert (columns.keys or [None], list(columns.timestamps_ms)) == ([key], [timestamp_ms])

@@ -1,4 +1,4 @@
-"""The answers that are packed in one step say what the general ones say, in every version."""
+"""The answers that are packed in one step equal the general answers, in every version."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Write the test vectors of docs/formats anew: ``python -m tests.protocol.vectors``.
+"""Regenerate the test vectors of docs/formats: ``python -m tests.protocol.vectors``.
 
 They are committed: a change of a format shows as a change of a vector.
 """
@@ -93,7 +93,7 @@ MESSAGES: dict[str, tuple[Any, ...]] = {
         0, (FetchedPartition(int(ErrorCode.NOT_LEADER), "refresh", -1, -1, b""),)
     ),
 }
-"""Messages of an API with several versions; what an older one cannot say is left out."""
+"""Messages of an API with several versions; older versions omit the newer fields."""
 
 
 def messages() -> list[dict[str, Any]]:

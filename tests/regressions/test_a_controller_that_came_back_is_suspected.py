@@ -1,7 +1,7 @@
 """Found by the simulator (seed 604082): fenced before the lease was over that its successor gave.
 
-A controller died, started again, registered anew and was heard of, all before its successor looked
-at its brokers for the first time; then it was suspected as the silent predecessor that it had been.
+A controller died, restarted and registered again, all before its successor's first check. The
+successor then suspected it as its silent predecessor.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Found by the simulator: a connection died without a word to either end (a firewall forgot it).
 
-Nothing that the metadata group's leader sends is answered on the connection that carries it, so
-the leader went on writing into it for ever, and the broker behind it was outside the cluster.
+Nothing that the metadata group's leader sends is answered on the connection that carries it. So the
+leader went on writing into it for ever, and the broker behind it was outside the cluster.
 """
 
 from __future__ import annotations

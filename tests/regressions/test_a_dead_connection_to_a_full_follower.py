@@ -1,8 +1,8 @@
 """A follower that rests from a full disk notices that the connection to its leader is dead.
 
-What rested was due again every quarter of a second, and that counted as if the leader had been
-heard of: with two requests under way, the follower waited for ever on a connection that neither
-end had been told was dead, and looked a hundred times a second whether it might ask.
+A resting partition became due every quarter of a second, which counted as contact with the leader.
+With two requests in flight, the follower waited for ever on a silently dead connection. It also
+polled a hundred times a second.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """What a follower had on a disk that is gone counted for its successor, which was taken in with it.
 
 Found by reading. A follower whose machine lost its power left a connection behind of which its
-leader did not know that it was dead. What it had said there still counted when it had registered
-anew, on another disk: the leader asked for it to be in sync in its new session, and it could have
-been elected with nothing (KIP-903).
+leader did not know that it was dead. Its progress on that connection still counted after it had
+registered again with another disk. The leader added it to the in-sync set, so it could have been
+elected with an empty log (KIP-903).
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ def test_a_voter_whose_disk_was_full_votes_again(restarted: bool) -> None:
         first.disk.fail("append", times=None, error=errno.ENOSPC, path="/broker/meta")
         broker = first.broker
         assert broker is not None
-        # Whatever is proposed has to be written: that the others alone fence somebody, say.
+        # Every proposal needs a write, for example the fencing of another broker.
         other = next(host for host in cluster.hosts.all if host is not first)
         cluster.hosts.kill(other, power_loss=False)
         await cluster.until(lambda: broker.quorum.full is not None, "there is no room")

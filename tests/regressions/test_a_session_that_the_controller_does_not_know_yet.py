@@ -1,7 +1,7 @@
 """Found by the simulator: a broker registered, and once more within 70 ms.
 
-The controller had not applied the registration yet when the first heartbeat came, took the session
-for one that was over, and said so. The second session cost the broker what it led in the first.
+The first heartbeat arrived before the controller had applied the registration. The controller
+reported the session as expired. The second session cost the broker what it led in the first.
 """
 
 from __future__ import annotations

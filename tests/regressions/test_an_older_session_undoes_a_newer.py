@@ -1,4 +1,4 @@
-"""A follower that connected anew stayed out of the in-sync set: its older session ended later.
+"""A follower that reconnected stayed out of the in-sync set: its older session ended later.
 
 Found by ``simulate cluster``: the leader noticed the end of the broken connection after the new
 one had fetched, and forgot what the follower held. Nothing made the follower say it again.
@@ -9,7 +9,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_client import Admin, Producer
-from tests.cluster.conftest import running_cluster, wait_until
+from tests.cluster.conftest import running_cluster
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path

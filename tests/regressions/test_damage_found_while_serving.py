@@ -1,6 +1,7 @@
-"""Damage that a broker of a cluster meets while it serves ends its part, until it is rebuilt.
+"""Damage that a broker of a cluster meets while it serves is mended, or ends its part in it.
 
-It went on, counted as in sync, and answered every read of the damaged place with an error.
+Records are copied back in place; with any other damage the broker is rebuilt. It went on, counted
+as in sync, and answered every read of the damaged place with an error.
 """
 
 from __future__ import annotations
@@ -26,11 +27,11 @@ def test_a_broker_that_meets_damage_is_rebuilt_and_in_sync_again() -> None:
         writing = asyncio.create_task(cluster.clients.produce(0, Writing("all", 50)))
         await asyncio.sleep(1.0)
         host = cluster.hosts.hosts[2]
-        host.damaged = True  # what the operator will be told to empty
+        host.damaged = True  # the operator will be told to empty this disk
         first = host.process
         node = host.node
         assert node is not None
-        error = CorruptionError("/broker/data/000001.sst", 12, "a block is damaged")
+        error = CorruptionError("/broker/data/000001.wal", 12, "a record is damaged")
         host.process.start(_meet, node, error)
         await cluster.until(lambda: host.process is not first, "the broker gives up")
         assert not host.damaged  # its directory was refused, and emptied
@@ -43,7 +44,7 @@ def test_a_broker_that_meets_damage_is_rebuilt_and_in_sync_again() -> None:
     cluster.run(script)
 
 
-def test_a_broker_whose_merges_meet_damage_is_rebuilt() -> None:
+def test_records_whose_merges_meet_damage_are_copied_back() -> None:
     """It went on, merged in vain, and took no records any more (steady simulated seed 101)."""
     cluster = CalmCluster(1)
 
@@ -54,19 +55,22 @@ def test_a_broker_whose_merges_meet_damage_is_rebuilt() -> None:
         await asyncio.sleep(1.0)
         host = cluster.hosts.hosts[2]
         assert host.node is not None
-        first, tree = host.process, host.node.store.tree
+        assert host.broker is not None
+        first, tree, scrubber = host.process, host.node.store.tree, host.broker.scrubber
+        assert scrubber is not None
         tree.flush()
-        (table,) = [path for path in host.disk.files() if "data" in path and path.endswith(".sst")]
+        tables = [path for path in host.disk.files() if "data" in path and path.endswith(".sst")]
+        table = max(tables)  # nobody has read it yet: no block of it is in memory
         host.disk.flip_bit(table, host.disk.files()[table] // 2)
-        host.damaged = True
-        await asyncio.sleep(0.5)
         tree.put(b"\x00", b"")
         tree.put(b"\xff", b"")  # now there is something to merge it with
         with pytest.raises(CorruptionError):
             tree.compact()
-        await cluster.until(lambda: host.process is not first, "the broker gives up")
-        await cluster.until(lambda: not host.damaged, "its directory is emptied")
-        await cluster.until(lambda: cluster.has_session(2), "it is back")
+        await cluster.until(lambda: scrubber.mended and not scrubber.wounds, "it is mended")
+        tree.compact()
+        assert tree.background_error is None
+        assert host.process is first, "it serves all the time"
+        await cluster.until(lambda: _in_sync(cluster, 2), "it is in sync")
         cluster.clients.stopping = True
         await writing
         cluster.history.check(await cluster.clients.read_everything())

@@ -1,7 +1,7 @@
 """Damage that is met as the metadata is carried out is said to be damage.
 
 A broker opens its tables when it reads them, which may be for a partition that it learns of from
-the metadata log. It ended, and said that its state machine had failed: nobody knew what to do.
+the metadata log. It exited with a failed state machine, and gave no remedy.
 """
 
 from __future__ import annotations
@@ -19,15 +19,16 @@ def test_a_broker_that_meets_damage_while_it_starts_is_rebuilt() -> None:
         await cluster.ready()
         await cluster.clients.create_topic(replication_factor=3)
         writing = asyncio.create_task(cluster.clients.produce(0, Writing("all", 50)))
-        await asyncio.sleep(1.0)
+        await asyncio.sleep(3.0)
         host = cluster.hosts.hosts[2]
         assert host.node is not None
         host.node.store.tree.flush()
         cluster.hosts.kill(host, power_loss=False)
         tables = [path for path in host.disk.files() if path.endswith(".sst") and "data" in path]
-        assert len(tables) == 1
-        host.disk.flip_bit(tables[0], host.disk.files()[tables[0]] // 2)
-        host.damaged = True  # what the operator will be told to empty
+        newest = max(tables)
+        assert newest != min(tables), "the oldest table has the identity, which is read earlier"
+        host.disk.flip_bit(newest, 20)  # its first block has the partitions' marks
+        host.damaged = True  # the operator will be told to empty this disk
         said: list[str] = []
         cluster.hosts.heard = lambda _, operation, event: said.append(f"{operation}: {event}")
         cluster.hosts.start(host)

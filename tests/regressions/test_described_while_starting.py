@@ -23,7 +23,7 @@ def test_a_broker_that_takes_no_part_yet_names_its_group_alone() -> None:
     server = RaftServer(1, (1,), Register(), MemoryLogStorage(1), transport, config=config)
     with pytest.raises(StoppedError):
         server.metrics()
-    server._stopped = "it could not be started"  # what it says of itself while it reads its log
+    server._stopped = "it could not be started"  # its state while it reads its log
     with pytest.raises(StoppedError):
         server.metrics()
     group = cast("MetadataQuorum", SimpleNamespace(server=server, name="metadata-x"))

@@ -1,8 +1,8 @@
 """Found by the simulator: a joining broker was killed when it was a member, and knew nothing else.
 
-Its directory told that it was a member, and not yet where the others are; so it asked nobody again,
-could answer none of the leader's messages, and never came back. (The first mend of it was lost for
-want of this test.)
+Its directory recorded its membership, but not yet the other brokers' addresses. So it never asked
+again, could not answer the leader, and never came back. (The first mend of it was lost for want of
+this test.)
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def test_a_joining_broker_that_was_killed_early_comes_back(seed: int) -> None:
             broker = joining.broker
             if broker is None or broker.node.state.brokers:
                 return False
-            # What the log says, committed or not, is what a new life begins with.
+            # A restart begins with the log's membership, committed or not.
             return 4 in broker.quorum.membership.members()
 
         while not knows_only_that_it_is_a_member():

@@ -1,10 +1,10 @@
 """Found by the simulator: a follower came into the in-sync set without all that was committed.
 
 A leader that has asked for a larger in-sync set counts both sets until the answer comes. It forgot
-that when another partition of the same topic changed meanwhile: what was committed by the old set
-alone from then on, the new member need not have. Had it been elected then, acknowledged records
-would have been lost. The same in small: between the decision to ask and the asking, a turn of the
-loop could pass.
+that when another partition of the same topic changed meanwhile. The new member could then lack
+records that the old set alone had committed. Had it been elected then, acknowledged records would
+have been lost. A smaller gap existed, too: between the decision to ask and the asking, a turn of
+the loop could pass.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def test_whoever_is_in_sync_has_what_is_committed_at_every_moment(seed: int) -> 
         raise AssertionError("nobody leads")
 
     def look() -> int:
-        """See that all in sync have what is committed; return how many they are."""
+        """Check that all in-sync replicas hold the committed records; return their number."""
         size = 0
         for host in cluster.hosts.all:
             for replica in () if host.node is None else host.node.replicas.values():

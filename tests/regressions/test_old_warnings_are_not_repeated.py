@@ -1,4 +1,4 @@
-"""A broker that starts applies its metadata log again; what that warned of is no news by then."""
+"""A starting broker replays its metadata log without repeating old warnings."""
 
 from __future__ import annotations
 

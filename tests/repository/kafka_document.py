@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from streambus_broker.kafka.sasl import SASL_HANDSHAKE
 from streambus_broker.kafka.settings import SHARED
 from streambus_broker.kafka.table import API_VERSIONS, SERVED, answer_versions
 from streambus_protocol import kafka
@@ -20,6 +21,8 @@ for both.
 
 ## APIs
 
+All of these are served since StreamBus 0.1.0.
+
 | API | versions | Kafka's newest | |
 |---|---|---|---|
 """
@@ -28,7 +31,7 @@ _NOTES = {
     "Produce": "Stored as sent, compressed or not. One batch a partition, as in Kafka. Versions 0"
     " to 2 are on offer and refused, as Kafka does it (KAFKA-18659).",
     "ConsumerGroupHeartbeat": "Members with `group.protocol=consumer` (KIP-848) share groups with"
-    " StreamBus's own clients..",
+    " StreamBus's own clients.",
     "DescribeAcls": "Rules are grants under another name.",
     "CreateAcls": "Nobody gets more than a rule says: what no grant allows alone is refused.",
     "AlterPartitionReassignments": "All moves of a request, or none.",
@@ -45,14 +48,21 @@ _NOTES = {
     "JoinGroup": "Groups of any kind, with fixed names (KIP-345). After the loss of a coordinator"
     " members go on at the next one.",
     "CreateTopics": "The cluster places the replicas: assignments are refused.",
-    "InitProducerId": "A transactional producer gets a new id each time it begins: that fences the"
-    " one before it.",
-    "AddPartitionsToTxn": "Checked, and no more: partitions' leaders announce transactions.",
-    "EndTxn": "Answered when every partition knows, so the next transaction can begin at once.",
+    "InitProducerId": "Each start of a transactional producer raises its epoch, which fences its"
+    " predecessor.",
+    "AddPartitionsToTxn": "Only checks the epoch: a transaction begins with its first record.",
+    "EndTxn": "Version 5 raises the epoch (transactions v2, KIP-890). Answered when every partition"
+    " has its marker.",
+    "ListTransactions": "Producers with a `transactional.id`; `streambus transaction list` shows"
+    " native transactions too.",
+    "DescribeProducers": "The coordinator epoch is always -1.",
+    "DescribeQuorum": "Without times, directory ids and listeners.",
+    "AlterReplicaLogDirs": "Accepts only the broker's one directory.",
     "DescribeConfigs": "Topics and brokers.",
     "IncrementalAlterConfigs": "Topics.",
     "AlterConfigs": "Topics.",
-    "DeleteRecords": "Whole batches go: the log may begin a little before the offset.",
+    "DeleteRecords": "To the exact offset. A batch that holds the offset stays whole on disk and"
+    " in backups.",
 }
 
 _SETTINGS = """
@@ -63,36 +73,61 @@ These have their Kafka names and values: {settings}.
 Settings that shape Kafka's files (`segment.bytes`, `flush.messages` and their like) are taken and
 have no effect. Any other setting is refused by its name.
 
-## What was tried
+## What is tested
 
-Each with its usual settings, on a broker of its own:
+`hatch run kafka:test` runs these programs, unchanged:
 
-- kcat 1.7, confluent-kafka 2.16 (librdkafka), kafka-python 3.0 and aiokafka 0.14: produce with each
-  codec, consume in groups, go on at the committed offsets
-- Kafka's own tools 4.4: topics, settings, groups, console and verifiable producer, console consumer
-- Kafka Streams 4.4: a count over a repartition topic and a changelog, at least once
-- transactions of confluent-kafka 2.16 and of Kafka's own client 4.4: read, compute and write, with
-  the offsets; aborted ones; a producer that takes over
-- Kafka Connect 4.4, distributed: a source that goes on at its stored offset after a restart
-- the tests of franz-go 1.22 for consumers and groups: 30 pass, and one looks for the topic
-  `__consumer_offsets`, which has another name here
-- with TLS and a login by SCRAM-SHA-256, SCRAM-SHA-512 and PLAIN: kcat, confluent-kafka,
-  kafka-python and Kafka's console producer, each longer than its session
+- Kafka's Java client 4.4, franz-go 1.22, KafkaJS 2.2, confluent-kafka 2.16, kafka-python 3.0 and
+  aiokafka 0.14: produce, and consume in a group over transactions and compacted batches
+- kcat 1.7, and Kafka's tools for topics, settings, groups, transactions and the quorum
+- VerifiableProducer, VerifiableConsumer and TransactionalMessageCopier, while brokers are killed
+- [Connect, Streams, Flink, Spark and Debezium](guides/kafka-connectors.md)
+- TLS with a login: kcat, confluent-kafka, kafka-python and Kafka's console producer
 
-`hatch run kafka:test` repeats the first two, and the last.
+[25 bugs of other implementations](internals/kafka-failures.md) each have a test.
+[The benchmarks](../bench/README.md#kafkas-clients) compare speed and memory with Apache Kafka.
 
-## What is not there yet
+## The clients' own test suites
 
-- Transactions as of KIP-890 (EndTxn 5), and `exactly_once_v2` of Streams, which nobody has tried.
-- Kafka's requests that list and describe transactions: `streambus transaction` does.
-- Kafka's requests that change ACLs: `streambus grant` says who may do what.
+Run by hand in December 2026, each on a fresh broker without TLS, with `auto_create_topics`, four
+partitions by default (aiokafka: two), and, as franz-go needs it, 5,000 connections per address.
+Tests of share groups were left out. The counts include tests that need no broker.
+
+| suite | passed | skipped | fail because of the setup | fail because of StreamBus |
+|---|---:|---:|---|---|
+| kafka-python 3, integration | 54 | 1 | 1 needs ACLs | none |
+| librdkafka 2.15, quick mode | 82 | 14 | 5 need Kafka's scripts, 1 needs ACLs | none |
+| aiokafka 0.14 | 206 | 0 | 2 need TLS, 1 broker id 0, 1 a higher minimum session | none |
+| franz-go 1.22, `pkg/kgo` | 145 | 4 | none | none |
+
+Three tests needed `__consumer_offsets`, which was added later: only they were run again.
+In an earlier run with this setup,
+Apache Kafka 4.4 failed 4 tests of kafka-python, 11 of librdkafka, 4 of aiokafka and none of
+franz-go; that run selected fewer tests of the last two.
+
+The machine was overloaded: one test of each suite failed once, and counts by its repetition.
+librdkafka's transaction test ran with one replica. Its admin test ends at the ACLs; three of its
+later parts fail too, because they use settings of brokers or groups.
 
 ## What differs
 
-- `acks=all` is answered when the records are on the disks of a majority. Kafka answers when they
-  are in memory.
+- `acks=all` is answered when the records are on the disks of the in-sync replicas. Kafka answers
+  when they are in memory.
 - Topics are created on first use only where `auto_create_topics` is set.
 - `min.insync.replicas` is a majority unless it is set.
+- A broker accepts 256 connections from one address (`connections_per_address_max`).
+- `__consumer_offsets` is a read-only view of [`__coordination`](formats/coordination.md), and needs
+  the grant `read __coordination`. It shows the committed offsets of all groups, and their
+  deletions. The offsets of a deleted topic get no tombstones. It has no records of a group's
+  members, and a group's partition is not the one that Kafka would choose.
+- There is no `__transaction_state`.
+- The broker leaves aborted records out for `read_committed`. Clients see markers as control
+  records of an unknown type.
+- Without transactions v2, a batch that arrives after the end of its transaction begins the next
+  one. Kafka refuses it until the next transaction adds that partition.
+- Settings of brokers and groups, and quotas, cannot be changed through Kafka's APIs.
+- Share groups (KIP-932), streams groups (KIP-1071), two-phase commit (KIP-939), client telemetry
+  (KIP-714), delegation tokens and Kerberos are not served.
 """
 
 
@@ -104,6 +139,7 @@ def render() -> str:
     ]
     _, newest = answer_versions(4)
     rows.append((API_VERSIONS, f"0 to {newest}"))
+    rows.append((SASL_HANDSHAKE, "0 to 1"))
     lines = [
         f"| {kafka.APIS[key].name} ({key}) | {versions} | {kafka.APIS[key].version_max} |"
         f" {_NOTES.get(kafka.APIS[key].name, '')} |"

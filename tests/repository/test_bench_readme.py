@@ -8,7 +8,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from bench.tables import CHART, PAGES, README, chart, filled
+from bench.tables import CHARTS, PAGES, README, chart, filled
 from tests.repository.conftest import ROOT
 
 if TYPE_CHECKING:
@@ -28,6 +28,7 @@ def test_figures_within_sentences_are_those_of_the_results(page: Path) -> None:
     assert not re.search(r"^ *<!--=", text, re.MULTILINE), "a line may not begin with a mark"
 
 
-def test_the_chart_is_that_of_the_results() -> None:
-    assert CHART.read_text(encoding="utf-8") == chart(), "run python -m bench.tables"
-    ET.parse(CHART)
+@pytest.mark.parametrize("path", CHARTS, ids=lambda path: path.name)
+def test_a_chart_is_that_of_the_results(path: Path) -> None:
+    assert path.read_text(encoding="utf-8") == chart(path), "run python -m bench.tables"
+    ET.parse(path)

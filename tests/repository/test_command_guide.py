@@ -32,7 +32,7 @@ def address(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
 
 
 def run_line(line: str, address: str) -> Done:
-    """Run a line of a shell, in this process what is ``streambus`` in it.
+    """Run a shell line; its ``streambus`` commands run in this process.
 
     A process for each of some sixty commands would take longer than all other tests of documents.
     """

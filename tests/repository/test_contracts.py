@@ -40,7 +40,7 @@ BREACHES = [
     ),
     ("streambus_protocol", "from time import monotonic", "time"),
 ]
-"""Who breaks a rule, how, and what is imported against it."""
+"""The breaches: the offending module, the kind of breach, and the forbidden import."""
 
 CONTRACTS = [
     "Distributions depend downwards only",
@@ -55,7 +55,7 @@ SOURCES = sorted((ROOT / "packages").glob("*/src"))
 
 
 def lint_imports(root: Path) -> subprocess.CompletedProcess[str]:
-    """Run the contracts over the copy under ``root``, not over what is installed."""
+    """Run the contracts over the copy under ``root``, not over the installed packages."""
     sources = [str(root / path.relative_to(ROOT)) for path in SOURCES]
     program = (
         f"import sys; sys.path[:0] = {sources!r}; sys.argv[1:] = ['--no-cache'];"

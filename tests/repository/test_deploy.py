@@ -1,4 +1,4 @@
-"""What lies in ``deploy`` is what runs: the unit's command, and the container's steps."""
+"""Run the files in ``deploy``: the unit's command, and the container's steps."""
 
 from __future__ import annotations
 

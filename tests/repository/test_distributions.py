@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import os
 import re
 import subprocess
@@ -10,6 +11,7 @@ import tarfile
 import tomllib
 import zipfile
 from email import message_from_bytes
+from importlib.metadata import packages_distributions
 from typing import TYPE_CHECKING
 
 import pytest
@@ -22,6 +24,8 @@ if TYPE_CHECKING:
 LEAVES = ["streambus-protocol", "streambus-raft", "streambus-storage"]
 UV = (sys.executable, "-m", "uv")
 EXAMPLE = re.compile(r"^```python\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+HOSTS = {"pytest", "trio"}
+"""Imported only by code that runs inside them."""
 
 
 def wheel_of(folder: Path) -> Path:
@@ -55,6 +59,35 @@ def test_six_distributions_are_there() -> None:
     assert [f"streambus-{name}" for name in names] == DISTRIBUTIONS
 
 
+def imported_by(folder: Path) -> set[str]:
+    """The top-level modules that a folder's code imports, without the standard library."""
+    modules: set[str] = set()
+    for path in folder.rglob("*.py"):
+        for node in ast.walk(ast.parse(path.read_bytes())):
+            if isinstance(node, ast.Import):
+                modules.update(alias.name for alias in node.names)
+            elif isinstance(node, ast.ImportFrom) and node.module:
+                modules.add(node.module)
+    return {module.partition(".")[0] for module in modules} - sys.stdlib_module_names
+
+
+def name_in(requirement: str) -> str:
+    return re.split(r"[^\w-]", requirement)[0].lower().replace("_", "-")
+
+
+@pytest.mark.parametrize("name", DISTRIBUTIONS)
+def test_every_imported_library_is_declared(name: str) -> None:
+    """The simulator once imported sniffio, which newer releases of anyio no longer install."""
+    folder = ROOT / "packages" / name
+    project = tomllib.loads((folder / "pyproject.toml").read_text())["project"]
+    lists = [[name], project["dependencies"], *project.get("optional-dependencies", {}).values()]
+    declared = {name_in(requirement) for each in lists for requirement in each}
+    providers = packages_distributions()
+    for module in imported_by(folder / "src") - HOSTS:
+        candidates = set(map(name_in, providers.get(module, [module])))
+        assert candidates & declared, f"add the library of `import {module}` to pyproject.toml"
+
+
 @pytest.mark.parametrize("name", DISTRIBUTIONS)
 def test_wheel_holds_the_package_and_its_marks(built: dict[str, Path], name: str) -> None:
     package = name.replace("-", "_")
@@ -78,7 +111,7 @@ def test_wheel_holds_the_package_and_its_marks(built: dict[str, Path], name: str
 def test_sdist_builds_again(built: dict[str, Path], name: str, tmp_path: Path) -> None:
     (sdist,) = built[name].glob("*.tar.gz")
     with tarfile.open(sdist) as archive:
-        # Python 3.11.0 to 3.11.3 know no filters, and need none for what was built a moment ago.
+        # Python 3.11.0 to 3.11.3 know no filters, and need none for an archive that we just built.
         archive.extraction_filter = getattr(tarfile, "data_filter", lambda member, _: member)
         archive.extractall(tmp_path)
     (unpacked,) = tmp_path.iterdir()

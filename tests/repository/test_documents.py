@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.repository import kafka_document, settings_document
+from tests.repository import kafka_document, settings_document, versions_document
 from tests.repository.conftest import ROOT
 
 if TYPE_CHECKING:
@@ -113,6 +113,12 @@ def test_settings_are_described_as_they_are() -> None:
     written = settings_document.DOCUMENT.read_text(encoding="utf-8")
     remedy = "run: hatch run python -m tests.repository.settings_document"
     assert written == settings_document.render(), remedy
+
+
+def test_versions_are_described_as_they_are() -> None:
+    written = versions_document.DOCUMENT.read_text(encoding="utf-8")
+    remedy = "run: hatch run python -m tests.repository.versions_document"
+    assert written == versions_document.render(), remedy
 
 
 def test_what_kafka_clients_can_do_is_described_as_it_is() -> None:

@@ -28,8 +28,9 @@ def program(path: Path) -> str:
 
 
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs" / "guides").glob("*.md"))]
-EXCERPTS = {"replicated-application"}
-"""Guides that show parts of a program: tests/raft/test_example.py compares and runs it."""
+EXCERPTS = {"replicated-application", "schemas"}
+"""Run elsewhere: parts of a program by tests/raft/test_example.py, and what needs an HTTP port by
+tests/schemas/test_guide.py."""
 GUIDES = [path for path in PAGES if program(path) and path.stem not in EXCERPTS]
 ALONE = [path for path in GUIDES if ADDRESS not in program(path)]
 WITH_BROKER = [path for path in GUIDES if ADDRESS in program(path)]

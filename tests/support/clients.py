@@ -42,7 +42,7 @@ class Writing:
 
 
 class Clients:
-    """See the module; all of them live in one process.
+    """The producers and consumers of a run, all in one simulated process.
 
     Args:
         simulation: The world.

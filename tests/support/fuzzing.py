@@ -1,4 +1,4 @@
-"""What every ``fuzz`` suite does beside its targets: one process a target, and the limits.
+"""The shared runner of the ``fuzz`` suites: one process per target, and the limits.
 
 More than a second or one allocation above 64 MiB for one input is a finding.
 """
@@ -25,7 +25,7 @@ def fuzz(
     targets: Mapping[str, Callable[[bytes], None]],
     arguments: list[str],
 ) -> int:
-    """Fuzz every target in a process of its own, or the one that is named."""
+    """Fuzz every target in a process of its own, or only the named target."""
     parser = argparse.ArgumentParser(prog=f"hatch run fuzz {subject}", description=description)
     parser.add_argument("target", nargs="?", choices=sorted(targets))
     parser.add_argument("--seconds", type=int, default=60, help="for each target")

@@ -1,15 +1,15 @@
-"""What clients of a simulated broker or cluster did and saw, and what a log must be after that.
+"""The history of a simulation's clients, and the checks of the final log against it.
 
-Pure: the clients take notes while a run goes on (`Sent`, `History.read`, `History.latest`); at the
-end `History.check` compares the notes with the whole log as it was read last. The promises:
+Pure: the clients take notes during a run (`Sent`, `History.read`, `History.latest`). At the end
+`History.check` compares the notes with the whole log as it was read last. The promises:
 
 1. A record acknowledged with ``acks=all`` is at the offset that was answered. So is one with
    ``acks=1`` where nothing happened that may take it.
 2. No record is there twice; none is there that nobody sent.
-3. Records of one producer in one partition keep their order. (One with ``acks=1`` has no numbers:
-   what it has given up may still arrive after what it sent later.)
-4. Whatever a consumer has read is what the log holds, so nobody read what was not committed; and
-   each consumer read offset after offset, without a gap.
+3. Records of one producer in one partition keep their order. (A producer with ``acks=1`` has no
+   sequence numbers, so an abandoned record may arrive after later records.)
+4. Every record that a consumer read is in the log, so no consumer read an uncommitted record. Each
+   consumer read offset after offset, without a gap.
 5. The log reaches at least to every high watermark that any broker ever had, and to every end that
    a client was told. (A leader that does not know yet that it was deposed may name an older end.)
 """
@@ -32,7 +32,7 @@ PADDING = b"."
 
 
 def name_of(value: bytes) -> bytes:
-    """What a record is called: its value without the padding that gives it a size."""
+    """A record's name: its value without the padding that gives it a size."""
     end = value.find(PADDING)
     return value if end < 0 else value[:end]
 
@@ -42,9 +42,9 @@ class Sent:
     """One record that a producer tried to send.
 
     Attributes:
-        name: What its value begins with; nobody else's.
+        name: The unique prefix of its value.
         partition: Where to.
-        acks: What was asked for.
+        acks: The requested acknowledgement level.
         offset: Where it was acknowledged; -1 where it was not.
         power_cuts: How many losses of power there had been when it was sent.
     """
@@ -71,21 +71,20 @@ class Reader:
 
 
 class History:
-    """See the module.
+    """Records the clients' writes and reads, and checks the log against them.
 
     Args:
         partitions: How many there are.
         producers: How many take part.
-        forgetful: Whether a loss of power takes what was only acknowledged with ``acks=1``, and
-            reads of it; False where such records are never safe (a cluster), and reads always are.
+        forgetful: Whether a power cut may undo ``acks=1`` records and reads of them. False for a
+            cluster, where such records are never safe and reads always are.
 
     Attributes:
         sent: By producer, in the order of trying.
         consumed_count: Records that were read, each as often as it was.
         watermarks: The highest high watermark, or end told, seen of each partition.
         power_cuts: How many there were so far.
-        committed: Tells up to where a partition is committed at the moment; None where nobody sees
-            that.
+        committed: Returns a partition's current committed offset; None if that cannot be observed.
     """
 
     def __init__(self, partitions: int, producers: int, *, forgetful: bool = False) -> None:
@@ -97,19 +96,19 @@ class History:
         self.watermarks = [0] * partitions
         self.power_cuts = 0
         self.committed: Callable[[int], int] | None = None
-        self._committed_to = [0] * partitions  # what `committed` said: it stays so
+        self._committed_to = [0] * partitions  # cached from `committed`, which never decreases
 
     # --- notes ---------------------------------------------------------------------------------
 
     def sending(self, producer: int, partition: int, acks: object) -> Sent:
-        """Take note that a producer is about to send one more record."""
+        """Record that a producer is about to send one more record."""
         sent = self.sent[producer]
         record = Sent(b"%d-%d" % (producer, len(sent)), partition, acks, -1, self.power_cuts)
         sent.append(record)
         return record
 
     def read(self, reader: Reader, partition: int, offset: int, name: bytes) -> None:
-        """Take note of a record that a consumer read.
+        """Remember a record that a consumer read.
 
         Raises:
             CheckFailedError: Another record was read there before, one was left out, or it is not
@@ -141,7 +140,7 @@ class History:
         self.consumed[partition, offset] = (name, losses)
 
     def told(self, partition: int, end: int) -> None:
-        """Take note of the end of the log as a client was told it."""
+        """Remember an end offset that a client was told."""
         self.watermarks[partition] = max(self.watermarks[partition], end)
 
     @property

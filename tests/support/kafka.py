@@ -1,21 +1,21 @@
 """A real Apache Kafka out of Maven's repository: its jars, and a broker in a process of its own.
 
 Maven keeps what it has fetched, so only the first call needs a network. Where Java or Maven is
-missing, or nothing can be fetched, ``missing`` says so in words for a test that is skipped.
+missing, or nothing can be fetched, ``missing`` gives the reason to skip the test.
 """
 
 from __future__ import annotations
 
 import os
 import shutil
-import socket
 import subprocess
 import tempfile
 import time
+import zlib
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Self
 
 from tests.support.ports import free_ports
 
@@ -23,17 +23,18 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 VERSION = "4.4.0"
-_POM = f"""<project xmlns="http://maven.apache.org/POM/4.0.0">
+OLD_VERSION = "3.9.1"
+_POM = """<project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>tests</groupId><artifactId>kafka</artifactId><version>1</version>
   <dependencies>
     <dependency>
       <groupId>org.apache.kafka</groupId><artifactId>kafka_2.13</artifactId>
-      <version>{VERSION}</version>
+      <version>{version}</version>
     </dependency>
     <dependency>
       <groupId>org.apache.kafka</groupId><artifactId>kafka-tools</artifactId>
-      <version>{VERSION}</version>
+      <version>{version}</version>
     </dependency>
     <dependency>
       <groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>1.7.36</version>
@@ -46,7 +47,7 @@ _POM = f"""<project xmlns="http://maven.apache.org/POM/4.0.0">
 _SETTINGS = """
 process.roles=broker,controller
 node.id=1
-controller.quorum.bootstrap.servers=127.0.0.1:{controller}
+controller.quorum.voters=1@127.0.0.1:{controller}
 listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}
 advertised.listeners=PLAINTEXT://127.0.0.1:{port}
 controller.listener.names=CONTROLLER
@@ -61,11 +62,13 @@ transaction.state.log.min.isr=1
 group.initial.rebalance.delay.ms=0
 """
 _CLUSTER_ID = "c3RyZWFtYnVzLXRlc3RzMQ"
-_START_SECONDS = 90
+_START_SECONDS = 180
+FRUGAL_JVM = ("-Xmx768m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
+"""Options for tests: a quick start matters more than speed."""
 
 
 class KafkaMissingError(Exception):
-    """There is no Kafka to be had here; the message says what is missing."""
+    """Kafka is not available here; the message names the missing part."""
 
 
 def are_wanted() -> bool:
@@ -74,28 +77,38 @@ def are_wanted() -> bool:
 
 
 @cache
-def jars() -> Path:
+def jars(version: str = VERSION) -> Path:
     """Give the folder with Kafka's jars; Maven fetches them on the first call of a machine.
 
     Raises:
         KafkaMissingError: no Java, no Maven, or Maven could not fetch them.
     """
+    return _fetched(f"kafka-{version}", _POM.format(version=version))
+
+
+def jars_of(pom: Path) -> Path:
+    """Give a folder with the dependencies of a Maven project; raises as `jars`."""
+    text = pom.read_text(encoding="utf-8")
+    return _fetched(f"{pom.parent.name}-{zlib.crc32(text.encode()):08x}", text)
+
+
+def _fetched(name: str, pom: str) -> Path:
     for command in ("java", "mvn"):
         if shutil.which(command) is None:
             raise KafkaMissingError(f"there is no {command} on this machine")
     store = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "streambus-tests"
-    folder = store / f"kafka-{VERSION}"
+    folder = store / name
     if folder.exists():
         return folder
     if not are_wanted():
         raise KafkaMissingError("Kafka has not been fetched yet: hatch run kafka:test does it")
     store.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=store) as work:
-        (Path(work) / "pom.xml").write_text(_POM, encoding="utf-8")
+        (Path(work) / "pom.xml").write_text(pom, encoding="utf-8")
         copy = ["mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=jars"]
         done = subprocess.run(copy, cwd=work, capture_output=True, text=True, check=False)
         if done.returncode:
-            raise KafkaMissingError(f"Maven could not fetch Kafka: {done.stdout[:300]}")
+            raise KafkaMissingError(f"Maven could not fetch {name}: {done.stdout[:300]}")
         if not folder.exists():
             (Path(work) / "jars").rename(folder)
     return folder
@@ -106,38 +119,78 @@ def client_jar() -> Path:
     return jars() / f"kafka-clients-{VERSION}.jar"
 
 
-@contextmanager
-def running_kafka(folder: Path) -> Iterator[str]:
-    """Run one broker that keeps its data in ``folder``; give its address.
+class KafkaBroker:
+    """A broker that can be killed, and started again at its address; a ``with`` block runs it.
+
+    Args:
+        folder: Takes its settings, data and log.
+        settings: Lines of ``server.properties`` that override the defaults of the tests. They may
+            name ``{port}`` and ``{controller}``, the ports of its two listeners.
+        version: The version of Kafka.
+        jvm: Options of its virtual machine.
+
+    Attributes:
+        address: ``host:port`` for clients.
+        controller_port: The port of its controller, for brokers that join it.
+        data: Its log directory.
 
     Raises:
         KafkaMissingError: there is no Kafka to be had here.
-        RuntimeError: it ended, or it was not ready in time; the message shows its log.
     """
-    java = ["java", "-Xmx512m", "-XX:TieredStopAtLevel=1", "-cp", f"{jars()}/*"]
-    port, controller = free_ports(2)
-    settings = folder / "server.properties"
-    settings.write_text(
-        _SETTINGS.format(port=port, controller=controller, folder=folder), encoding="utf-8"
-    )
-    tool = ["kafka.tools.StorageTool", "format", "--standalone", "-t", _CLUSTER_ID]
-    subprocess.run([*java, *tool, "-c", str(settings)], check=True, capture_output=True)
-    log = folder / "broker.log"
-    with log.open("wb") as output:
-        broker = subprocess.Popen(
-            [*java, "kafka.Kafka", str(settings)],
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=subprocess.STDOUT,
-        )
-    try:
+
+    def __init__(
+        self,
+        folder: Path,
+        settings: str = "",
+        version: str = VERSION,
+        jvm: tuple[str, ...] = FRUGAL_JVM,
+    ) -> None:
+        [logger] = jars(version).glob("slf4j-simple-*")  # first: Kafka 3 brings a silent one along
+        self._java = ["java", *jvm, "-cp", f"{logger}:{jars(version)}/*"]
+        self._log, self._settings = folder / "broker.log", folder / "server.properties"
+        port, self.controller_port = free_ports(2)
+        self.address = f"127.0.0.1:{port}"
+        self.data = folder / "data"
+        given = {"port": port, "controller": self.controller_port, "folder": folder}
+        self._settings.write_text((_SETTINGS + settings).format(**given), encoding="utf-8")
+        tool = ["kafka.tools.StorageTool", "format", "-t", _CLUSTER_ID, "-c", str(self._settings)]
+        subprocess.run([*self._java, *tool], check=True, capture_output=True)
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+
+    def start(self) -> None:
+        """Start the broker, and wait until it serves.
+
+        Raises:
+            RuntimeError: it ended, or it was not ready in time; the message shows its log.
+        """
+        with self._log.open("wb") as output:
+            self._process = subprocess.Popen(
+                [*self._java, "kafka.Kafka", str(self._settings)],
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=subprocess.STDOUT,
+            )
         deadline = time.monotonic() + _START_SECONDS
-        while "Kafka Server started" not in log.read_text(errors="replace"):
-            if broker.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError(f"Kafka did not start:\n{log.read_text()[-3000:]}")
+        while b"Kafka Server started" not in self._log.read_bytes():
+            if self._process.poll() is not None or time.monotonic() > deadline:
+                self.kill()
+                raise RuntimeError(f"Kafka did not start:\n{self._log.read_text()[-3000:]}")
             time.sleep(0.1)
-        socket.create_connection(("127.0.0.1", port), 10).close()
-        yield f"127.0.0.1:{port}"
-    finally:
-        broker.kill()
-        broker.wait()
+
+    def kill(self) -> None:
+        """End the broker with SIGKILL."""
+        self._process.kill()
+        self._process.wait()
+
+
+@contextmanager
+def running_kafka(folder: Path, *, jvm: tuple[str, ...] = FRUGAL_JVM) -> Iterator[str]:
+    """Run one `KafkaBroker` that keeps its data in ``folder``; give its address."""
+    with KafkaBroker(folder, jvm=jvm) as broker:
+        yield broker.address

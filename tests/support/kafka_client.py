@@ -8,7 +8,11 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Self
 
 from streambus_protocol import kafka
-from streambus_protocol.kafka.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from streambus_protocol.kafka.messages.create_topics import (
+    CreatableTopic,
+    CreatableTopicConfig,
+    CreateTopicsRequest,
+)
 from streambus_protocol.kafka.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from streambus_protocol.kafka.messages.produce import (
     PartitionProduceData,
@@ -29,7 +33,7 @@ class KafkaClient:
 
     Args:
         address: ``host:port``.
-        tls: What it trusts, and shows; None speaks without TLS.
+        tls: The client's TLS context; None connects without TLS.
     """
 
     def __init__(self, address: str, tls: ssl.SSLContext | None = None) -> None:
@@ -84,19 +88,22 @@ class KafkaClient:
         self.send(request, version, behind)
         return self.receive()
 
-    def create(self, topic: str, partitions: int = 1) -> None:
+    def create(self, topic: str, partitions: int = 1, config: dict[str, str] | None = None) -> None:
         """Create a topic, and wait until it can be used."""
-        wanted = CreatableTopic(topic, partitions, 1)
+        configs = tuple(map(CreatableTopicConfig._make, (config or {}).items()))
+        wanted = CreatableTopic(topic, partitions, 1, configs=configs)
         response = self.ask(CreateTopicsRequest((wanted,), 30_000), 7)
         assert [one.error_code for one in response.topics] == [0]
         deadline = time.monotonic() + ANSWER_SECONDS
         while self.fetch(topic).error_code:  # Kafka's leader learns of it a moment later
             assert time.monotonic() < deadline
 
-    def produce(self, topic: str, batch: bytes, version: int = 9, acks: int = -1) -> Any:
-        """Send one batch to partition 0; give what became of it."""
+    def produce(
+        self, topic: str, batch: bytes, version: int = 9, acks: int = -1, name: str | None = None
+    ) -> Any:
+        """Send one batch to partition 0, with the transactional id ``name``; give the outcome."""
         data = TopicProduceData(topic, partition_data=(PartitionProduceData(0, batch),))
-        response = self.ask(ProduceRequest(None, acks, 30_000, (data,)), version)
+        response = self.ask(ProduceRequest(name, acks, 30_000, (data,)), version)
         return response.responses[0].partition_responses[0]
 
     def fetch(self, topic: str, version: int = 12, offset: int = 0, wait_ms: int = 100) -> Any:

@@ -1,4 +1,4 @@
-"""What ``simulate broker`` and ``simulate cluster`` share: many seeds, or one of them twice."""
+"""The runner of ``simulate broker`` and ``simulate cluster``: many seeds, or one seed twice."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def simulate(
         scenario: makes one: ``scenario(seed, duration_s, keep_trace=...)``.
         duration_s: virtual seconds of trouble, where the command line does not say; None where
             each seed decides.
-        arguments: of the command line.
+        arguments: the command line's arguments.
     """
     parser = argparse.ArgumentParser(prog=f"simulate {subject}")
     parser.add_argument("--seeds", type=int, default=100, help="how many seeds to run")
@@ -41,13 +41,13 @@ def simulate(
     if options.seed is not None:
         return _one(scenario, options.seed, options.duration, trace=options.trace)
     tally = Tally()
-    gc.disable()  # most garbage is freed by counting; what is left goes between seeds
+    gc.disable()  # reference counting frees most garbage; the rest goes between seeds
     try:
         for seed in range(options.first, options.first + options.seeds):
             tally.run(scenario, seed, options.duration)
             if tally.seeds == 1:
                 gc.collect()
-                gc.freeze()  # what every run needs need not be looked through again and again
+                gc.freeze()  # exempt long-lived objects from collections
             elif tally.seeds % _COLLECT_SEEDS == 0:
                 gc.collect()
             if tally.seeds % _PROGRESS_SEEDS == 0 and tally.seeds < options.seeds:
@@ -61,7 +61,7 @@ def simulate(
 
 
 class Tally:
-    """What many runs did together."""
+    """The totals of many runs."""
 
     def __init__(self) -> None:
         self.seeds = 0

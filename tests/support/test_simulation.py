@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from typing import Any
 
 import anyio
@@ -202,3 +203,24 @@ def test_an_unhandled_error_fails_the_run() -> None:
 
     with pytest.raises(SimulationError, match="seed 9"):
         simulation.run(main)
+
+
+def test_a_killed_process_logs_nothing(caplog: pytest.LogCaptureFixture) -> None:
+    simulation, log = Simulation(1), logging.getLogger("program")
+
+    async def program() -> None:
+        try:
+            await asyncio.sleep(10)
+        finally:
+            log.error("cleaning up")
+
+    async def main() -> None:
+        process = simulation.process("program", CLIENT)
+        process.start(program)
+        await asyncio.sleep(1)
+        process.kill()
+        await asyncio.sleep(1)
+        log.error("killed")
+
+    simulation.run(main)
+    assert caplog.messages == ["killed"]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING, Any
 
 from streambus_protocol import (
@@ -22,23 +21,13 @@ from streambus_protocol import (
     iterate_batches,
     transaction_id,
 )
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from tests.broker.raw import RawClient
 
 PATIENCE_S = 30.0
 _CONTROL, _TRANSACTIONAL = int(BatchFlags.CONTROL), int(BatchFlags.TRANSACTIONAL)
-
-
-def until(condition: Callable[[], Any], what: str) -> Any:
-    """Wait for a condition; give what it gave."""
-    deadline = time.monotonic() + PATIENCE_S
-    while not (found := condition()):
-        assert time.monotonic() < deadline, f"not in {PATIENCE_S:g} s: {what}"
-        time.sleep(0.02)
-    return found
 
 
 class Transaction:
@@ -79,7 +68,7 @@ class Transactor:
             topics = client.call(MetadataRequest((COORDINATION_TOPIC,))).topics
             return bool(topics[0].partitions) and topics[0].partitions[coordinator].leader >= 0
 
-        until(is_led, "a coordinator")
+        wait_until(is_led, "a coordinator", PATIENCE_S)
 
     def begin(self) -> Transaction:
         number = transaction_id(self.producer_id, self.count, self.coordinator)

@@ -2,7 +2,8 @@
 
 Each input record is in the output once, in the order of its partition. A reader that goes on
 through all trouble gets just that. At the end no partition holds a transaction that is open, and
-the markers of each transaction say the same everywhere.
+the markers of each transaction say the same everywhere. Besides, each worker transfers amounts
+between two topics, in transactions without a consumer (`transfers`).
 """
 
 from __future__ import annotations
@@ -23,12 +24,15 @@ from tests.coordinators.scenario import (
     TOPIC,
     GroupScenario,
     Worker,
+    _report,
 )
 from tests.support.history import CheckFailedError
+from tests.transactions.transfers import ACCOUNTS, ChangedItsMindError, Ledger
 
 if TYPE_CHECKING:
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.partitions.node import Node
+    from streambus_client import Record
 
 OUTPUT = "copies"
 
@@ -45,8 +49,11 @@ class Copier(Worker):
             now_ms=scenario.simulation.wall_clock_ms, batch_bytes_max=200, **_TIMEOUTS,
         ) as producer:  # fmt: skip
             while not scenario.stopping:
-                with contextlib.suppress(_ChangedItsMindError):
+                with contextlib.suppress(ChangedItsMindError):
                     await self._copy(consumer, producer, random)
+                if random.random() < 0.2 and not scenario.healed:
+                    await scenario.ledger.transfer(producer, random)
+                    scenario.simulation.happened("transfer")
                 if random.random() < 0.2:
                     await asyncio.sleep(random.random() * 0.2)
                 if not scenario.healed and scenario.simulation.loop.time() > lives_s:
@@ -64,34 +71,25 @@ class Copier(Worker):
                 if random.random() < 0.1:
                     await asyncio.sleep(random.random())
             if random.random() < 0.1:
-                raise _ChangedItsMindError
+                raise ChangedItsMindError
         if transaction.committed:
             scenario.simulation.happened("commit")
-
-
-class _ChangedItsMindError(Exception):
-    """A program aborts a transaction of its own accord."""
 
 
 class CopyScenario(GroupScenario):
     """One run; see the module. Its arguments are those of `GroupScenario`."""
 
     worker = Copier
-    topics = (TOPIC, OUTPUT)
+    topics = (TOPIC, OUTPUT, *ACCOUNTS)
 
-    def __init__(
-        self,
-        seed: int,
-        duration_s: float | None = None,
-        *,
-        troubles: bool = True,
-        keep_trace: bool = False,
-    ) -> None:
-        super().__init__(seed, duration_s, troubles=troubles, keep_trace=keep_trace)
+    def __init__(self, seed: int, duration_s: float | None = None, **options: bool) -> None:
+        super().__init__(seed, duration_s, **options)
         self.seen: list[list[int]] = [[] for _ in range(PARTITIONS)]
+        self.ledger = Ledger(PARTITIONS)
 
     async def _watch(self) -> None:
         reading = asyncio.create_task(self._follow())
+        reading.add_done_callback(_report)
         try:
             await super()._watch()
         finally:
@@ -107,27 +105,24 @@ class CopyScenario(GroupScenario):
 
     async def _read_on(self) -> None:
         async with AsyncConsumer(
-            self.hosts.bootstrap, OUTPUT, start="earliest", fetch_wait_ms=100, random=Random(3),
-            client_rack=f"r{1 + self.simulation.seed % 3}", **_TIMEOUTS,
+            self.hosts.bootstrap, [OUTPUT, *ACCOUNTS], start="earliest", fetch_wait_ms=100,
+            random=Random(3), client_rack=f"r{1 + self.simulation.seed % 3}", **_TIMEOUTS,
         ) as consumer:  # fmt: skip
             while True:
                 with contextlib.suppress(ClientError):
                     for record in await consumer.poll(timeout=0.5):
-                        self.seen[record.partition].append(int(record.value or b""))
+                        if record.topic == OUTPUT:
+                            self.seen[record.partition].append(int(record.value or b""))
+                        else:
+                            self.ledger.read(record)
 
     async def _await_progress(self) -> None:
         """Everything is copied, read and committed within a bounded time."""
         await super()._await_progress()
         ends_s = self.simulation.loop.time() + _PROGRESS_S
         inputs: list[list[int]] = [[] for _ in range(PARTITIONS)]
-        async with AsyncConsumer(
-            self.hosts.bootstrap, TOPIC, start="earliest", random=Random(4), **_TIMEOUTS
-        ) as consumer:
-            ends, positions = await consumer.latest(), await consumer.positions()
-            while any(positions[where] < end for where, end in ends.items()):
-                for record in await consumer.poll(timeout=0.5):
-                    inputs[record.partition].append(record.offset)
-                positions = await consumer.positions()
+        for record in await self._read_whole(TOPIC):
+            inputs[record.partition].append(record.offset)
         while self.seen != inputs or self._open():
             if self.simulation.loop.time() > ends_s:
                 different = [
@@ -137,6 +132,22 @@ class CopyScenario(GroupScenario):
                 ]
                 raise CheckFailedError(f"copies differ: {different}; open: {self._open()}")
             await asyncio.sleep(0.2)
+        while problem := self.ledger.problem(await self._read_whole(*ACCOUNTS)):
+            if self.simulation.loop.time() > ends_s:
+                raise CheckFailedError(problem)
+            await asyncio.sleep(1.0)
+
+    async def _read_whole(self, *topics: str) -> list[Record]:
+        """The committed records of topics, as their leaders have them."""
+        records: list[Record] = []
+        async with AsyncConsumer(
+            self.hosts.bootstrap, topics, start="earliest", random=Random(4), **_TIMEOUTS
+        ) as consumer:
+            ends, positions = await consumer.latest(), await consumer.positions()
+            while any(positions[where] < end for where, end in ends.items()):
+                records += await consumer.poll(timeout=0.5)
+                positions = await consumer.positions()
+        return records
 
     def _open(self) -> list[str]:
         """Transactions that some replica believes to be open."""
@@ -152,7 +163,7 @@ class CopyScenario(GroupScenario):
         outcomes: dict[int, int] = {}
         for host in self.hosts.all:
             for log in host.node.logs.values() if host.node else ():
-                if log.topic == OUTPUT and host.node:
+                if log.topic in self.topics and host.node:
                     for transaction_id, outcome in _markers(host.node, log):
                         if outcomes.setdefault(transaction_id, outcome) != outcome:
                             raise CheckFailedError(f"markers of {transaction_id} differ")

@@ -1,13 +1,11 @@
-"""``hatch run simulate transactions --seeds N [--first F] | --seed S [--trace]``."""
+"""``hatch run simulate transactions``, with the options of ``simulate coordinators``."""
 
 from __future__ import annotations
 
-from streambus_broker.coordinators import shard
-from tests.support.seeds import simulate
+from tests.coordinators.simulate import simulate_workers
 from tests.transactions.scenario import CopyScenario
 
 
 def main(arguments: list[str]) -> int:
     """Run seeds; 0 if all of them held, 8 if one did not."""
-    shard.REFRESH_BYTES_MIN = 3000  # live entries are written again many times in a run
-    return simulate("transactions", CopyScenario, None, arguments)
+    return simulate_workers("transactions", CopyScenario, arguments)

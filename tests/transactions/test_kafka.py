@@ -10,7 +10,7 @@ import pytest
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer
 from tests.broker.conftest import config_for
-from tests.transactions.raw import until
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -34,7 +34,7 @@ def broker(tmp_path: Path) -> Iterator[EmbeddedBroker]:
         while _producers:  # they end while there is a broker: else they look for it for long
             made = _producers.pop()
             made.purge()
-            with suppress(kafka.KafkaException):  # one that was fenced has nothing to end
+            with suppress(kafka.KafkaException):  # a fenced producer has nothing to end
                 made.close()
 
 
@@ -109,7 +109,7 @@ def test_offsets_count_with_the_transaction(broker: EmbeddedBroker) -> None:
             writer.produce("out", message.value())
         positions = reader.position(reader.assignment())
         writer.send_offsets_to_transaction(positions, reader.consumer_group_metadata(), PATIENCE_S)
-        if tries == 2:  # the program changes its mind, and reads again what is committed
+        if tries == 2:  # the program aborts, and rereads from the committed offsets
             writer.abort_transaction(PATIENCE_S)
             for where in reader.committed(reader.assignment(), PATIENCE_S):
                 where.offset = max(where.offset, 0)
@@ -120,7 +120,7 @@ def test_offsets_count_with_the_transaction(broker: EmbeddedBroker) -> None:
     assert values(broker, "out") == sorted(b"%d" % number for number in range(20))
     reader.close()
     with Admin(broker.address) as admin:
-        until(lambda: admin.describe_group("g").lag == 0, "the committed offsets")
+        wait_until(lambda: admin.describe_group("g").lag == 0, "the committed offsets", PATIENCE_S)
 
 
 def test_a_producer_that_takes_over_fences_the_one_before_it(broker: EmbeddedBroker) -> None:

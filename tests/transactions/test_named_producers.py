@@ -1,4 +1,4 @@
-"""Producers that are known by a name, as Kafka's clients are: who counts, and what is held."""
+"""Named producers, as Kafka's clients have them: fencing, and held offsets."""
 
 from __future__ import annotations
 
@@ -6,17 +6,23 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.coordinators import transactions
+from streambus_broker.coordinators import named_producers, transactions
 from streambus_broker.coordinators.claims import Kept
-from streambus_broker.coordinators.entries import Participant, State, encode_entry
+from streambus_broker.coordinators.entries import (
+    Entry,
+    Key,
+    Kind,
+    Participant,
+    ProducerValue,
+    State,
+    encode_entry,
+)
 from streambus_broker.coordinators.shard import Shard
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
-
-    from streambus_broker.coordinators.entries import Entry
 
 OLD, NEW = 5 << 32, 6 << 32
 WHERE = [Participant(1, "t", 0)]
@@ -50,7 +56,7 @@ class Log:
 @pytest.fixture
 def log() -> Log:
     log = Log()
-    log.write(transactions.name_producer(log.known, "copier", OLD, 1000, 0))
+    log.write(named_producers.initialize(log.known, "copier", None, OLD, 1000, 0))
     return log
 
 
@@ -66,12 +72,28 @@ def test_an_id_is_used_for_one_transaction_after_the_other(log: Log) -> None:
 
 def test_a_successor_ends_what_is_open_and_fences(log: Log) -> None:
     log.enlist(OLD)
-    log.write(transactions.name_producer(log.known, "copier", NEW, 1000, 0))
+    log.write(named_producers.initialize(log.known, "copier", None, NEW, 1000, 0))
     assert log.known.by_id[OLD].state is State.ABORTED
     with pytest.raises(RefusedError) as refused:
         log.enlist(OLD)
     assert refused.value.code is ErrorCode.INVALID_PRODUCER_EPOCH
-    log.enlist(NEW)
+    log.write(transactions.told(log.known, OLD, {1}))
+    log.enlist(OLD, epoch=1)
+
+
+@pytest.mark.parametrize("timed_out", [False, True])
+def test_a_name_gets_a_new_id_after_its_last_epoch(log: Log, timed_out: bool) -> None:
+    last = named_producers.EPOCHS_END - 1
+    log.write([Entry(Key(Kind.PRODUCER, "copier", ""), ProducerValue(OLD, last, 1000, 0))])
+    log.enlist(OLD, last)
+    if timed_out:
+        log.write(transactions.abort(log.known, OLD, 0))
+    for spare in (NEW, 7 << 32):  # the first answer is lost
+        log.write(
+            named_producers.end(log.known, "copier", (OLD, last), spare, 0, commit=False, bump=True)
+        )
+        assert log.known.producers["copier"][:2] == (NEW, 0)
+    assert log.known.by_id[OLD].state is State.ABORTED
 
 
 def test_a_producer_hears_that_its_transaction_was_aborted_without_it(log: Log) -> None:
@@ -84,14 +106,15 @@ def test_a_producer_hears_that_its_transaction_was_aborted_without_it(log: Log) 
 
 def test_offsets_are_held_until_the_end_and_survive_the_coordinator(log: Log) -> None:
     first, second = (Kept(1, "t", 0, offset, -1, "") for offset in (5, 9))
-    log.write(transactions.hold(log.known, "g", OLD, [first]))
-    log.write(transactions.hold(log.known, "g", OLD, [second]))
+    log.write(transactions.hold(log.known, "g", OLD, 1, [first]))
+    log.write(transactions.hold(log.known, "g", OLD, 1, [second]))
     successor = Log()
     for place, record in enumerate(log.records):
         successor.shard.play(place, *record)
-    assert transactions.held_for(successor.known, OLD) == {"g": [second]}
+    assert not transactions.held_for(successor.known, OLD, 0), "a late marker releases nothing"
+    assert transactions.held_for(successor.known, OLD, 1) == {"g": [second]}
     log.write([transactions.release("g", OLD)])
-    assert transactions.held_for(log.known, OLD) == {}
+    assert transactions.held_for(log.known, OLD, 1) == {}
 
 
 def test_a_name_is_kept_while_it_is_used(log: Log) -> None:

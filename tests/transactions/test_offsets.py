@@ -18,7 +18,8 @@ from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 from tests.coordinators.test_claims import beat
 from tests.coordinators.world import GROUP
-from tests.transactions.raw import Transaction, Transactor, read, until
+from tests.support.waiting import wait_until
+from tests.transactions.raw import PATIENCE_S, Transaction, Transactor, read
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -31,8 +32,8 @@ class Worker:
     def __init__(self, client: RawClient) -> None:
         self.client = client
         self.producer = Transactor(client, coordination_partition(GROUP))
-        self.claims = until(
-            lambda: getattr(client.call(beat("m")), "gained", None), "the partitions"
+        self.claims = wait_until(
+            lambda: getattr(client.call(beat("m")), "gained", None), "the partitions", PATIENCE_S
         )  # its coordinator may still read its log
 
     def end(self, transaction: Transaction, *offsets: ClaimOffset, member: str = "m") -> ErrorCode:
@@ -59,7 +60,7 @@ def test_offsets_and_records_count_together(worker: Worker) -> None:
     assert worker.end(transaction, *offsets) is ErrorCode.NONE
     assert worker.end(transaction, *offsets) is ErrorCode.NONE  # asked again
     assert worker.committed() == [7, 9]
-    until(lambda: read(worker.client, "t", committed=True) == [b"a"], "the record")
+    wait_until(lambda: read(worker.client, "t", committed=True) == [b"a"], "the record", PATIENCE_S)
 
 
 def test_who_lost_a_partition_commits_nothing(worker: Worker) -> None:
@@ -71,7 +72,9 @@ def test_who_lost_a_partition_commits_nothing(worker: Worker) -> None:
     assert worker.end(transaction, *offsets, member="stranger") is ErrorCode.UNKNOWN_MEMBER
     assert worker.committed() == [-1, -1]
     assert transaction.end(commit=False) is ErrorCode.NONE
-    until(lambda: read(worker.client, "t", committed=False) == [b"a"], "its record")
+    wait_until(
+        lambda: read(worker.client, "t", committed=False) == [b"a"], "its record", PATIENCE_S
+    )
     assert read(worker.client, "t", committed=True) == []
 
 
@@ -88,3 +91,19 @@ def test_offsets_of_an_aborted_transaction_do_not_count(worker: Worker) -> None:
 def test_a_transaction_belongs_to_the_coordinator_of_its_group(worker: Worker) -> None:
     elsewhere = Transactor(worker.client, (coordination_partition(GROUP) + 1) % 32).begin()
     assert worker.end(elsewhere) is ErrorCode.INVALID_REQUEST
+
+
+def test_an_abort_that_names_offsets_commits_none(worker: Worker) -> None:
+    transaction = worker.producer.begin()
+    transaction.send("t", b"a")
+    offsets = (ClaimOffset(worker.claims[0].epoch, 7, 0, (), False),)
+    request = EndTransactionRequest(transaction.id, False, True, GROUP, "m", offsets)
+    assert not worker.client.call(request).error
+    assert worker.committed() == [-1, -1]
+
+
+def test_a_transaction_that_wrote_and_is_not_known_commits_no_offsets(worker: Worker) -> None:
+    """A coordinator sees this once it has forgotten an aborted transaction."""
+    offset = ClaimOffset(worker.claims[0].epoch, 7, 0, (), False)
+    assert worker.end(worker.producer.begin(), offset) is ErrorCode.TRANSACTION_ENDED
+    assert worker.committed() == [-1, -1]

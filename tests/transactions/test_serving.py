@@ -1,4 +1,4 @@
-"""A broker takes records of transactions, ends these, and shows readers what was committed."""
+"""A broker appends and ends transactions, and shows readers the committed records."""
 
 from __future__ import annotations
 
@@ -7,10 +7,17 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_protocol import ErrorCode
+from streambus_protocol import (
+    DeleteTopicsRequest,
+    DescribeTransactionsRequest,
+    ErrorCode,
+    FetchPartition,
+    FetchRequest,
+)
 from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
-from tests.transactions.raw import Transactor, end_of, read, until
+from tests.support.waiting import wait_until
+from tests.transactions.raw import PATIENCE_S, Transactor, end_of, read
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -37,8 +44,12 @@ def test_readers_see_a_transaction_once_it_is_committed(client: RawClient) -> No
     assert end_of(client, "t", committed=False) == 4
     assert transaction.end(commit=True) is ErrorCode.NONE
     expected = [b"before", b"a", b"b", b"beside"]
-    until(lambda: read(client, "t", committed=True) == expected, "the transaction")
-    until(lambda: read(client, "t", committed=True, partition=1) == [b"c"], "the other partition")
+    wait_until(lambda: read(client, "t", committed=True) == expected, "the transaction", PATIENCE_S)
+    wait_until(
+        lambda: read(client, "t", committed=True, partition=1) == [b"c"],
+        "the other partition",
+        PATIENCE_S,
+    )
     assert end_of(client, "t", committed=True) == end_of(client, "t", committed=False) == 5
 
 
@@ -48,9 +59,19 @@ def test_aborted_records_are_left_out_and_passed(client: RawClient) -> None:
         transaction = producer.begin()
         transaction.send("t", b"%d" % number)
         assert transaction.end(commit=number == 1) is ErrorCode.NONE
-    until(lambda: end_of(client, "t", committed=True) == 6, "three markers")
+    wait_until(lambda: end_of(client, "t", committed=True) == 6, "three markers", PATIENCE_S)
     assert read(client, "t", committed=True) == [b"1"]
     assert read(client, "t", committed=False) == [b"0", b"1", b"2"]
+
+
+def test_a_fetch_of_aborted_records_alone_says_where_to_go_on(client: RawClient) -> None:
+    transaction = Transactor(client).begin()
+    transaction.send("t", b"a")
+    assert transaction.end(commit=False) is ErrorCode.NONE
+    wait_until(lambda: end_of(client, "t", committed=True) == 2, "the marker", PATIENCE_S)
+    one_batch = FetchPartition("t", 0, 0, -1, 1)
+    (answer,) = client.call(FetchRequest(0, 1, 1, (one_batch,), None, True), 2).partitions
+    assert (answer.batches, answer.next_offset) == (b"", 1)
 
 
 def test_an_end_is_an_end(client: RawClient) -> None:
@@ -60,7 +81,7 @@ def test_an_end_is_an_end(client: RawClient) -> None:
     assert transaction.end(commit=True) is ErrorCode.NONE
     assert transaction.end(commit=True) is ErrorCode.NONE  # asked again
     assert transaction.end(commit=False) is ErrorCode.TRANSACTION_ENDED
-    until(lambda: end_of(client, "t", committed=True) == 2, "the marker")
+    wait_until(lambda: end_of(client, "t", committed=True) == 2, "the marker", PATIENCE_S)
     assert transaction.send("t", b"late").error == ErrorCode.TRANSACTION_ENDED
     aborted = producer.begin()
     assert aborted.end(commit=False) is ErrorCode.NONE
@@ -77,7 +98,11 @@ def test_a_transaction_that_is_never_ended_is_aborted(tmp_path: Path) -> None:
         transaction = producer.begin()
         transaction.send("t", b"a")
         client.produce("t", b"b", acks=-1)
-        until(lambda: read(client, "t", committed=True) == [b"b"], "the end of the transaction")
+        wait_until(
+            lambda: read(client, "t", committed=True) == [b"b"],
+            "the end of the transaction",
+            PATIENCE_S,
+        )
         assert transaction.end(commit=True) is ErrorCode.TRANSACTION_ENDED
 
 
@@ -91,16 +116,20 @@ def test_a_restart_forgets_nothing(tmp_path: Path) -> None:
             if number < 2:
                 transaction.end(commit=number == 1)
     with EmbeddedBroker(config_for(tmp_path)) as broker, RawClient(broker.address) as client:
-        until(lambda: read(client, "t", committed=True) == [b"1"], "what was committed")
+        wait_until(
+            lambda: read(client, "t", committed=True) == [b"1"], "what was committed", PATIENCE_S
+        )
         transaction.client = client
         transaction.send("t", b"more")
         assert transaction.end(commit=True) is ErrorCode.NONE
-        until(lambda: read(client, "t", committed=True) == [b"1", b"2", b"more"], "the last one")
+        wait_until(
+            lambda: read(client, "t", committed=True) == [b"1", b"2", b"more"],
+            "the last one",
+            PATIENCE_S,
+        )
 
 
 def test_a_deleted_topic_holds_up_no_transaction(client: RawClient) -> None:
-    from streambus_protocol import DeleteTopicsRequest, DescribeTransactionsRequest
-
     producer = Transactor(client)
     client.create_topic("gone")
     transaction = producer.begin()
@@ -108,8 +137,13 @@ def test_a_deleted_topic_holds_up_no_transaction(client: RawClient) -> None:
     transaction.send("t", b"b")
     client.call(DeleteTopicsRequest(("gone",), 10_000, False))
     assert transaction.end(commit=True) is ErrorCode.NONE
-    until(lambda: read(client, "t", committed=True) == [b"b"], "the partition that is left")
-    until(
+    wait_until(
+        lambda: read(client, "t", committed=True) == [b"b"],
+        "the partition that is left",
+        PATIENCE_S,
+    )
+    wait_until(
         lambda: not client.call(DescribeTransactionsRequest(None)).transactions,
         "nobody left to be told",
+        PATIENCE_S,
     )

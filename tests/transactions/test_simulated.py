@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from streambus_broker.coordinators import shard
-from tests.cluster.mutant_planting import changed_functions
+from tests.cluster.mutant_planting import planted
 from tests.support.history import CheckFailedError
 from tests.support.seeded_bugs import Mutant
 from tests.transactions.scenario import CopyScenario
@@ -29,6 +29,7 @@ def _short_logs(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_each_record_is_copied_once_and_in_order() -> None:
     outcomes = [CopyScenario(seed, 5.0).run() for seed in range(3)]
     assert sum(outcome.counts["commit"] for outcome in outcomes) > 50
+    assert sum(outcome.counts["transfer"] for outcome in outcomes) > 10
 
 
 def test_a_seed_repeats_exactly() -> None:
@@ -36,12 +37,6 @@ def test_a_seed_repeats_exactly() -> None:
 
 
 def test_a_seeded_bug_is_found() -> None:
-    ((function, code),) = changed_functions(MUTANT)
-    before = function.__code__
-    try:
-        function.__code__ = code
-        with pytest.raises(CheckFailedError, match="copies differ"):
-            for seed in range(5, 25):
-                CopyScenario(seed).run()
-    finally:
-        function.__code__ = before
+    with planted(MUTANT), pytest.raises(CheckFailedError, match=r"copies differ|a reader got"):
+        for seed in range(5, 25):
+            CopyScenario(seed).run()

@@ -48,13 +48,13 @@ class Message(NamedTuple):
 
 
 class Partition:
-    """A partition at its leader; what is appended is committed at once."""
+    """A partition at its leader; each append is committed at once."""
 
     def __init__(self) -> None:
         self.batches: list[bytes] = []
         self.known = PartitionTransactions()
         self.announced = Announced()
-        self.era = 0  # of its leader
+        self.era = 0  # the leader's era
 
     def append(self, batch: bytes) -> None:
         offset = len(self.batches)
@@ -91,7 +91,7 @@ class Partition:
 
 
 class World:
-    """See the module."""
+    """A producer, two partitions, a coordinator, and the messages between them."""
 
     def __init__(self) -> None:
         self.partitions = [Partition() for _ in range(PARTITIONS)]
@@ -308,7 +308,7 @@ class World:
             assert self.decided.get(number, State.ABORTED) is outcome, "the producer was told wrong"
 
     def calm_down(self) -> None:
-        """No more faults: everything arrives, and what nobody ends is aborted."""
+        """No more faults: everything arrives, and abandoned transactions are aborted."""
         for _ in range(3):
             while self.messages:
                 self._deliver(0)
@@ -323,7 +323,7 @@ class World:
         assert not self.shard.transactions.unsettled
 
     def fingerprint(self) -> str:
-        """The same for worlds that go on in the same way."""
+        """A value that is equal for worlds with the same future."""
         partitions = [
             (each.batches, each.era, each.announced._under_way, sorted(each.announced._known))
             for each in self.partitions

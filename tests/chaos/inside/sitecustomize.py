@@ -1,8 +1,8 @@
 """Loaded by the interpreter of a broker whose clock is set by libfaketime, before anything else.
 
-``time.sleep`` ends in ``clock_nanosleep`` until a moment of the monotonic clock. libfaketime takes
-that moment for one of the wall clock that it has changed: the call fails with EINVAL or sleeps for
-a year, which no real clock ever does. ``select`` it leaves alone.
+``time.sleep`` calls ``clock_nanosleep`` with a deadline on the monotonic clock. Under libfaketime,
+that deadline is read on the faked wall clock. The call then fails with EINVAL or sleeps for a year.
+``select`` it leaves alone.
 """
 
 from __future__ import annotations

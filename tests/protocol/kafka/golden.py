@@ -1,4 +1,4 @@
-"""Write golden.json anew: ``hatch run kafka:golden``.
+"""Regenerate golden.json: ``hatch run kafka:golden``.
 
 It holds a message of every API and version as three foreign codecs encode it: Kafka's own classes,
 kio and kafka-python. The messages themselves come from the declarations and one seed.

@@ -30,7 +30,7 @@ def kinds() -> Iterator[tuple[kafka.Api, type[tuple[Any, ...]], int]]:
 def random_message(
     dice: random.Random, declaration: type[tuple[Any, ...]], version: int
 ) -> tuple[Any, ...]:
-    """A message that the version can say; what it cannot say keeps its default."""
+    """A message that the version can carry; other fields keep their defaults."""
     values = [
         _value(dice, field, version) if field.is_present else field.default
         for field in fields_of(declaration, version)

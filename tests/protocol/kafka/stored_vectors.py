@@ -11,7 +11,7 @@ VECTORS = FOLDER / "kafka-batch.json"
 
 
 def render() -> str:
-    """Kafka's batches, and what is stored of each."""
+    """Kafka's batches, and the stored form of each."""
     batches = {
         "hello": kafka.encode_record_batch([b"hello"], base_timestamp_ms=1_700_000_000_000),
         "everything": kafka.encode_record_batch(

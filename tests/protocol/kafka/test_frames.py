@@ -1,4 +1,4 @@
-"""Frames come out whole, whatever the stream's division; what is no Kafka client is refused."""
+"""Frames come out whole, whatever the stream's division; other protocols are refused."""
 
 from __future__ import annotations
 

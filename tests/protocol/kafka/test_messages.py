@@ -73,7 +73,7 @@ def test_declarations_are_those_of_the_schemas() -> None:
 
 
 def _meaning(source: str) -> str:
-    """What a module says, without its layout."""
+    """A module's code, without its layout."""
     tree = ast.parse(source)
     for node in ast.walk(tree):
         if isinstance(node, ast.ImportFrom):

@@ -148,7 +148,7 @@ def test_vectors_of_stored_batches() -> None:
 
 @pytest.mark.parametrize("codec", Codec)
 def test_thinned_batches_are_read_by_both(codec: Codec) -> None:
-    """What compaction leaves of a batch keeps its offsets, whoever reads it."""
+    """A compacted batch keeps its offsets for both kinds of client."""
     stored = stamp_batch(kafka.wrap_record_batch(kafka_batch(codec=codec)), 100, 0)
     thinned = thin_batch(decode_columns(stored), [False, True, False, False])
     ours = decode_columns(thinned)

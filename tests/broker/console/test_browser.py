@@ -1,0 +1,250 @@
+"""The console in a real Chromium: keys, live records, accessibility, narrow screens.
+
+Skipped where there is no Chromium; ``STREAMBUS_TEST_CHROMIUM`` can name one.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from threading import Thread
+from typing import TYPE_CHECKING
+from urllib.request import urlopen
+
+import pytest
+from axe_playwright_python.base import AXE_FILE_PATH
+from playwright.sync_api import Error, expect, sync_playwright
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin, Producer
+from tests.broker.conftest import config_for
+from tests.broker.console.chromium import CHROMIUM, FLAGS
+from tests.broker.console.conftest import HOSTILE, LONG_NAME, Site
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from playwright.sync_api import Browser, Page
+
+pytestmark = pytest.mark.skipif(not CHROMIUM, reason="no Chromium here: apt-get install chromium")
+TIMEOUT_MS = 30_000
+STATE = re.compile("needs? you")
+"""Nothing does, unless a busy machine keeps the broker waiting."""
+expect.set_options(timeout=TIMEOUT_MS)
+PAGES: tuple[tuple[str, dict[str, object]], ...] = (
+    ("", {}),
+    ("topic", {"name": "orders"}),
+    ("topic", {"name": "orders", "at": "1-7"}),
+    ("topic", {"name": "orders", "q": "user = bob"}),
+    ("topic", {"name": "odd", "at": "0-0"}),
+    ("topic", {"name": "empty"}),
+    ("topic", {"name": LONG_NAME}),
+    ("group", {"name": "billing"}),
+    ("broker", {"id": 1}),
+    ("access", {}),
+    ("audit", {}),
+)
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    with sync_playwright() as playwright:
+        started = playwright.chromium.launch(executable_path=CHROMIUM, args=FLAGS)
+        yield started
+        started.close()
+
+
+@pytest.fixture
+def page(browser: Browser) -> Iterator[Page]:
+    context = browser.new_context(viewport={"width": 1280, "height": 800})
+    context.set_default_timeout(TIMEOUT_MS)
+    page = context.new_page()
+    problems: list[str] = []
+    page.on("pageerror", lambda error: problems.append(str(error)))
+    page.on(
+        "console",
+        lambda said: problems.append(said.text) if said.type in ("error", "warning") else None,
+    )
+    page.on("dialog", lambda dialog: problems.append(f"a script ran: {dialog.message}"))
+    yield page
+    context.close()
+    assert problems == []
+
+
+def places(page: Page) -> list[str]:
+    rows = page.locator("#records tr")
+    return [str(rows.nth(at).get_attribute("data-at")) for at in range(rows.count())]
+
+
+def test_a_topic_is_read_with_the_keyboard_alone(page: Page, site: Site) -> None:
+    page.goto(site.url("topic", name="orders"))
+    page.keyboard.press("ArrowDown")
+    page.keyboard.press("j")
+    page.keyboard.press("Enter")
+    expect(page.locator("#record h2")).to_contain_text("1:39")
+    expect(page.locator("#records tr[aria-selected]")).to_have_attribute("data-at", "1-39")
+    expect(page).to_have_url(site.url("topic", name="orders", q="", at="1-39"))
+    page.keyboard.press("k")
+    page.keyboard.press("Enter")
+    expect(page.locator("#record h2")).to_contain_text("2:39")
+    page.keyboard.press("Escape")
+    expect(page.locator("#record")).to_be_hidden()
+    page.keyboard.press("/")
+    page.keyboard.type("value.user = bob")
+    page.keyboard.press("Enter")
+    expect(page.locator("#records tr")).to_have_count(12)
+    page.wait_for_load_state()  # with it come the keys
+    page.keyboard.press("?")
+    expect(page.locator("dialog")).to_be_visible()
+    page.keyboard.press("Escape")
+    expect(page.locator("dialog")).to_be_hidden()
+    page.keyboard.press("o")
+    expect(page.locator("h1")).to_contain_text(STATE)
+
+
+def test_new_records_come_by_themselves_while_the_topic_is_followed(
+    page: Page, site: Site, shop: EmbeddedBroker
+) -> None:
+    page.goto(site.url("topic", name="empty"))
+    page.keyboard.press("l")
+    expect(page.locator("#live")).to_have_attribute("aria-pressed", "true")
+    with Producer(shop.address) as producer:
+
+        def write_until_seen() -> None:
+            """The stream reports only records after its first poll, which a test cannot see."""
+            for number in range(60):
+                producer.send("empty", HOSTILE.encode(), key=b"%d" % number)
+                page.wait_for_timeout(250)
+                if page.locator("#records tr").count():
+                    return
+
+        write_until_seen()
+        expect(page.locator("#records tr").first).to_contain_text("<img src=x onerror")
+        seen = page.locator("#records tr").count()
+        producer.send("empty", b"the last one")
+        expect(page.locator("#records tr").first).to_contain_text("the last one")
+        assert page.locator("#records tr").count() > seen
+    page.keyboard.press("Enter")
+    page.keyboard.press("l")
+    expect(page.locator("#live")).to_have_attribute("aria-pressed", "false")
+
+
+def violations(page: Page, **options: object) -> list[str]:
+    """Ask axe for a page's violations only, which keeps the call quick."""
+    asked = "options => axe.run(document, options).then(found => found.violations)"
+    found = page.evaluate(asked, {"resultTypes": ["violations"], **options})
+    return [f"{each['help']}: {each['nodes'][0]['html']}" for each in found]
+
+
+@pytest.mark.parametrize(("path", "query"), PAGES, ids=lambda each: str(each)[:40])
+def test_everybody_can_use_every_page(
+    browser: Browser, site: Site, path: str, query: dict[str, object]
+) -> None:
+    context = browser.new_context()
+    context.add_init_script(path=AXE_FILE_PATH)
+    page = context.new_page()
+    page.goto(site.url(path, **query))
+    assert violations(page) == []
+    page.emulate_media(color_scheme="dark")
+    assert violations(page, runOnly=["color-contrast"]) == []
+    page.evaluate("document.querySelector('main').innerHTML = '<input><img src=data:,>'")
+    assert len(violations(page)) >= 2, "it would tell"
+    context.close()
+
+
+def test_a_topic_is_made_with_the_keyboard_alone(page: Page, tmp_path: Path) -> None:
+    config = config_for(tmp_path, http="127.0.0.1:0", console_writes=True)
+    with EmbeddedBroker(config) as broker:
+        assert broker.http_address is not None
+        page.goto(Site(broker.http_address).url("change", do="create-topic"))
+        page.get_by_label("Name", exact=True).focus()
+        page.keyboard.type("made-here")
+        page.keyboard.press("Enter")
+        expect(page.locator(".verdict")).to_contain_text("Creates the topic made-here")
+        page.get_by_role("button", name="Do it").focus()
+        page.keyboard.press("Enter")
+        expect(page.locator("h1")).to_have_text("made-here")
+        expect(page.locator(".empty").first).to_contain_text("The topic is empty")
+
+
+def test_no_page_is_wider_than_a_telephone(browser: Browser, site: Site) -> None:
+    context = browser.new_context(viewport={"width": 360, "height": 740})
+    page = context.new_page()
+    for path, query in PAGES:
+        page.goto(site.url(path, **query))
+        width = page.evaluate("document.documentElement.scrollWidth")
+        assert width <= 360, f"{path} {query} is {width} wide"
+    context.close()
+
+
+def test_pages_refresh_themselves_and_keep_what_is_typed(
+    page: Page, site: Site, shop: EmbeddedBroker
+) -> None:
+    page.goto(site.url(""))
+    page.keyboard.press("/")
+    page.keyboard.type("not sent")
+    with Admin(shop.address) as admin:
+        admin.create_topic("new-one")
+        expect(page.locator("#lists")).to_contain_text("new-one")
+        admin.delete_topic("new-one")
+        expect(page.locator("#lists")).not_to_contain_text("new-one")
+    expect(page.locator("#search")).to_have_value("not sent")
+    expect(page.locator("#search")).to_be_focused()
+    expect(page.locator("#state h1")).to_have_count(1)
+
+
+def test_everything_works_behind_a_proxy_under_another_path(page: Page, site: Site) -> None:
+    console = site.root.rstrip("/")
+
+    class Proxy(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            assert self.path.startswith("/deep/inside/"), self.path
+            with urlopen(console + self.path.removeprefix("/deep/inside"), timeout=60) as answer:
+                data = answer.read()
+                self.send_response(answer.status)
+                self.send_header("Content-Type", answer.headers["content-type"])
+                self.send_header("Content-Length", str(len(data)))
+                self.end_headers()
+                self.wfile.write(data)
+
+        def log_message(self, *_: object) -> None:
+            pass
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Proxy) as proxy:
+        serving = Thread(target=proxy.serve_forever)
+        serving.start()
+        try:
+            page.goto(f"http://127.0.0.1:{proxy.server_port}/deep/inside/")
+            page.get_by_role("link", name="orders").click()
+            page.locator("#records a").nth(1).click()
+            expect(page.locator("#record h2")).to_contain_text("1:39")
+            with page.expect_event("load"):
+                page.go_back()
+            page.keyboard.press("o")
+            expect(page.locator("h1")).to_contain_text(STATE)
+        finally:
+            page.goto("about:blank")
+            proxy.shutdown()
+            serving.join()
+
+
+def test_the_curves_are_drawn(page: Page, site: Site, shop: EmbeddedBroker) -> None:
+    assert shop.broker is not None
+    shop.broker.history.take()
+    page.goto(site.url(""))
+    expect(page.locator(".curve canvas")).to_have_count(4)
+    expect(page.locator("figcaption").first).to_contain_text("B/s")
+
+
+def test_a_script_of_a_stranger_would_not_run_even_if_it_came_into_a_page(
+    browser: Browser, site: Site
+) -> None:
+    context = browser.new_context()
+    page = context.new_page()
+    page.goto(site.url(""))
+    with suppress(Error):
+        page.add_script_tag(content="window.ran = 1")
+    assert page.evaluate("window.ran") is None
+    context.close()

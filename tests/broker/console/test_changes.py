@@ -1,0 +1,230 @@
+"""Changes by way of the console: previewed, confirmed, with the caller's rights, never forged."""
+
+from __future__ import annotations
+
+import io
+import json
+import re
+import urllib.parse
+import urllib.request
+from http.client import HTTPConnection, HTTPSConnection
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin, Consumer
+from tests.broker.conftest import config_for
+from tests.broker.console.conftest import HOSTILE, Page
+from tests.broker.secured import Certificates
+from tests.support.waiting import wait_until
+
+if TYPE_CHECKING:
+    import ssl
+    from collections.abc import Iterator
+    from pathlib import Path
+
+
+class Browser:
+    """Keeps a cookie, fills in forms."""
+
+    def __init__(self, address: str, context: ssl.SSLContext | None = None) -> None:
+        self._address = address
+        self._context = context
+        self.cookie = ""
+        self.headers: dict[str, str] = {}
+
+    def _ask(self, method: str, path: str, body: str = "") -> Page:
+        connection = (
+            HTTPSConnection(self._address, timeout=60, context=self._context)
+            if self._context
+            else HTTPConnection(self._address, timeout=60)
+        )
+        headers = {"Content-Type": "application/x-www-form-urlencoded", **self.headers}
+        if self.cookie:
+            headers["Cookie"] = self.cookie
+        connection.request(method, f"/console/{path}", body, headers)
+        answer = connection.getresponse()
+        known = {name.lower(): value for name, value in answer.getheaders()}
+        self.cookie = known.get("set-cookie", self.cookie).partition(";")[0]
+        page = Page(answer.status, known, answer.read().decode())
+        connection.close()
+        return page
+
+    def open(self, do: str, name: str = "") -> Page:
+        return self._ask("GET", "change?" + urllib.parse.urlencode({"do": do, "name": name}))
+
+    def send(self, do: str, **fields: str) -> Page:
+        """Open a form, fill it in, send it."""
+        form = self.open(do, fields.get("name", ""))
+        found = re.search(r'name="secret" value="([^"]+)"', form.source)
+        secret = found[1] if found else ""
+        return self._ask(
+            "POST", "change", urllib.parse.urlencode({"do": do, "secret": secret} | fields)
+        )
+
+
+@pytest.fixture
+def writing(tmp_path: Path) -> Iterator[EmbeddedBroker]:
+    config = config_for(tmp_path, http="127.0.0.1:0", console_writes=True)
+    with EmbeddedBroker(config) as broker:
+        yield broker
+
+
+@pytest.fixture
+def browser(writing: EmbeddedBroker) -> Browser:
+    assert writing.http_address is not None
+    return Browser(writing.http_address)
+
+
+def topics(broker: EmbeddedBroker) -> set[str]:
+    with Admin(broker.address) as admin:
+        return {each.name for each in admin.list_topics()}
+
+
+def test_a_console_only_reads_until_it_is_allowed_to_write(shop: EmbeddedBroker) -> None:
+    assert shop.http_address is not None
+    browser = Browser(shop.http_address)
+    assert browser.open("delete-topic", "orders").status == 403
+    answer = browser.send("delete-topic", name="orders", typed="orders", sure="1")
+    assert answer.status == 403
+    assert "orders" in topics(shop)
+
+
+def test_a_change_says_what_it_will_do_before_it_does_it(
+    writing: EmbeddedBroker, browser: Browser
+) -> None:
+    wanted = {"name": "new", "partitions": "3", "replicas": "", "settings": "retention_ms=7d"}
+    preview = browser.send("create-topic", **wanted)
+    assert preview.status == 200
+    assert "Creates the topic new with 3 partitions" in preview.text
+    assert "streambus topic create new --partitions 3 --config retention_ms=7d" in preview.text
+    assert "new" not in topics(writing)
+    done = browser.send("create-topic", **wanted, sure="1")
+    assert (done.status, done.headers["location"]) == (303, "topic?name=new")
+    assert "new" in topics(writing)
+    again = browser.send("create-topic", **wanted)
+    assert again.status == 400
+    assert "exists" in again.text
+    assert "7 days" in browser.send("alter-topic", name="new", settings="retention_ms=7 days").text
+    altered = browser.send("alter-topic", name="new", partitions="5", settings="retention_ms=")
+    assert "from 3 to 5 partitions, retention_ms back to the default" in altered.text
+
+
+def test_a_deletion_wants_the_name_typed(writing: EmbeddedBroker, browser: Browser) -> None:
+    browser.send("create-topic", name="gone", sure="1")
+    assert "with all its records" in browser.open("delete-topic", "gone").text
+    browser._ask("GET", "change?do=delete-topic&name=gone&typed=gone&sure=1")
+    assert "gone" in topics(writing)
+    wrong = browser.send("delete-topic", name="gone", sure="1", typed="Gone")
+    assert "nothing was deleted" in wrong.text
+    assert "gone" in topics(writing)
+    assert browser.send("delete-topic", name="gone", sure="1", typed="gone").status == 303
+    assert "gone" not in topics(writing)
+
+
+def test_records_are_written_and_groups_are_moved(
+    writing: EmbeddedBroker, browser: Browser
+) -> None:
+    browser.send("create-topic", name="orders", sure="1")
+    for value in ("one", HOSTILE, "line\r\nline"):
+        assert browser.send("write", name="orders", key="k", value=value, sure="1").status == 303
+    with Consumer(writing.address, "orders", group="billing", start="earliest") as consumer:
+        read = [next(iter(consumer)).value for _ in range(3)]
+        consumer.commit()
+    assert read == [b"one", HOSTILE.encode(), b"line\nline"]
+    preview = browser.send("reset-group", name="billing", topic="orders", to="start")
+    assert "go on at start in 1 partition of orders" in preview.text
+    moved = browser.send("reset-group", name="billing", topic="orders", to="start", sure="1")
+    assert moved.status == 303
+    with Admin(writing.address) as admin:
+        assert admin.describe_group("billing").lag == 3
+    assert "is neither start, end" in browser.send(
+        "reset-group", name="billing", topic="orders", to="soon"
+    ).text  # fmt: skip
+    assert browser.send("delete-group", name="billing", typed="billing", sure="1").status == 303
+    with Admin(writing.address) as admin:
+        assert not admin.list_groups()
+
+
+def test_a_form_that_another_site_has_written_changes_nothing(
+    writing: EmbeddedBroker, browser: Browser
+) -> None:
+    body = {"do": "create-topic", "name": "forged", "sure": "1"}
+
+    def forged(**more: str) -> int:
+        return browser._ask("POST", "change", urllib.parse.urlencode(body | more)).status
+
+    assert forged() == 403
+    assert forged(secret="") == 403
+    browser.open("create-topic")
+    assert forged(secret="guessed") == 403
+    secret = browser.cookie.partition("=")[2]
+    browser.headers = {"Sec-Fetch-Site": "same-site"}
+    assert forged(secret=secret) == 403
+    browser.headers = {"Host": "rebound.example:9192", "Sec-Fetch-Site": "same-origin"}
+    assert forged(secret=secret) == 421
+    assert "forged" not in topics(writing)
+    browser.headers = {"Sec-Fetch-Site": "same-origin"}
+    assert forged(secret=secret) == 303
+    assert "forged" in topics(writing)
+
+
+def test_who_calls_an_open_broker_by_a_name_may_look_and_not_change(tmp_path: Path) -> None:
+    config = config_for(tmp_path, http="0.0.0.0:0", insecure=True, console_writes=True)
+    with EmbeddedBroker(config) as broker:
+        browser = Browser(str(broker.http_address).replace("0.0.0.0", "127.0.0.1"))
+        browser.headers = {"Host": "broker.example:9192"}
+        assert browser.open("create-topic").status == 200
+        assert "IP address" in browser.send("create-topic", name="forged", sure="1").text
+        assert "forged" not in topics(broker)
+
+
+def test_a_change_needs_the_callers_right_and_stands_in_the_audit_log(tmp_path: Path) -> None:
+    certificates = Certificates(tmp_path / "certificates")
+    config = config_for(
+        tmp_path / "data", http="127.0.0.1:0", security=certificates.broker(1), console_writes=True
+    )
+    with EmbeddedBroker(config) as broker:
+        assert broker.http_address is not None
+        alice = Browser(broker.http_address, certificates.user("alice").context())
+        admin = Browser(broker.http_address, certificates.user("admin").context())
+
+        def is_up() -> bool:
+            try:
+                return admin.open("grant").status == 200
+            except OSError:
+                return False
+
+        wait_until(is_up)
+        refused = alice.send("create-topic", name="mine", sure="1")
+        assert refused.status == 403
+        assert "streambus grant alice manage mine" in refused.text
+        assert admin.send("grant", name="alice", right="manage mine", sure="1").status == 303
+        assert alice.send("create-topic", name="mine", sure="1").status == 303
+        assert admin.send("revoke", name="alice", right="manage mine", sure="1").status == 303
+        deletion = {"name": "mine", "typed": "mine", "sure": "1"}
+        assert alice.send("delete-topic", **deletion).status == 400  # it is not there for her
+        assert admin.send("write", name="mine", value="x", sure="1").status == 303
+    lines = (
+        line for file in sorted((tmp_path / "data" / "audit").iterdir())
+        for line in file.read_text().splitlines()
+    )  # fmt: skip
+    told = [
+        (each.get("event"), each.get("who"), each.get("what")) for each in map(json.loads, lines)
+    ]
+    assert ("change", "user alice", "create_topics") in told
+    assert ("refusal", "user alice", "create_topics topic mine") in told
+    assert ("console", "user admin", "writes a record to mine[0]") in told
+
+
+def test_a_broker_without_an_audit_log_logs_each_change(tmp_path: Path) -> None:
+    log = io.StringIO()
+    config = config_for(tmp_path, http="127.0.0.1:0", console_writes=True)
+    with EmbeddedBroker(config, log_stream=log) as broker:
+        browser = Browser(str(broker.http_address))
+        assert browser.send("create-topic", name="previewed").status == 200
+        assert browser.send("create-topic", name="made", sure="1").status == 303
+    [line] = [each for each in log.getvalue().splitlines() if "Creates the topic" in each]
+    assert "made" in json.loads(line)["event"]
+    assert json.loads(line)["address"] == "127.0.0.1"

@@ -1,0 +1,84 @@
+"""Every broker's console shows the whole cluster, also partitions that others hold."""
+
+from __future__ import annotations
+
+import re
+import threading
+import urllib.request
+from contextlib import suppress
+from http.client import HTTPException
+from typing import TYPE_CHECKING
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin, Consumer, Producer
+from tests.broker.conftest import config_for
+from tests.broker.console.conftest import Site
+from tests.support.waiting import wait_until
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+def test_partitions_of_other_brokers_are_read_and_missed_when_they_are_away(tmp_path: Path) -> None:
+    with EmbeddedBroker(config_for(tmp_path / "1", http="127.0.0.1:0")) as first:
+        config = config_for(tmp_path / "2", node_id=2, join=first.address)
+        second = EmbeddedBroker(config)
+        second.start()
+        assert first.http_address is not None
+        site = Site(first.http_address)
+        try:
+            with Admin(first.address) as admin:
+                wait_until(lambda: len(admin.cluster().brokers) == 2)
+                admin.create_topic(
+                    "orders", partitions=4, replication_factor=1, config={"retention_ms": -1}
+                )
+            with Producer(first.address) as producer:
+                for number in range(40):
+                    value = b"n%d" % number
+                    producer.submit(
+                        "orders", value, partition=number % 4, timestamp_ms=10**12 + number
+                    )
+                producer.flush()
+            with Consumer(first.address, "orders", group="billing", start="earliest") as consumer:
+                next(iter(consumer))
+                consumer.commit()
+            page = site.get("topic", name="orders")
+            assert re.findall(r'data-at="(\d)-(\d)"', page.source)[:5] == [
+                ("3", "9"), ("2", "9"), ("1", "9"), ("0", "9"), ("3", "8"),
+            ]  # fmt: skip
+            assert page.source.count("data-at=") == 40
+            for partition in range(4):
+                assert f"n{partition}" in site.get("topic", name="orders", at=f"{partition}-0").text
+            assert "39 records wait" in site.get("group", name="billing").text
+            assert "up for" in site.get("broker", id=2).text
+            since = site.get("topic", name="orders", q=f"since {10**12 + 38}")
+            assert since.source.count("data-at=") == 2
+        finally:
+            second.stop()
+        wait_until(lambda: "partitions have no leader" in site.get("").text)
+        wait_until(lambda: re.search(r"Broker 2 at \S+ is away", site.get("").text))
+        page = site.get("topic", name="orders")
+        assert "2 partitions are missing here" in page.text
+        assert page.source.count("data-at=") == 20
+        assert site.get("broker", id=2).status == 200
+
+
+def test_a_broker_stops_while_somebody_follows_a_topic(tmp_path: Path) -> None:
+    with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
+        with Admin(broker.address) as admin:
+            admin.create_topic("orders")
+        url = f"http://{broker.http_address}/console/live?name=orders"
+        stream = urllib.request.urlopen(url, timeout=60)  # closed below
+        assert stream.readline() == b"retry: 3000\n"
+        ended = threading.Event()
+
+        def read() -> None:
+            with suppress(OSError, HTTPException):
+                stream.read()
+            ended.set()
+
+        reading = threading.Thread(target=read)
+        reading.start()
+    assert ended.wait(30)
+    reading.join()
+    stream.close()

@@ -1,0 +1,187 @@
+"""Reading backwards over real partitions: every record once, the newest first, within a budget."""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker import Broker
+from streambus_broker.http.console.finding import Budget, Found, find
+from streambus_broker.http.console.live import rest_s
+from streambus_broker.http.console.positions import Positions, read_positions, write_positions
+from streambus_broker.http.console.query import parse
+from streambus_broker.http.console.reading import Reader
+from streambus_broker.http.visitor import Visitor
+from streambus_protocol import (
+    ACKS_LEADER,
+    CreateTopicsRequest,
+    CreateTopicsResponse,
+    NewTopic,
+    ProducePartition,
+    ProduceRequest,
+    ProduceResponse,
+    encode_batch,
+)
+from tests.broker.conftest import config_for
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+AMPLE = (1 << 40, 60.0)
+
+
+class Topic:
+    """A topic on a broker in this process."""
+
+    def __init__(self, broker: Broker, partitions: int) -> None:
+        self.broker = broker
+        self.visitor = Visitor(broker, None, "127.0.0.1")
+        self.partitions = partitions
+        self.count = 0
+
+    async def create(self) -> None:
+        new = NewTopic("t", self.partitions, 1, {"max_message_bytes": "10485760"})
+        request = CreateTopicsRequest((new,), 10_000, validate_only=False)
+        answer = await self.visitor.ask(request, CreateTopicsResponse)
+        assert not answer.topics[0].error
+
+    async def write(self, partition: int, count: int, size_bytes: int = 10) -> None:
+        """Write one batch, each record a millisecond after the one before."""
+        values = [b"%d " % (self.count + each) + b"x" * size_bytes for each in range(count)]
+        batch = encode_batch(
+            values, base_timestamp_ms=self.count, timestamp_deltas=list(range(count))
+        )
+        self.count += count
+        request = ProduceRequest(ACKS_LEADER, 10_000, (ProducePartition("t", partition, batch),))
+        answer = await self.visitor.ask(request, ProduceResponse)
+        assert not answer.partitions[0].error, answer
+
+    async def page(
+        self,
+        start: Positions,
+        search: str = "",
+        budget: tuple[int, float] = AMPLE,
+        count: int = 50,
+    ) -> Found:
+        async with Reader(self.broker, self.visitor) as reader:
+            extents = await reader.extents(self.broker.node.state.topics["t"])
+            return await find(
+                reader,
+                "t",
+                extents,
+                parse(search, 0),
+                count=count,
+                budget=Budget(*budget),
+                start=start,
+                bounds={},
+            )
+
+    async def everything(self, search: str = "", budget: tuple[int, float] = AMPLE) -> list[int]:
+        """Turn all pages, over links; give the records' numbers."""
+        found: list[int] = []
+        start = Positions()
+        for _ in range(10_000):
+            page = await self.page(start, search, budget)
+            assert not page.problems
+            found += [int((each.value or b"").split(b" ")[0]) for each in page.records]
+            if page.rest is None:
+                return found
+            start = read_positions(write_positions(page.rest))
+        raise AssertionError("the pages do not end")
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_all_pages_together_have_each_record_once_and_in_order(tmp_path: Path, seed: int) -> None:
+    async def run() -> None:
+        random = Random(seed)
+        async with Broker(config_for(tmp_path)) as broker:
+            topic = Topic(broker, partitions=random.choice((1, 3, 8)))
+            await topic.create()
+            for _ in range(random.randrange(5, 60)):
+                size_bytes = random.choice((1, 10, 100, 30_000))
+                count = random.choice((1, 2, 7, 40))
+                await topic.write(random.randrange(topic.partitions), count, size_bytes)
+            newest_first = list(range(topic.count - 1, -1, -1))
+            assert await topic.everything() == newest_first, f"seed {seed}"
+            fitting = [each for each in newest_first if "17" in str(each)]
+            for search in ('"17"', "value ~ 17 or value = nothing"):
+                found = await topic.everything(search, (100_000, 60))
+                assert found == fitting, f"seed {seed}"
+
+    asyncio.run(run())
+
+
+def test_a_search_that_runs_out_of_its_budget_says_how_far_it_came(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with Broker(config_for(tmp_path)) as broker:
+            topic = Topic(broker, partitions=1)
+            await topic.create()
+            for _ in range(40):
+                await topic.write(0, 10, 10_000)
+            found = await topic.page(Positions(), "nothing", (1_000_000, 60.0))
+            assert found.is_stopped
+            assert found.records == []
+            assert found.rest is not None
+            assert 1_000_000 <= found.rest.searched_bytes < 3_000_000
+            further = await topic.page(found.rest, "nothing", (1_000_000, 60.0))
+            assert further.rest is not None
+            assert further.rest.searched_bytes > found.rest.searched_bytes
+            assert further.rest.offsets[0] < found.rest.offsets[0]
+
+    asyncio.run(run())
+
+
+def test_a_page_of_a_long_partition_reads_little(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with Broker(config_for(tmp_path)) as broker:
+            topic = Topic(broker, partitions=2)
+            await topic.create()
+            for at in range(200):
+                await topic.write(at % 2, 50, 1000)
+            found = await topic.page(Positions())
+            assert len(found.records) == 50
+            assert found.rest is not None
+            assert found.rest.searched_bytes < 1_500_000, "of ten million"
+
+    asyncio.run(run())
+
+
+def test_records_of_megabytes_are_found_one_by_one(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with Broker(config_for(tmp_path)) as broker:
+            topic = Topic(broker, partitions=1)
+            await topic.create()
+            for _ in range(4):
+                await topic.write(0, 1, 3_000_000)
+            assert await topic.everything() == [3, 2, 1, 0]
+
+    asyncio.run(run())
+
+
+def test_records_that_come_while_pages_are_turned_are_left_out(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with Broker(config_for(tmp_path)) as broker:
+            topic = Topic(broker, partitions=2)
+            await topic.create()
+            await topic.write(1, 10)
+            await topic.write(0, 10)
+            first = await topic.page(Positions(), count=5)
+            await topic.write(0, 5)
+            await topic.write(1, 5)
+            assert first.rest is not None
+            second = await topic.page(first.rest)
+            times = [each.timestamp_ms for each in first.records + second.records]
+            assert times == list(range(19, -1, -1))
+
+    asyncio.run(run())
+
+
+def test_pages_that_follow_topics_leave_the_broker_to_its_clients() -> None:
+    for worked_s, streams in ((0.02, 30), (0.005, 30), (0.3, 1)):
+        share = streams * worked_s / (worked_s + rest_s(worked_s, streams))
+        assert share < 0.16
+    assert rest_s(0.001, 30) == 1, "new records of a small topic are shown within a second"
+    assert rest_s(100, 30) == 15

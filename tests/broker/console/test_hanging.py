@@ -1,0 +1,77 @@
+"""From the overview to the record that a group hangs on, by links alone."""
+
+from __future__ import annotations
+
+import itertools
+from contextlib import closing
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker import EmbeddedBroker
+from streambus_broker.coordinators.classic import assigned_partitions
+from streambus_broker.http.console import groups
+from streambus_client import Admin, Consumer, Producer
+from tests.broker.console.conftest import Site
+from tests.support.waiting import wait_until
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+@pytest.fixture
+def broker(monkeypatch: pytest.MonkeyPatch) -> Iterator[EmbeddedBroker]:
+    monkeypatch.setattr(groups, "STALLED_MS", 1000)
+    with EmbeddedBroker(kafka=True, http="127.0.0.1:0") as running:
+        with Admin(running.address) as admin, Producer(running.address) as producer:
+            admin.create_topic("t", partitions=3)
+            for offset, partition in itertools.product(range(4), range(3)):
+                value = b"poison" if (partition, offset) == (1, 2) else b"fine"
+                producer.send("t", value, partition=partition)
+        yield running
+
+
+def follow_links(broker: EmbeddedBroker, sentence: str) -> None:
+    site = Site(broker.http_address or "")
+    wait_until(lambda: sentence in site.get("").text)
+    group = site.get(next(link for link in site.get("").links if link.startswith("group?")))
+    [record] = [link for link in group.links if "at=" in link]
+    assert "poison" in group.text
+    assert "Record 1:2" in site.get(record).text
+
+
+def test_the_record_is_named_even_after_the_member_gave_up_its_partitions(
+    broker: EmbeddedBroker,
+) -> None:
+    with (
+        Consumer(
+            broker.address, "t", group="g", start="earliest", handler_timeout_ms=3000
+        ) as consumer,
+        Admin(broker.address) as admin,
+    ):
+        while [each.value for each in consumer.poll(max_records=1, timeout=0.5)] != [b"poison"]:
+            pass
+        wait_until(lambda: not any(each.member_id for each in admin.describe_group("g").partitions))
+        follow_links(broker, "hangs: it has been at offset 2 of t[1]")
+
+
+def test_a_client_of_kafka_is_a_member_and_its_uncommitted_record_is_shown(
+    broker: EmbeddedBroker,
+) -> None:
+    confluent = pytest.importorskip("confluent_kafka")
+    settings = {"group.id": "g", "client.id": "java", "enable.auto.commit": False}
+    consumer = confluent.Consumer({"bootstrap.servers": broker.kafka_address, **settings})
+    with closing(consumer), Admin(broker.address) as admin:
+        consumer.subscribe(["t"])
+        while not consumer.assignment():
+            consumer.poll(0.1)
+        offsets = [confluent.TopicPartition("t", *each) for each in enumerate((4, 2, 4))]
+        consumer.commit(offsets=offsets, asynchronous=False)
+        follow_links(broker, "is connected, but has not committed offset 2 of t[1]")
+        [member] = admin.describe_group("g").members
+        assert (member.client_id, member.topics) == ("java", ("t",))
+
+
+@pytest.mark.parametrize("data", [b"", b"\xff" * 40, b"\0\0\0\0\0\1\0\1t\xff\xff\xff\xff"])
+def test_an_assignment_of_another_protocol_names_no_partition(data: bytes) -> None:
+    assert assigned_partitions(data) == []

@@ -1,0 +1,223 @@
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from streambus_broker.http.console.matching import (
+    Bounds,
+    Subject,
+    bounds_of,
+    may_fit,
+    needles_of,
+    test_of,
+)
+from streambus_broker.http.console.query import (
+    LENGTH_MAX,
+    All,
+    Compare,
+    Contains,
+    Field,
+    Not,
+    QueryError,
+    Some,
+    Within,
+    parse,
+    read_time,
+)
+from streambus_protocol import decode_columns, encode_batch
+
+test_of.__test__ = False  # type: ignore[attr-defined]  # it makes tests of records
+NOW_MS = 1_797_528_600_000  # 2026-12-17 17:30:00 UTC
+ORDER = {
+    "user": "alice",
+    "total": 12.5,
+    "id": 42,
+    "paid": True,
+    "note": None,
+    "items": [{"sku": "A-1", "tags": ["x", "y"]}, {"sku": "B-2"}],
+    "odd name": {"a.b": 1},
+}
+
+
+def subject(value: Any = ORDER, key: bytes | None = b"order-7", **changes: Any) -> Subject:
+    data = value if value is None or isinstance(value, bytes) else json.dumps(value).encode()
+    given: dict[str, Any] = {
+        "partition": 3,
+        "offset": 1200,
+        "timestamp_ms": NOW_MS,
+        "headers": ("trace.id", b"4b"),
+    }
+    made = given | changes
+    return Subject(
+        made["partition"], made["offset"], made["timestamp_ms"], key, data, made["headers"]
+    )
+
+
+def fits(line: str, of: Subject | None = None) -> bool:
+    return test_of(parse(line, NOW_MS))(subject() if of is None else of)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "",
+        'value.user = "alice" and offset >= 1200',
+        "value.user = alice",
+        "value.user != bob",
+        "value.user ~ LIC",
+        "value.total > 12",
+        "value.total < 13 and value.total >= 12.5",
+        "value.id = 42",
+        'value.id = "42"',
+        "value.paid = true",
+        "value.note = null",
+        "value.missing = null",
+        "value.items[0].sku = A-1",
+        "value.items.sku = B-2",
+        "value.items.tags = y",
+        'value."odd name"."a.b" = 1',
+        "value ~ 'Alice'",
+        "key ~ ord",
+        "key = order-7",
+        "header.trace.id = 4b",
+        "partition = 3 and size > 10",
+        "alice",
+        "alice B-2 not bob",
+        "bob or alice",
+        "not (bob or carol)",
+        "not not alice",
+        "since -5m",
+        "since 17:30 until 17:31",
+        "since 2026-12-17 17:30",
+        "since 2026-12-17T17:29:59+00:00",
+        "not",  # a word as any other, where nothing follows
+    ],
+)
+def test_a_search_finds_what_fits(line: str) -> None:
+    assert fits(line) or line == "not"
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "value.user = bob",
+        "value.total > 13",
+        "value.user > 5",
+        "value.items[7].sku = A-1",
+        "value.items[0].sku = B-2",
+        "value.note != null",
+        "key = null",
+        "offset > 1200",
+        "partition != 3",
+        "size > 100000",
+        "header.other = 4b",
+        "carol",
+        "alice and bob",
+        "until 17:30",
+        "since 17:31",
+    ],
+)
+def test_a_search_leaves_out_what_does_not_fit(line: str) -> None:
+    assert not fits(line)
+
+
+def test_bytes_that_are_no_json_and_missing_ones_never_fail_a_search() -> None:
+    for value in (None, b"\xff\x00", b"[1", b"1" * 5000, b"[" * 3000, b'"text"'):
+        assert not fits("value.user = alice", subject(value))
+        assert not fits("value.a[0] > 5", subject(value))
+    assert fits("value = null", subject(None))
+    assert fits("value = 12", subject(b"12"))
+    assert fits("value > 9", subject(b"12"))
+    assert fits("value ~ MÜNCHEN", subject("in München".encode()))
+
+
+def test_a_text_is_found_where_json_writes_it_with_escapes() -> None:
+    assert fits("value.user = alice", subject(b'{"user": "\\u0061lice"}'))
+
+
+@pytest.mark.parametrize(
+    ("line", "problem", "position"),
+    [
+        ("user = alice", "write value.user", 0),
+        ("value.user =", "a value is missing after =", 12),
+        ("value.user = = 3", "a value is missing after =", 13),
+        ("alice and", "something is missing at the end", 9),
+        ('value.user = "ali', "quotes does not end", 13),
+        ("(alice", "not closed", 0),
+        ("alice)", "closes nothing", 5),
+        ("> 5", "missing before >", 0),
+        ("offset = soon", "offset is a whole number", 9),
+        ("offset ~ 5", "offset is a whole number", 9),
+        ("offset.a = 5", "has no parts", 0),
+        ("header = 5", "which header", 0),
+        ("since yesterday", "is no time", 6),
+        ("(" * 30 + "a" + ")" * 30, "too many brackets", 20),
+        ("a" * (LENGTH_MAX + 1), "at most", LENGTH_MAX),
+    ],
+)
+def test_a_search_without_meaning_says_where_and_what_to_write(
+    line: str, problem: str, position: int
+) -> None:
+    with pytest.raises(QueryError, match=problem) as error:
+        parse(line, NOW_MS)
+    assert error.value.position == position
+
+
+def test_a_search_becomes_a_tree() -> None:
+    assert parse("a or b and not value.c[1] = 'd e'", NOW_MS) == Some(
+        (
+            Contains("a"),
+            All((Contains("b"), Not(Compare(Field("value", ("c", 1)), "=", "d e", "d e")))),
+        )
+    )
+    assert parse("since 1797528600", 0) == Within(NOW_MS, None)
+
+
+def test_times_are_utc_and_spans_end_now() -> None:
+    assert read_time("17:30", NOW_MS) == NOW_MS
+    assert read_time("7:05", NOW_MS) == NOW_MS - 37_500_000
+    assert read_time("-90s", NOW_MS) == NOW_MS - 90_000
+    assert read_time("2026-12-17T18:30:00+01:00", NOW_MS) == NOW_MS
+    assert read_time("25:00", NOW_MS) is None
+
+
+def test_a_search_reads_only_where_records_can_fit() -> None:
+    bounds = bounds_of(parse("partition = 3 offset > 10 offset <= 20 since 17:00 alice", NOW_MS))
+    assert bounds == Bounds(11, 21, frozenset({3}), NOW_MS - 1_800_000, None)
+    assert bounds_of(parse("partition = 3 or partition = 4", NOW_MS)) == Bounds()
+    assert bounds_of(parse("not offset > 10", NOW_MS)) == Bounds()
+    assert bounds_of(parse("partition = 3 and partition = 4", NOW_MS)).partitions == frozenset()
+
+
+WORDS = st.sampled_from(
+    [
+        *("value.user", "key", "offset", "partition", "header.a", "size", "value.a[0].b"),
+        *("=", "!=", "<", ">", "~", ">=", "<=", "(", ")", "and", "or", "not", "since", "until"),
+        *("alice", "12", "1.5", "null", "true", "'a b'", '"c"', "-5m", "14:00", "2026-12-17"),
+    ]
+)
+
+
+@given(st.one_of(st.text(max_size=60), st.lists(WORDS, max_size=12).map(" ".join)))
+def test_whatever_is_typed_is_understood_or_refused(line: str) -> None:
+    try:
+        node = parse(line, NOW_MS)
+    except QueryError as error:
+        assert 0 <= error.position <= len(line)
+        return
+    bounds, test = bounds_of(node), test_of(node)
+    for each in (subject(), subject(None, None), subject(b"\xff"), subject([1, "a"], offset=3)):
+        found = test(each)
+        batch = decode_columns(encode_batch([each.value], [each.key], base_timestamp_ms=0))
+        assert may_fit(batch, needles_of(node)) or not found
+        assert isinstance(found, bool)
+        if found:  # nothing that fits lies outside the bounds
+            assert each.offset >= bounds.offset_min
+            assert bounds.offset_stop is None or each.offset < bounds.offset_stop
+            assert bounds.partitions is None or each.partition in bounds.partitions
+            assert bounds.since_ms is None or each.timestamp_ms >= bounds.since_ms
+            assert bounds.until_ms is None or each.timestamp_ms < bounds.until_ms

@@ -1,0 +1,116 @@
+"""Where callers prove who they are, the console shows each of them what they may see."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin, Producer, Security
+from tests.broker.conftest import config_for
+from tests.broker.console.conftest import Site
+from tests.broker.secured import Certificates
+from tests.support.waiting import wait_until
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+PASSWORD = "correct-horse-battery-staple"
+
+
+class Town:
+    """The same console for different people."""
+
+    def __init__(self, broker: EmbeddedBroker, certificates: Certificates) -> None:
+        assert broker.http_address is not None
+        self._address = broker.http_address
+        self.admin = Site(self._address, certificates.user("admin").context())
+        self._trusted = Security(certificates.path / "user-admin" / "ca.crt").context()
+
+    def site(self, user: str) -> Site:
+        """The console for somebody with a password."""
+        return Site(self._address, self._trusted, f"{user}:{PASSWORD}")
+
+
+@pytest.fixture(scope="module")
+def town(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Town]:
+    path = tmp_path_factory.mktemp("town")
+    certificates = Certificates(path / "certificates")
+    config = config_for(path / "data", http="127.0.0.1:0", security=certificates.broker(1))
+    with EmbeddedBroker(config) as broker:
+        security = certificates.user("admin")
+        with Admin(broker.address, security=security) as admin:
+            for name in ("orders", "payments", "written"):
+                admin.create_topic(name)
+            for user, grants in (
+                ("reader", ["read orders", "read group:billing"]),
+                ("writer", ["write written"]),
+                ("nobody", []),
+                ("auditor", ["audit", "monitor"]),
+            ):
+                admin.add_user(user, PASSWORD)
+                if grants:
+                    admin.alter_grants(user, add=grants)
+        with Producer(broker.address, security=security) as producer:
+            producer.send("orders", b"an order")
+            producer.send("payments", b"a secret payment")
+            producer.send("written", b"a secret text")
+        town = Town(broker, certificates)
+
+        def is_up() -> bool:
+            try:
+                return town.admin.get("").status == 200
+            except OSError:
+                return False
+
+        wait_until(is_up)
+        yield town
+
+
+def test_everybody_sees_what_they_were_granted(town: Town) -> None:
+    reader = town.site("reader")
+    overview = reader.get("")
+    assert "topic?name=orders" in overview.links
+    assert "payments" not in overview.source
+    assert "broker?id=1" not in overview.links
+    assert "reader · broker 1" in overview.text
+    assert "an order" in reader.get("topic", name="orders").text
+    payments = reader.get("topic", name="payments")
+    assert payments.status == 404
+    assert "secret" not in payments.source
+    assert reader.get("topic", name="payments").text == payments.text
+    assert reader.get("value", name="payments", at="0-0").status == 404
+    assert reader.get("live", name="payments").status == 404
+
+
+def test_who_may_only_write_to_a_topic_sees_its_partitions_but_no_record(town: Town) -> None:
+    page = town.site("writer").get("topic", name="written")
+    assert page.status == 200
+    assert "secret" not in page.source
+    assert "streambus grant writer read written" in page.text
+
+
+def test_pages_of_the_cluster_are_for_who_may_see_it(town: Town) -> None:
+    nobody, auditor = town.site("nobody"), town.site("auditor")
+    assert [nobody.get("broker", id=1).status, auditor.get("broker", id=1).status] == [403, 200]
+    assert [nobody.get("audit").status, auditor.get("audit").status] == [403, 200]
+    assert nobody.get("history").source == "[]"
+    assert "curves" not in nobody.get("").source
+    assert "curves" in auditor.get("").source
+    assert "streambus grant nobody audit" in nobody.get("audit").text
+    assert "create_topics" in auditor.get("audit").text
+
+
+def test_rights_are_listed_for_administrators_and_ones_own_for_everybody(town: Town) -> None:
+    everything = town.admin.get("access").text
+    assert "reader read orders, read group:billing" in everything
+    own = town.site("reader").get("access").text
+    assert "read orders" in own
+    assert "auditor" not in own
+
+
+def test_strangers_are_asked_for_their_name(town: Town) -> None:
+    stranger = Site(town.admin.root.split("/")[2], town._trusted)
+    assert stranger.get("").status == 401
+    assert stranger.get("static/console.js").status == 401

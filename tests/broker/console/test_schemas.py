@@ -1,0 +1,60 @@
+"""Records whose bytes only a schema explains are listed, searched and shown as what they mean."""
+
+from __future__ import annotations
+
+import json
+import urllib.request
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_client import Admin, Producer
+
+if TYPE_CHECKING:
+    from streambus_broker.embedded import EmbeddedBroker
+    from tests.broker.console.conftest import Site
+
+pytest.importorskip("avro")
+ORDER = {
+    "type": "record",
+    "name": "Order",
+    "fields": [{"name": "user", "type": "string"}, {"name": "total", "type": "long"}],
+}
+
+
+def register(address: str) -> int:
+    body = json.dumps({"schema": json.dumps(ORDER)}).encode()
+    url = f"http://{address}/subjects/invoices-value/versions"
+    headers = {"Content-Type": "application/vnd.schemaregistry.v1+json"}
+    request = urllib.request.Request(url, body, headers)
+    with urllib.request.urlopen(request, timeout=60) as answer:
+        return int(json.load(answer)["id"])
+
+
+def avro(schema_id: int, user: str, total: int) -> bytes:
+    """Write an order as Confluent's serializer does: zero, id, and Avro's varints."""
+    assert max(len(user), total) < 64
+    return b"\0%b%c%b%c" % (schema_id.to_bytes(4, "big"), len(user) * 2, user.encode(), total * 2)
+
+
+def test_values_are_what_their_schema_says(shop: EmbeddedBroker, site: Site) -> None:
+    assert shop.http_address is not None
+    schema_id = register(shop.http_address)
+    with Admin(shop.address) as admin, Producer(shop.address) as producer:
+        admin.create_topic("invoices")
+        for total, user in enumerate(("alice", "bob", "carol", "<b>dave</b>")):
+            producer.send("invoices", avro(schema_id, user, total))
+        producer.send("invoices", avro(schema_id, "alice", 5)[:-3])
+    page = site.get("topic", name="invoices")
+    assert '{"user": "alice", "total": 0}' in page.text
+    assert '"<b>dave</b>"' in page.text
+    found = site.get("topic", name="invoices", q="value.total = 2")
+    assert 'data-at="0-2"' in found.source
+    assert found.source.count("data-at=") == 1
+    record = site.get("topic", name="invoices", at="0-1")
+    assert f"Schema {schema_id}, Avro" in record.text
+    assert "user bob" in record.text
+    assert "00 00 00 00" in site.get("topic", name="invoices", at="0-1", **{"as": "hex"}).text
+    broken = site.get("topic", name="invoices", at="0-4")
+    assert broken.status == 200
+    assert f"Schema {schema_id}, Avro" in broken.text

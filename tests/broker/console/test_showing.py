@@ -1,0 +1,134 @@
+from __future__ import annotations
+
+import json
+from html.parser import HTMLParser
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from streambus_broker.http.console.positions import Positions, read_positions, write_positions
+from streambus_broker.http.console.showing import Form, preview, show
+from streambus_broker.http.console.wording import lasting, moment, number, size
+
+OURS = {"div", "pre", "details", "summary", "ul", "li", "b", "i", "small", "span"}
+
+
+class Markup(HTMLParser):
+    """Collects what a browser would see as markup, and as text."""
+
+    def __init__(self, markup: str) -> None:
+        super().__init__()
+        self.tags: set[str] = set()
+        self.attributes: set[str] = set()
+        self.text = ""
+        self.feed(markup)
+        self.close()
+
+    def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
+        self.tags.add(tag)
+        self.attributes |= {name for name, _ in attrs}
+
+    def handle_data(self, data: str) -> None:
+        self.text += data
+
+
+def test_json_folds_and_keeps_every_digit() -> None:
+    value = b'{"id": 12345678901234567890123, "total": 1.10, "items": [{"sku": "A"}], "no": null}'
+    shown = show(value)
+    assert shown.form is Form.JSON
+    found = Markup(shown.markup)
+    assert "12345678901234567890123" in found.text
+    assert "1.10" in found.text
+    assert {"details", "summary"} <= found.tags
+
+
+def test_each_form_can_be_asked_for() -> None:
+    assert show(b'{"a": 1}').forms == (Form.JSON, Form.TEXT, Form.HEX)
+    assert "7b 22 61 22" in show(b'{"a": 1}', Form.HEX).markup
+    assert show(b'{"a": 1}', Form.TEXT).form is Form.TEXT
+    assert show(b"\xff\xfe").forms == (Form.HEX,)
+    assert show(b"plain").forms == (Form.TEXT, Form.HEX)
+    assert show(b"\x00\x00\x00\x00\x07x", None, '{"from": "a schema"}').form is Form.JSON
+
+
+def test_large_values_are_cut_and_say_so() -> None:
+    shown = show(json.dumps({"blob": "x" * 5_000_000}).encode())
+    assert (shown.form, shown.shown_bytes) == (Form.TEXT, 65536)
+    assert len(shown.markup) < 70_000
+    binary = show(b"\xff" * 1_000_000)
+    assert (binary.form, binary.shown_bytes) == (Form.HEX, 4096)
+    assert "4000 more" in Markup(show(json.dumps(list(range(6000))).encode()).markup).text
+    assert preview(b"y" * 1_000_000).cut
+
+
+def test_no_character_is_torn_where_text_is_cut() -> None:
+    assert show(("ä" * 100_000).encode()).form is Form.TEXT
+    for before in ("", "a", "ab"):
+        assert preview((before + "€" * 1000).encode()).kind == "text"
+
+
+def test_half_characters_fit_into_a_page() -> None:
+    shown = show(b'{"a\\ud800": ["\\udfff"]}')
+    assert shown.form is Form.JSON
+    assert "a\ufffd" in shown.markup.encode().decode()
+
+
+@pytest.mark.parametrize(
+    "hostile",
+    [
+        "<script>alert(1)</script>",
+        '"><img src=x onerror=alert(1)>',
+        "'><svg/onload=alert(1)>",
+        "</pre><a href=javascript:alert(1)>x</a>",
+        "<!--",
+    ],
+)
+def test_strangers_values_are_text(hostile: str) -> None:
+    for value in (hostile, json.dumps({hostile: [hostile]}), json.dumps([hostile])):
+        for form in (None, *Form):
+            found = Markup(show(value.encode(), form).markup)
+            assert found.tags <= OURS
+            assert found.attributes <= {"class", "open"}
+
+
+def test_a_record_cannot_turn_the_line_around() -> None:
+    assert "\u202e" not in preview("a\u202eb".encode()).text
+    assert "\u202e" not in show("a\u202eb".encode()).markup
+
+
+@given(st.binary(max_size=200), st.sampled_from([None, *Form]))
+def test_whatever_bytes_there_are_they_can_be_shown(data: bytes, form: Form | None) -> None:
+    assert Markup(show(data, form).markup).tags <= OURS
+    preview(data)
+
+
+@given(
+    st.one_of(st.none(), st.integers(0, 2**50)),
+    st.integers(0, 2**50),
+    st.integers(0, 2**40),
+    st.dictionaries(st.integers(0, 10_000), st.integers(0, 2**60), max_size=20),
+)
+def test_positions_survive_a_link(
+    found_ms: int | None, searched: int, took: int, offsets: dict[int, int]
+) -> None:
+    positions = Positions(found_ms, searched, took, offsets)
+    assert read_positions(write_positions(positions)) == positions
+
+
+@given(st.text(max_size=50))
+def test_a_broken_link_begins_anew(text: str) -> None:
+    assert isinstance(read_positions(text), Positions)
+
+
+def test_figures_are_short() -> None:
+    assert [size(each) for each in (0, 999, 1000, 1234567, 99_960_000, 5e12)] == [
+        "0\u00a0B", "999\u00a0B", "1.0\u00a0KB", "1.2\u00a0MB", "100\u00a0MB", "5.0\u00a0TB",
+    ]  # fmt: skip
+    assert number(1234567) == "1\u202f234\u202f567"
+    assert [lasting(each) for each in (5, 5000, 200_000, 7_200_000)] == [
+        "5\u00a0ms", "5\u00a0s", "3\u00a0min", "2\u00a0h",
+    ]  # fmt: skip
+    assert moment(1_797_528_600_123, 1_797_528_600_000) == "17:30:00.123"
+    assert moment(0, 1_797_528_600_000) == "1970-01-01 00:00:00.000"
+    assert moment(2**62).endswith("ms")

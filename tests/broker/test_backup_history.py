@@ -1,0 +1,74 @@
+"""The history of a backup: manifests, volumes, the horizon, and what may be deleted."""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+
+import pytest
+
+from streambus_broker.backup.conducting import read_ledger
+from streambus_broker.backup.format import DATA, STANDING_EVERY
+from streambus_broker.backup.ledger import Leader
+from streambus_broker.backup.place import Place
+from streambus_broker.backup.plan import NoMomentError, Planner
+from streambus_broker.backup.reading import history, verify
+from streambus_broker.backup.tidying import GRACE_MS, fold, let_go
+from streambus_broker.controller.records import PartitionRecord, TopicRecord
+from streambus_broker.controller.state import ClusterState
+from streambus_broker.testing import SimulatedBucket
+from streambus_protocol import EpochStart, PartitionEnds, SavedObject, SavedPiece, encode_batch
+
+STEP_MS = 600_000
+KEPT = 300
+"""Offsets that retention keeps in the log."""
+
+
+async def write_history(place: Place, count: int) -> None:
+    """Save one batch of one record after the other, one each ten minutes."""
+    record = PartitionRecord(1, (1,), 1, 0, (1,))
+    state = ClusterState(topics={"t": TopicRecord("t", b"i" * 16, (record,))}).encode()
+    ledger = await read_ledger(place)
+    for offset in range(ledger.number, count):
+        start = max(0, offset - KEPT)
+        ledger.heard([PartitionEnds(1, 0, start, offset + 1, offset + 1, (EpochStart(0, 0),))])
+        assert ledger.note((offset + 1) * STEP_MS, state, {1: Leader(1, 0)})
+        batch = encode_batch([b"%d" % offset], base_timestamp_ms=0, base_offset=offset)
+        digest = await place.create(f"{DATA}/{offset:06}", batch)
+        piece = SavedPiece(1, offset, offset + 1, 0, len(batch), 0)
+        saved = SavedObject(f"{DATA}/{offset:06}", len(batch), digest, (piece,))
+        manifest = ledger.draft((saved,))
+        assert manifest is not None
+        ledger.created(manifest, await place.create_manifest(manifest))
+
+
+def test_what_a_moment_needs_is_never_deleted() -> None:
+    bucket = SimulatedBucket(Random(1))
+    bucket.answers_s = 0
+    place = Place("s3://b", bucket, None)
+    count, keep_ms = 10 * STANDING_EVERY, 2 * STANDING_EVERY * STEP_MS
+
+    async def live() -> None:
+        for stop in range(STANDING_EVERY // 2, count + 1, STANDING_EVERY // 2):
+            await write_history(place, stop)
+            await fold(place)
+            await let_go(place, stop * STEP_MS - keep_ms)
+
+    async def planned(at_ms: int) -> int:
+        planner = Planner(at_ms)
+        async for manifest, counts in history(place):
+            if not planner.take(manifest, counts=counts):
+                break
+        plan = planner.plan()
+        assert all(each.name in bucket.objects for each in plan.objects)
+        return plan.parts[1].end.end_offset
+
+    asyncio.run(live())
+    left = [name for name in bucket.objects if name.startswith(DATA)]
+    needed = (keep_ms + GRACE_MS) // STEP_MS + KEPT
+    assert needed <= len(left) < needed + 3 * STANDING_EVERY
+    for at in range(count - keep_ms // STEP_MS, count, 37):
+        assert asyncio.run(planned(at * STEP_MS)) == at
+    with pytest.raises(NoMomentError, match="before the first"):
+        asyncio.run(planned(STEP_MS))
+    assert asyncio.run(verify(place, 1.0, Random(2), lambda _: None)).problems == []

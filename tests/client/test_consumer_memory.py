@@ -1,0 +1,35 @@
+"""A consumer that runs for months keeps nothing of what it has handed out."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.client.both import SHELLS, Shell, ready, run_on
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+@pytest.mark.parametrize("group", [None, "memory"])
+@pytest.mark.parametrize("name", SHELLS)
+def test_a_consumer_remembers_its_last_call_alone(
+    name: str, group: str | None, address: str, new_topic: Callable[..., str]
+) -> None:
+    topic = new_topic()
+
+    async def scenario(shell: Shell) -> None:
+        async with (
+            shell.producer(address, acks=1) as producer,
+            shell.consumer(
+                address, topic, start="earliest", fetch_wait_ms=1, group=group and group + topic
+            ) as consumer,
+        ):
+            for _ in range(20):
+                await ready(producer.send(topic, b""))
+                while not await ready(consumer.poll(timeout=40)):
+                    pass
+            assert len(consumer._core.fetcher.undo) <= 1
+
+    run_on(name, scenario)

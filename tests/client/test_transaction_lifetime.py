@@ -1,0 +1,151 @@
+"""Transactions that are interrupted, closed or left open, or whose topics change."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from typing import TYPE_CHECKING
+
+import anyio
+import pytest
+
+from streambus_client import Admin, AsyncConsumer, AsyncProducer, Consumer, Producer
+from streambus_client.errors import ClientError, RecordTooLargeError, TransactionAbortedError
+from tests.client.both import Shell, ready, run_on
+from tests.client.interrupting import interrupted
+from tests.client.test_groups import PATIENCE_S, fill
+from tests.client.test_interruptions import steps
+from tests.client.test_transactions import block, values
+from tests.support.waiting import wait_until
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+BEFORE_TIMEOUT_S = 30
+"""A coordinator aborts an abandoned transaction by itself, but only after a minute."""
+
+
+def test_a_batch_over_the_topics_limit_is_divided(
+    address: str, new_topic: Callable[..., str]
+) -> None:
+    topic = new_topic(max_message_bytes=2_000)
+    records = [b"%100d" % number for number in range(200)]
+    with Producer(address, batch_bytes_max=8_000) as producer:
+        with pytest.raises(RecordTooLargeError), producer.transaction() as transaction:
+            for value in (b"before", bytes(3_000), b"after"):
+                transaction.send(topic, value)
+        with producer.transaction() as transaction:
+            for value in records:
+                transaction.send(topic, value)
+    wait_until(lambda: values(address, topic) == records)
+
+
+def test_a_topic_is_re_created_between_and_within_transactions(
+    address: str, new_topic: Callable[..., str]
+) -> None:
+    topic = new_topic(partitions=3)
+    with Admin(address) as admin, Producer(address, batch_bytes_max=1_000) as producer:
+        for _ in range(2):
+            with producer.transaction() as transaction:
+                for number in range(9):
+                    transaction.send(topic, b"", key=b"%d" % number)
+            wait_until(lambda: len(values(address, topic)) == 9)
+            admin.delete_topic(topic)
+            admin.create_topic(topic, partitions=1)
+        with pytest.raises(TransactionAbortedError), producer.transaction() as transaction:
+            transaction.send(topic, bytes(600))
+            transaction.send(topic, bytes(600))
+            wait_until(lambda: values(address, topic, "uncommitted"))
+            admin.delete_topic(topic)
+            admin.create_topic(topic, partitions=1)
+            transaction.send(topic, b"the rest")
+
+
+@pytest.mark.parametrize("shell", ["blocking", "asyncio"])
+def test_close_aborts_an_open_transaction(
+    shell: str, address: str, new_topic: Callable[..., str]
+) -> None:
+    topic = new_topic()
+
+    async def scenario(clients: Shell) -> None:
+        async with clients.producer(address, batch_bytes_max=1_000) as producer:
+            with pytest.raises(ClientError):
+                async with block(producer.transaction()) as transaction:
+                    for _ in range(2):
+                        await ready(transaction.send(topic, bytes(600)))
+                    await anyio.to_thread.run_sync(
+                        wait_until, lambda: values(address, topic, "uncommitted")
+                    )
+                    await ready(producer.close())
+            assert transaction.committed is False
+
+    run_on(shell, scenario)
+    fill(address, topic, 1)
+    wait_until(lambda: values(address, topic) == [b"0"], timeout_s=BEFORE_TIMEOUT_S)
+
+
+def test_a_program_that_ends_within_a_transaction_holds_up_no_reader(
+    address: str, new_topic: Callable[..., str]
+) -> None:
+    topic = new_topic()
+    program = f"""
+from streambus_client import Consumer, Producer
+producer = Producer({address!r}, batch_bytes_max=1_000)
+transaction = producer.transaction().__enter__()
+for _ in range(2):
+    transaction.send({topic!r}, bytes(600))
+next(iter(Consumer({address!r}, {topic!r}, start="earliest", isolation="uncommitted")))
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+    fill(address, topic, 1)
+    wait_until(lambda: values(address, topic) == [b"0"], timeout_s=BEFORE_TIMEOUT_S)
+
+
+def test_the_input_of_a_cancelled_commit_comes_again(
+    address: str, new_topic: Callable[..., str]
+) -> None:
+    source, sink = new_topic(), new_topic()
+    fill(address, source, 2)
+
+    async def scenario() -> None:
+        async with (
+            AsyncProducer(address) as producer,
+            AsyncConsumer(address, source, group=source, start="earliest") as consumer,
+        ):
+            with anyio.CancelScope() as scope:
+                async with producer.transaction(consumer) as transaction:
+                    first = await anext(consumer)
+                    await transaction.send(sink, first.value)
+                    scope.cancel()
+            assert await anext(consumer) == first
+
+    anyio.run(scenario)
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
+def test_each_input_counts_once_after_an_exception_at_any_line(
+    address: str, new_topic: Callable[..., str]
+) -> None:
+    source, sink = new_topic(), new_topic()
+    fill(address, source, 5_000)
+    with (
+        Producer(address) as producer,
+        Consumer(address, source, group=source, start="earliest", fetch_wait_ms=20) as consumer,
+    ):
+
+        def copy() -> None:
+            with producer.transaction(consumer) as transaction:
+                for _ in range(2):
+                    (record,) = consumer.poll(1, timeout=PATIENCE_S)
+                    transaction.send(sink, record.value)
+
+        copy()
+        for step in steps(127):
+            place = interrupted(copy, step)
+            copy()
+            if place is None:
+                break
+        (copied,) = consumer.committed().values()
+    assert step > 300
+    wait_until(lambda: b"%d" % (copied - 1) in values(address, sink))
+    assert values(address, sink) == [b"%d" % number for number in range(copied)]

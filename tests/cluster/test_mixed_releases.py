@@ -1,0 +1,80 @@
+"""Brokers of an earlier release and of this one serve together, forward and back, under load."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.controller.commands import LEVEL_MAX
+from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
+from streambus_client import Admin
+from tests.client.test_command_line import streambus
+from tests.cluster.loading import TOPIC, Loads
+from tests.repository.conftest import ROOT
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+EARLIER = "e5bcdca"
+"""The last commit whose brokers know level 1 alone. As long as nothing was released it stands for
+the release before this one; from then on name the commit of the newest release."""
+EARLIER_LEVEL = 1
+PARTITIONS = 3
+
+
+@pytest.fixture(scope="module")
+def earlier(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
+    """The command prefix that runs a broker from the earlier sources."""
+    git = shutil.which("git")
+    found = git and subprocess.run(
+        [git, "cat-file", "-e", f"{EARLIER}^{{commit}}"], cwd=ROOT, capture_output=True, check=False
+    )
+    if not git or not found or found.returncode:
+        pytest.skip(f"this clone does not reach back to commit {EARLIER}: fetch its whole history")
+    folder = tmp_path_factory.mktemp("earlier")
+    packed = subprocess.run(
+        [git, "archive", EARLIER, "packages"], cwd=ROOT, capture_output=True, check=True
+    )
+    subprocess.run(["tar", "-x", "-C", folder], input=packed.stdout, check=True)
+    return "env", "PYTHONPATH=" + ":".join(map(str, sorted(folder.glob("packages/*/src"))))
+
+
+@pytest.mark.timeout(300)
+def test_an_upgrade_and_its_way_back_fail_no_send(tmp_path: Path, earlier: tuple[str, ...]) -> None:
+    prefixes = {node: [*earlier] for node in (1, 2, 3)}
+    cluster = ClusterProcesses(str(tmp_path), local_addresses(3), TOPIC, prefixes=prefixes)
+
+    def status() -> tuple[int, list[str | None]]:
+        """The level of the cluster, and the levels of each broker."""
+        done = streambus("cluster", "upgrade", "-o", "json", address=cluster.address)
+        assert done.returncode == 0, done.stderr
+        told = json.loads(done.stdout)
+        return told["level"], [each["levels"] for each in told["brokers"]]
+
+    def replace_all(prefix: tuple[str, ...], loads: Loads) -> None:
+        for node, server in cluster.servers.items():
+            server.stop()
+            prefixes[node][:] = prefix
+            server.start()
+            cluster.wait_in_sync()
+            loads.move_on()
+        done = streambus("cluster", "check", address=cluster.address)  # byte for byte
+        assert done.returncode == 0, done.stdout + done.stderr
+
+    try:
+        cluster.start()
+        assert status() == (-1, [None] * 3), "the earlier release knows no levels"
+        with Admin(cluster.address) as admin:
+            admin.create_topic(TOPIC, partitions=PARTITIONS, replication_factor=3)
+        with Loads(cluster.address, PARTITIONS) as loads:
+            replace_all((), loads)
+            assert status() == (EARLIER_LEVEL, [f"1 to {LEVEL_MAX}"] * 3)
+            replace_all(earlier, loads)
+            assert status() == (-1, [None] * 3)
+        loads.check()
+    finally:
+        cluster.stop()

@@ -1,0 +1,132 @@
+"""Rotten bits are found by reading everything, and copied back from other brokers, in place."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from streambus_broker import BrokerConfig, EmbeddedBroker
+from streambus_broker.log.keys import batch_key
+from streambus_client import Admin, Consumer, Producer, TopicPartition
+from streambus_protocol import ErrorCode, ReplicaDigestRequest
+from tests.broker.raw import RawClient
+from tests.cluster.conftest import running_cluster
+from tests.storage.test_scrubbing import flip
+from tests.support.waiting import wait_until
+
+if TYPE_CHECKING:
+    from streambus_broker.broker import Broker
+
+OFTEN = {"scrub_interval_ms": 100, "scrub_bytes_per_s": 1 << 30}
+COUNT = 400
+
+
+def fill(address: str, replicas: int) -> None:
+    with Admin(address) as admin:
+        admin.create_topic("t", partitions=1, replication_factor=replicas)
+    with Producer(address) as producer:
+        for number in range(COUNT):
+            producer.send("t", b"%d" % number * 100)
+
+
+def damage(broker: Broker) -> None:
+    """Flip a bit in the middle of the records, on the disk alone."""
+    tree = broker.data_tree
+    tree.pause_compaction()  # or the table may be replaced at this very moment
+    tree.compact()
+    path = max(Path(tree.path).glob("*.sst"), key=lambda file: file.stat().st_size)
+    flip(str(path), path.stat().st_size // 2)
+
+
+def read_all(address: str) -> list[bytes | None]:
+    values: list[bytes | None] = []
+    with Consumer(address, "t", start="earliest") as consumer:
+        while len(values) < COUNT and (records := consumer.poll(timeout=10)):
+            values += [record.value for record in records]
+    return values
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_a_flipped_bit_is_found_and_mended(tmp_path: Path, role: str) -> None:
+    with running_cluster(tmp_path, **OFTEN) as cluster:
+        fill(cluster.bootstrap, 3)
+        leader = cluster.record("t")[0]
+        broker = cluster.broker(next(n for n in (1, 2, 3) if (n == leader) == (role == "leader")))
+        scrubber = broker.scrubber
+        assert scrubber is not None
+        before = scrubber.done_ms
+        damage(broker)
+        wait_until(lambda: scrubber.mended > 0, "the damage is mended")
+        wait_until(lambda: scrubber.done_ms > before, "a whole round")
+        assert (scrubber.found, scrubber.wounds, broker.node.storage.error) == (1, {}, None)
+        cluster.wait_ready()  # on a busy machine a controller may be elected at any moment
+        assert read_all(cluster.bootstrap) == [b"%d" % each * 100 for each in range(COUNT)]
+        with Admin(cluster.bootstrap) as admin:
+            assert len(admin.cluster().brokers) == 3
+            size_bytes, differences = admin.compare_replicas(TopicPartition("t", 0), [1, 2, 3])
+        assert differences == ()
+        assert size_bytes > COUNT * 100
+        broker.data_tree.compact()
+        assert broker.data_tree.verify()
+        assert cluster.record("t")[0] == leader, "nobody had to step down"
+
+
+def test_other_records_than_the_leaders_are_replaced(tmp_path: Path) -> None:
+    """Each batch is sound by itself: only the comparison tells."""
+    with running_cluster(tmp_path, **OFTEN) as cluster:
+        fill(cluster.bootstrap, 3)
+        broker = cluster.broker(next(n for n in (1, 2, 3) if n != cluster.record("t")[0]))
+        log, tree, scrubber = broker.node.logs["t", 0], broker.data_tree, broker.scrubber
+        assert scrubber is not None
+        wait_until(lambda: log.high_watermark == COUNT, "the follower knows the watermark")
+        right, other = (tree.get(batch_key(log.partition_id, each)) for each in (200, 201))
+        assert right is not None
+        assert other is not None
+        tree.put(batch_key(log.partition_id, 200), right[:32] + other[32:])
+        wait_until(
+            lambda: tree.get(batch_key(log.partition_id, 200)) == right, "the batch is as it was"
+        )
+        wait_until(lambda: not scrubber.wounds, "the damage is noted as mended")
+
+
+def test_damage_that_nobody_can_mend_is_named_with_the_way_out(tmp_path: Path) -> None:
+    often: dict[str, Any] = {**OFTEN, "block_cache_bytes": 0}
+    config = BrokerConfig(data_dir=str(tmp_path), listen="127.0.0.1:0", http="off", **often)
+    with EmbeddedBroker(config) as running:
+        fill(running.address, 1)
+        broker = running.broker
+        assert broker is not None
+        damage(broker)
+
+        def reason() -> str:
+            (records,) = (each for each in broker.health().components if each.name == "records")
+            return records.reason or ""
+
+        wait_until(lambda: bool(reason()), "health names the damage")
+        for part in (str(tmp_path / "data"), ".sst is damaged at byte", "t[0] offsets ",
+                     "restore them from a backup", "streambus storage repair"):  # fmt: skip
+            assert part in reason()
+        with RawClient(running.address) as client:
+            from_disk = client.call(ReplicaDigestRequest("t", 0, 0, COUNT, 1 << 20))
+        assert from_disk.error == ErrorCode.STORAGE_FAILED
+        assert broker.health().ready, "all other records are still served"
+
+
+def test_damaged_metadata_is_written_anew_from_memory(tmp_path: Path) -> None:
+    with running_cluster(tmp_path, **OFTEN) as cluster:
+        fill(cluster.bootstrap, 3)
+        broker = cluster.broker(2)
+        tree, scrubber = broker.meta_tree, broker.scrubber
+        assert scrubber is not None
+        tree.pause_compaction()
+        tree.flush()
+        path = max(Path(tree.path).glob("*.sst"), key=lambda file: file.stat().st_size)
+        flip(str(path), path.stat().st_size // 3)
+        wait_until(lambda: scrubber.mended > 0, "the damage is mended")
+        assert tree.verify()
+        cluster.stop(2)
+        cluster.start(2)
+        cluster.wait_ready()
+        assert cluster.broker(2).node.state.topics["t"] == cluster.topic("t")

@@ -1,0 +1,1 @@
+"""Programs written for Apache Kafka, on brokers in processes: ``hatch run kafka:test``."""

@@ -1,0 +1,198 @@
+"""Brokers that can be killed, and Java programs that use them."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import time
+from contextlib import ExitStack, suppress
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from streambus_broker.demo.server import ServerProcess
+from streambus_client import Admin, Consumer, Producer
+from streambus_client.errors import BrokerUnreachableError
+from streambus_protocol import COORDINATION_TOPIC, coordination_partition
+from tests.support.kafka import FRUGAL_JVM, KafkaMissingError, are_wanted, jars, jars_of
+from tests.support.ports import free_ports
+from tests.test_tidy import ROOT
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from pathlib import Path
+
+EXAMPLES = ROOT / "examples" / "kafka"
+PATIENCE_S = 600.0
+ON_REQUEST = [
+    pytest.mark.skipif(not are_wanted(), reason="hatch run kafka:test fetches these programs"),
+    pytest.mark.timeout(1800),
+]
+
+
+def java(example: str | None = None) -> list[str]:
+    """The command of a JVM with the jars of an example, or of Kafka; skips where there is none."""
+    try:
+        folder = jars() if example is None else jars_of(EXAMPLES / example / "pom.xml")
+    except KafkaMissingError as missing:
+        pytest.skip(str(missing))
+    return [
+        "java",
+        *FRUGAL_JVM,
+        "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
+        "-cp",
+        f"{folder}/*",
+    ]
+
+
+class Program:
+    """A process that writes its output to ``log``, and works in the folder of that file."""
+
+    def __init__(self, log: Path, command: tuple[str, ...]) -> None:
+        self.log = log
+        with log.open("wb") as output:
+            self.process = subprocess.Popen(
+                command, cwd=log.parent, stdout=output, stderr=subprocess.STDOUT
+            )
+        self.was_ended = False
+
+    def events(self, name: str) -> list[dict[str, Any]]:
+        """The events of one kind that a verifiable tool has printed so far."""
+        lines = self.log.read_text().split("\n")[:-1]
+        return [json.loads(line) for line in lines if f'"name":"{name}"' in line]
+
+    def stop(self) -> None:
+        """End the process with SIGTERM."""
+        self.was_ended = True
+        self.process.terminate()
+        self.process.wait(PATIENCE_S)
+
+    def kill(self) -> None:
+        """End the process with SIGKILL."""
+        self.was_ended = True
+        self.process.kill()
+        self.process.wait()
+
+
+class Site:
+    """Brokers with the topics ``input`` and ``output``, and the programs that a test starts.
+
+    Attributes:
+        servers: The brokers by node id.
+        kafka: Their addresses for Kafka's clients.
+        native: Their addresses for StreamBus's clients.
+        fed: The values that were given to the program under test.
+    """
+
+    def __init__(self, stack: ExitStack, folder: Path, count: int, *flags: str) -> None:
+        self.folder, self._stack = folder, stack
+        addresses = [f"127.0.0.1:{port}" for port in free_ports(2 * count)]
+        self.native, self.kafka = addresses[:count], ",".join(addresses[count:])
+        voters = ",".join(f"{number}@{one}" for number, one in enumerate(self.native, 1))
+        self.servers: dict[int, ServerProcess] = {}
+        for number, address in enumerate(self.native, 1):
+            own = ("--node-id", str(number), "--kafka-listen", addresses[count + number - 1])
+            server = ServerProcess(
+                str(folder / str(number)), address, (*own, "--voters", voters, *flags)
+            )
+            self.servers[number] = server
+            stack.callback(server.resume_and_stop)
+            server.launch()
+        for server in self.servers.values():
+            server.wait_listening()
+        self.fed: list[str] = []
+        self._output: list[str] = []
+        self._programs: list[Program] = []
+        self.admin = stack.enter_context(Admin(self.native))
+        self.wait(lambda: len(self.admin.describe_cluster().members) == count, "all brokers")
+        for topic in ("input", "output"):
+            self.admin.create_topic(topic, partitions=count, replication_factor=count)
+        self.producer = stack.enter_context(Producer(self.native, acks="all"))
+        self._reader = stack.enter_context(
+            Consumer(self.native, "output", start="earliest", isolation="committed")
+        )
+
+    def start(self, *command: str) -> Program:
+        """Start a program; the test fails if the program does."""
+        program = Program(self.folder / f"program-{len(self._programs)}.log", command)
+        self._programs.append(program)
+        self._stack.callback(program.kill)
+        return program
+
+    def wait(self, holds: Callable[[], object], what: str) -> None:
+        """Wait for a condition, as long as no program has failed."""
+        ends_s = time.monotonic() + PATIENCE_S
+        while not holds():
+            for program in self._programs:
+                has_failed = program.process.poll() and not program.was_ended
+                assert not has_failed, program.log.read_text()[-4000:]
+            assert time.monotonic() < ends_s, f"{what}: see the logs in {self.folder}"
+            time.sleep(0.25)
+
+    def next_values(self, count: int = 5) -> list[str]:
+        """Count on, and note the numbers as fed."""
+        self.fed += [str(len(self.fed) + step) for step in range(count)]
+        return self.fed[-count:]
+
+    def feed(self) -> None:
+        """Write a few more numbers to ``input``."""
+        for value in self.next_values():
+            self.producer.submit("input", value.encode(), key=value.encode())
+        self.producer.flush()
+
+    def output(self) -> list[str]:
+        """The committed values of ``output`` so far."""
+        with suppress(BrokerUnreachableError):  # during an election; the caller asks again
+            records = self._reader.poll(max_records=100_000, timeout=0.05)
+            self._output += [(record.value or b"null").decode() for record in records]
+        return self._output
+
+    def flow(self, feed: Callable[[], None]) -> None:
+        """Feed without a pause, until the output has passed everything that was fed before."""
+        before = len(self.fed)
+
+        def has_passed() -> bool:
+            feed()
+            return len(self.output()) > before
+
+        self.wait(has_passed, "records flow")
+
+    def kill_each_broker(self, progress: Callable[[], None]) -> None:
+        """Kill the brokers in turn, and with them every leader and coordinator.
+
+        Args:
+            progress: Returns when the program under test has made progress.
+        """
+        for server in self.servers.values():
+            self.wait(self.is_in_sync, "all replicas are in sync")
+            progress()
+            server.kill()
+            progress()
+            server.start()
+
+    def coordinator_of(self, name: str) -> int:
+        """The broker that coordinates a group or a transactional id."""
+        partitions = self.admin.describe_topic(COORDINATION_TOPIC).partitions
+        return partitions[coordination_partition(name)].leader
+
+    def is_in_sync(self) -> bool:
+        """Whether every broker has caught up."""
+        partitions = self.admin.describe_topic("output").partitions
+        return all(len(each.in_sync) == len(self.servers) for each in partitions)
+
+    def expect(self, values: list[str]) -> None:
+        """Check that the output holds exactly these values, each once."""
+        self.wait(lambda: set(values) <= set(self.output()), "every record")
+        assert sorted(self.output()) == sorted(values)
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Site]:
+    with ExitStack() as stack:
+        yield Site(stack, tmp_path, 3)
+
+
+@pytest.fixture
+def single(tmp_path: Path) -> Iterator[Site]:
+    with ExitStack() as stack:
+        yield Site(stack, tmp_path, 1)

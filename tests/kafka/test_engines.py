@@ -1,0 +1,101 @@
+"""The examples of docs/guides/kafka-connectors.md: Streams, Flink, Spark and Debezium."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_client import Consumer
+from tests.kafka.conftest import EXAMPLES, ON_REQUEST, Site, java
+from tests.support.ports import free_ports
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+pytestmark = ON_REQUEST
+
+
+def example(name: str) -> tuple[str, ...]:
+    [source] = (EXAMPLES / name).glob("*.java")
+    return (*java(name), str(source))
+
+
+def test_streams_counts_exactly_once_while_brokers_die(cluster: Site) -> None:
+    cluster.start(*example("streams"), cluster.kafka)
+    cluster.kill_each_broker(lambda: cluster.flow(cluster.feed))
+    cluster.expect([f"{value[-1]}={int(value) // 10 + 1}" for value in cluster.fed])
+
+
+def test_flink_copies_exactly_once_while_it_and_brokers_die(cluster: Site) -> None:
+    job = cluster.start(*example("flink"), cluster.kafka)
+    cluster.kill_each_broker(lambda: cluster.flow(cluster.feed))
+    cluster.flow(cluster.feed)
+    job.kill()
+    checkpoints = cluster.folder.glob("checkpoints/*/chk-*/_metadata")
+    last = max(checkpoints, key=lambda path: int(path.parent.name.removeprefix("chk-")))
+    cluster.start(*example("flink"), cluster.kafka, last.parent.as_uri())
+    cluster.flow(cluster.feed)
+    cluster.expect(cluster.fed)
+
+
+def test_spark_copies_everything_through_a_restart_of_the_broker(single: Site) -> None:
+    *command, source = example("spark")
+    single.start(*command, "--add-opens=java.base/sun.nio.ch=ALL-UNNAMED", source, single.kafka)
+    single.flow(single.feed)
+    single.servers[1].kill()
+    single.servers[1].start()
+    single.flow(single.feed)
+    single.wait(lambda: set(single.output()) == set(single.fed), "every record")
+
+
+@pytest.fixture
+def postgres() -> Iterator[str]:
+    """The port of an empty PostgreSQL with logical replication."""
+    debian = Path("/usr/lib/postgresql").glob("*/bin/pg_ctl")
+    control = shutil.which("pg_ctl") or next(map(str, debian), None)
+    if control is None or shutil.which("psql") is None:
+        pytest.skip("PostgreSQL is not installed")
+    user = "nobody" if os.geteuid() == 0 else None  # it refuses to run as root
+    [port] = free_ports(1)
+    with tempfile.TemporaryDirectory() as folder:
+        if user is not None:
+            shutil.chown(folder, user)
+
+        def run(*arguments: str) -> None:
+            subprocess.run([control, "-D", folder, *arguments], cwd=folder, user=user, check=True)
+
+        run("initdb", "-o", "--username postgres --auth trust --no-sync")
+        run("start", "-o", f"-h 127.0.0.1 -p {port} -k {folder} -c wal_level=logical")
+        yield str(port)
+        run("stop", "--mode", "immediate")
+
+
+def test_debezium_resumes_at_the_position_in_its_topic(single: Site, postgres: str) -> None:
+    def execute(statement: str) -> None:
+        address = f"postgresql://postgres@127.0.0.1:{postgres}"
+        subprocess.run(["psql", address, "-c", statement], check=True)
+
+    def changes() -> list[tuple[str, int]]:
+        return [(each["op"], each["after"]["id"]) for each in map(json.loads, single.output())]
+
+    execute("create table orders (id int primary key, paid bool); insert into orders values (1)")
+    engine = single.start(*example("debezium"), single.kafka, postgres)
+    single.wait(changes, "the snapshot")
+    execute("insert into orders values (2)")
+    with Consumer(single.native, "debezium-offsets", start="earliest") as positions:
+        single.wait(
+            lambda: any(b"lsn_proc" in (one.value or b"") for one in positions.poll(timeout=1)),
+            "a position behind the snapshot",
+        )
+    engine.kill()
+    execute("update orders set paid = true where id = 1")
+    single.start(*example("debezium"), single.kafka, postgres)
+    single.wait(lambda: ("u", 1) in changes(), "the update")
+    assert list(dict.fromkeys(changes())) == [("r", 1), ("c", 2), ("u", 1)], "no second snapshot"

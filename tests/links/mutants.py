@@ -1,0 +1,67 @@
+"""``hatch run mutants links``: each seeded bug has to fail the simulated story that it names."""
+
+from __future__ import annotations
+
+import argparse
+
+import pytest
+
+from streambus_client import ClientError
+from tests.cluster.mutant_planting import planted
+from tests.links import test_following, test_switching
+from tests.support.seeded_bugs import Mutant
+
+MUTANTS = (
+    Mutant("gap", "links.continuity", "why_broken", "offset < data.log_start_offset", "False",
+           "a copy has a silent hole", "test_retention_follows_and_a_gap_stops_the_copy"),
+    Mutant("tombstone", "links.continuity", "why_broken", "data.forgetting_to >", "0 >",
+           "a deleted key lives on", "test_a_missed_tombstone_stops_the_copy"),
+    Mutant("young-copy", "links.continuity", "why_broken", "cleaned_to or 0", "0",
+           "an old table is never copied", "test_a_copy_is_compacted_like_its_source"),
+    Mutant("marks", "links.continuity", "detached", "found is None", "True",
+           "a copy is never compacted", "test_a_copy_is_compacted_like_its_source"),
+    Mutant("diverged", "links.serving", "Serving._read", "_diverges(stored, end)", "False",
+           "two histories mix", "test_an_unclean_election_in_the_source_stops_the_copy"),
+    Mutant("aborted", "links.serving", "Serving._read", "log.transactions.matters", "False",
+           "aborted records count", "test_only_committed_transactions_are_copied"),
+    Mutant("unsynced", "links.serving", "Serving._read_all", "data.end.offset >", "0 >",
+           "a power cut sets the source back", "test_the_source_syncs_what_it_hands_out"),
+    Mutant("group-ahead", "links.offsets", "within", "min(offset.offset, end)", "offset.offset",
+           "a group skips records", "test_a_group_is_never_ahead_of_the_copy"),
+    Mutant("members", "links.service", "_has_members", "bool(group.members)", "False",
+           "members lose their place", "test_a_reversal_waits_for_groups_that_read_the_tail"),
+    Mutant("open-source", "links.conducting", "Round._is_drained",
+           "await self._close(client, writable)", "return True",
+           "both sites take records", "test_there_and_back_twice_loses_nothing"),
+    Mutant("not-drained", "links.conducting", "Round._is_drained", "end.closed and", "True or",
+           "the last records stay behind", "test_a_promotion_waits_for_open_transactions"),
+    Mutant("wrong-side", "links.planning", "_conflict", "former.generation > source.generation",
+           "former.generation == 1", "the newer side is cut",
+           "test_there_and_back_twice_loses_nothing"),
+    Mutant("tail-unsynced", "links.rewinding", "Rewinding._save", "await self._aside(file.sync)",
+           "pass", "a power cut takes the cut records",
+           "test_a_reversal_brings_compacted_records_back"),
+    Mutant("cut-again", "partitions.replica_log", "ReplicaLog.rewind", "first_epoch - 1",
+           "2**30", "a restart truncates new records", "test_there_and_back_twice_loses_nothing"),
+    Mutant("split", "links.rewinding", "Rewinding._cut_offset", "offset = quiet.offset", "pass",
+           "a transaction never ends", "test_a_reversal_splits_no_transaction"),
+    Mutant("superseded", "links.rewinding", "Rewinding._cut_offset", "compacted or ", "",
+           "a key is missing", "test_a_reversal_brings_compacted_records_back"),
+)  # fmt: skip
+
+
+def is_caught(mutant: Mutant) -> bool:
+    story = {**vars(test_following), **vars(test_switching)}[str(mutant.test)]
+    with planted(mutant):
+        try:
+            story()
+        except (AssertionError, ClientError, pytest.fail.Exception):
+            return True
+    return False
+
+
+def main(arguments: list[str]) -> int:
+    argparse.ArgumentParser(prog="mutants links", description=__doc__).parse_args(arguments)
+    survivors = [f"{each.name} ({each.effect})" for each in MUTANTS if not is_caught(each)]
+    print(f"{len(MUTANTS)} seeded bugs; survived: {', '.join(survivors) or 'none'}")
+    return 8 if survivors else 0

@@ -1,0 +1,278 @@
+"""A link follows its source, and stops where the source's log does not continue the copy."""
+
+from __future__ import annotations
+
+import asyncio
+from fnmatch import fnmatchcase
+from itertools import product
+
+import pytest
+
+from streambus_broker.errors import RefusedError
+from streambus_broker.links.planning import check_patterns, matches
+from streambus_client import AsyncConsumer, AsyncProducer, TopicPartition
+from streambus_client.errors import BrokerError, LinkNotFoundError
+from tests.links.sites import COMPACTED, LINK, TOPIC, Site, linked, two_sites
+
+
+async def stopped(site: Site, why: str) -> None:
+    status = await site.until(lambda link: link.topics[0].state == "stopped")
+    assert why in status.problems[-1]
+
+
+@two_sites()
+async def test_new_topics_partitions_and_settings_follow(east: Site, west: Site) -> None:
+    await west.admin.create_link(LINK, east.address, topics="ord*")
+    for name in (TOPIC, "other"):
+        await east.admin.create_topic(name, partitions=1)
+    await east.write(b"a", b"b")
+    await west.caught_up()
+    await east.admin.alter_topic(TOPIC, partitions=3, config={"retention_ms": 10**10})
+    async with AsyncProducer(east.address, random=east.random) as producer:
+        await producer.send(TOPIC, b"c", partition=2)
+    await west.caught_up()
+    assert await west.values() == [b"a", b"b", b"c"]
+    assert await west.records() == await east.records()
+    assert (await west.admin.describe_topic(TOPIC)).config["retention_ms"] == str(10**10)
+    assert [each.name for each in await west.admin.list_topics()] == [TOPIC]
+    await west.admin.alter_link(LINK, topics="*")
+    await west.until(lambda link: len(link.topics) == 2)
+
+
+@two_sites()
+async def test_only_the_link_changes_a_copy(east: Site, west: Site) -> None:
+    await linked(east, west, b"a")
+    for attempt in (
+        lambda: west.write(b"b"),
+        lambda: west.admin.alter_topic(TOPIC, partitions=2),
+        lambda: west.admin.alter_topic(TOPIC, config={"importing": None}),
+        lambda: west.importer.append(TopicPartition(TOPIC, 0), start=1, end=5),
+    ):
+        with pytest.raises(BrokerError, match="link promote prod"):
+            await attempt()
+    await west.admin.alter_topic(TOPIC, config={"min_insync_replicas": 1})
+
+
+@two_sites()
+async def test_links_that_cannot_work_are_refused(east: Site, west: Site) -> None:
+    for site in (east, west):
+        await site.admin.create_topic(TOPIC)
+    for source, topics, profile, why in (
+        (east.address, "*", "", "another topic of this name"),
+        (west.address, "x", "", "is this cluster"),
+        ("10.9.9.9:1", "x", "", "cannot be used"),
+        (east.address, "^x$", "", "wildcard"),
+        (east.address, "x", "../default", "no path"),
+        (east.address, "x", "east", "lacks the profile"),
+    ):
+        with pytest.raises(BrokerError, match=why):
+            await west.admin.create_link(LINK, source, topics=topics, profile=profile)
+    with pytest.raises(LinkNotFoundError):
+        await west.admin.promote_link(LINK)
+    for _ in range(2):
+        await west.admin.create_link(LINK, east.address, topics="x")
+    with pytest.raises(BrokerError, match="exists"):
+        await west.admin.create_link(LINK, east.address, topics="y")
+    for site in (west, east):
+        await site.admin.create_topic("x")
+    await west.until(lambda link: [each.state for each in link.topics] == ["conflict"])
+
+
+@two_sites()
+async def test_links_in_both_directions_make_no_loop(east: Site, west: Site) -> None:
+    await linked(east, west, b"a")
+    await west.admin.create_topic("local")
+    await east.admin.create_link(LINK, west.address)
+    assert [each.topic for each in (await east.caught_up()).topics] == ["local"]
+    assert [each.topic for each in (await west.caught_up()).topics] == [TOPIC]
+
+
+@two_sites()
+async def test_a_deleted_link_leaves_copies_for_the_next(east: Site, west: Site) -> None:
+    await linked(east, west, b"a")
+    await west.admin.delete_link(LINK)
+    await east.write(b"b")
+    await asyncio.sleep(2)
+    assert await west.values() == [b"a"]
+    await west.admin.create_link(LINK, east.address)
+    await west.caught_up()
+    await west.admin.delete_link(LINK)
+    await west.admin.alter_topic(TOPIC, config={"importing": None})
+    await west.write(b"own")
+    assert await west.values() == [b"a", b"b", b"own"]
+    with pytest.raises(BrokerError, match="promoted here"):
+        await west.admin.create_link(LINK, east.address)
+
+
+@two_sites()
+async def test_only_committed_transactions_are_copied(east: Site, west: Site) -> None:
+    await linked(east, west, b"a")
+    async with east.aborted(b"aborted"):
+        await asyncio.sleep(3)
+        [topic] = (await west.admin.link_status(LINK)).topics
+        assert topic.lag_records == 1
+        assert (topic.lag_bytes or 0) > len(b"aborted")
+        assert 3000 <= (topic.lag_ms or 0) < 4500
+    async with east.producer.transaction() as transaction:
+        await transaction.send(TOPIC, b"committed")
+    await west.caught_up()
+    assert await west.values() == [b"a", b"committed"]
+    assert await west.admin.offsets(TOPIC) == await east.admin.offsets(TOPIC)
+
+
+@two_sites()
+async def test_the_lag_grows_while_the_source_is_silent(east: Site, west: Site) -> None:
+    await linked(east, west, b"a")
+    await east.disconnect(west)
+    await asyncio.sleep(20)
+    status = await west.admin.link_status(LINK)
+    assert status.problem
+    assert (status.topics[0].lag_ms or 0) > 20_000
+    await west.power_cut()
+    assert ((await west.admin.link_status(LINK)).topics[0].lag_ms or 0) > 20_000
+    east.heal()
+    await west.caught_up()
+
+
+@two_sites()
+async def test_a_copy_is_compacted_like_its_source(east: Site, west: Site) -> None:
+    config = {**COMPACTED, "delete_retention_ms": 2000}
+    await east.admin.create_topic(TOPIC, partitions=1, config=config)
+    for number in range(4):  # more than an early fetch takes
+        await east.write(east.random.randbytes(100_000), key=b"%d" % number)
+    await east.write(b"gone before the link", None)
+    await asyncio.sleep(6)
+    await west.admin.create_link(LINK, east.address)
+    await west.caught_up()
+    await east.write(b"new", key=b"0")
+    await east.write(None, key=b"1")
+    await asyncio.sleep(6)
+    assert len(await west.records()) == 3
+    assert await west.records() == await east.records()
+
+
+@two_sites()
+async def test_a_missed_tombstone_stops_the_copy(east: Site, west: Site) -> None:
+    await linked(east, west, b"a", **COMPACTED, delete_retention_ms=1000)
+    await east.disconnect(west)
+    await east.write(None)
+    await asyncio.sleep(6)
+    east.heal()
+    await stopped(west, "tombstones")
+
+
+@two_sites()
+async def test_retention_follows_and_a_gap_stops_the_copy(east: Site, west: Site) -> None:
+    await linked(east, west, b"a", retention_ms=4000)
+    await asyncio.sleep(6)
+    assert await west.values() == []
+    await east.disconnect(west)
+    await east.write(b"missed")
+    await asyncio.sleep(6)
+    east.heal()
+    await stopped(west, "deleted offsets 1 to 1")
+    with pytest.raises(BrokerError, match="--now"):
+        await west.admin.promote_link(LINK)
+    await west.admin.delete_topic(TOPIC)
+    await west.caught_up()
+    assert await west.admin.offsets(TOPIC) == await east.admin.offsets(TOPIC)
+
+
+@two_sites()
+async def test_a_topic_that_is_created_again_stops_the_copy(east: Site, west: Site) -> None:
+    await linked(east, west, b"old")
+    await east.admin.delete_topic(TOPIC)
+    await west.until(lambda link: "does not list" in "".join(link.problems))
+    await east.admin.create_topic(TOPIC, partitions=1)
+    await east.write(b"new", b"newer")
+    await stopped(west, "created another")
+    assert await west.values() == [b"old"]
+
+
+@two_sites(3)
+async def test_an_unclean_election_in_the_source_stops_the_copy(east: Site, west: Site) -> None:
+    config = {"min_insync_replicas": 1}
+    await east.admin.create_topic(TOPIC, partitions=1, replication_factor=2, config=config)
+    await west.admin.create_link(LINK, east.address)
+    await east.write(b"a")
+    leader, follower = (await east.admin.describe_topic(TOPIC)).partitions[0].replicas
+    east.kill(follower)
+    await east.write(b"lost")
+    await west.caught_up()
+    await east.disconnect(west)
+    east.kill(leader)
+    east.start(follower)
+    await asyncio.sleep(5)
+    await east.admin.elect_leaders(unclean=True)
+    await east.write(b"other", b"more")
+    east.heal()
+    await stopped(west, "has lost records")
+    assert await west.values() == [b"a", b"lost"]
+
+
+@two_sites()
+async def test_the_source_syncs_what_it_hands_out(east: Site, west: Site) -> None:
+    await linked(east, west, b"a")
+    async with AsyncProducer(east.address, acks=1, random=east.random) as producer:
+        await producer.send(TOPIC, b"b")
+    await asyncio.sleep(0.05)
+    east.machines[1].kill(power_loss=True, mode="drop")
+    east.start(1)
+    assert await west.values() == await east.values() == [b"a", b"b"]
+
+
+@two_sites()
+async def test_groups_follow_unless_they_read_the_copy(east: Site, west: Site) -> None:
+    await linked(east, west, b"a", b"b", b"c")
+    for offset in (2, 1):
+        await east.commit("billing", offset)
+        await asyncio.sleep(3)
+        assert await west.offset("billing") == offset
+    assert (await west.admin.link_status(LINK)).group_count == 1
+    async with AsyncConsumer(west.address, TOPIC, group="billing", random=west.random) as consumer:
+        assert [each.value for each in await consumer.poll(timeout=10)] == [b"b", b"c"]
+        await consumer.commit()
+    await asyncio.sleep(3)
+    assert await west.offset("billing") == 3, "an older commit of the source sets nothing back"
+    async with AsyncConsumer(west.address, TOPIC, group="billing", random=west.random) as consumer:
+        await consumer.poll(timeout=1)
+        await east.commit("billing", 0)
+        await consumer.poll(timeout=3)
+        assert await west.offset("billing") == 3
+
+
+@two_sites()
+async def test_a_group_is_never_ahead_of_the_copy(east: Site, west: Site) -> None:
+    await linked(east, west, b"a")
+    async with east.aborted(b"not copied"):
+        await east.commit("billing", 2)
+        await asyncio.sleep(3)
+        assert await west.offset("billing") == 1
+
+
+@two_sites()
+async def test_a_gap_stops_a_copy_that_is_still_empty(east: Site, west: Site) -> None:
+    await linked(east, west, retention_ms=1000)
+    await east.disconnect(west)
+    await east.write(b"missed")
+    await asyncio.sleep(4)
+    east.heal()
+    await stopped(west, "deleted offsets 0 to 0")
+
+
+@two_sites()
+async def test_a_new_link_refuses_copies_of_other_topics(east: Site, west: Site) -> None:
+    await linked(east, west, b"a")
+    await west.admin.delete_link(LINK)
+    await east.admin.delete_topic(TOPIC)
+    await east.admin.create_topic(TOPIC)
+    with pytest.raises(BrokerError, match="check --from"):
+        await west.admin.create_link(LINK, east.address)
+
+
+def test_patterns_match_as_in_a_shell() -> None:
+    texts = ["".join(each) for length in range(5) for each in product("ab*", repeat=length)]
+    for pattern, name in product(texts, texts):
+        assert matches(name, [pattern]) == fnmatchcase(name, pattern), (pattern, name)
+    with pytest.raises(RefusedError, match="at most"):
+        check_patterns("*" * 1000)

@@ -1,0 +1,106 @@
+"""The commands of the guide, on real brokers; with them rights, audit, metrics and the check."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from streambus_broker import BrokerConfig, EmbeddedBroker
+from streambus_broker.http.metrics import Metrics
+from streambus_client import Admin, Producer, TopicPartition
+from streambus_client.errors import NotAllowedError
+from tests.broker.secured import Certificates
+from tests.client.test_command_line import streambus
+from tests.links.test_processes import patiently
+from tests.repository.conftest import ROOT
+from tests.repository.test_command_guide import run_line
+from tests.support.waiting import wait_until
+
+GUIDE = (ROOT / "docs" / "guides" / "links.md").read_text(encoding="utf-8")
+BLOCKS = re.findall(r"^```sh\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)
+LINES = [line for block in BLOCKS for line in block.splitlines() if "streambus" in line]
+EAST = BrokerConfig(data_dir="east", listen="127.0.0.1:0", http="off")
+WEST = replace(EAST, data_dir="west")
+
+
+@pytest.fixture(autouse=True)
+def in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def test_the_way_there_and_back() -> None:
+    with EmbeddedBroker(EAST) as east, EmbeddedBroker(WEST) as west:
+        printed = []
+        for line in (each for each in LINES if " -b $" in each):
+            done = run_line(line.replace("$EAST", east.address).replace("$WEST", west.address), "")
+            if " consume " in line:
+                printed.append(" ".join(done.stdout.decode().split()))
+    assert printed == ["one two", "three", "one two three four five stranded"]
+
+
+def test_a_stopped_copy_shows_in_status_check_and_metrics() -> None:
+    with (
+        EmbeddedBroker(EAST) as east,
+        EmbeddedBroker(WEST) as west,
+        Admin(east.address) as source,
+        Admin(west.address) as target,
+    ):
+        source.create_topic("orders")
+        patiently(lambda: target.create_link("prod", east.address))
+        target.wait_for_link("prod")
+        source.delete_topic("orders")
+        source.create_topic("orders")
+        wait_until(lambda: target.link_status("prod").topics[0].state == "stopped", "the stop")
+        for command in ("link status", "link status prod --wait", "cluster check"):
+            done = streambus(*command.split(), address=west.address)
+            assert done.returncode == 8
+            assert b"created another" in done.stderr
+        assert streambus("link", "status", "none", address=west.address).returncode == 5
+        assert west.broker is not None
+        page = asyncio.run(Metrics(west.broker).page("small"))
+        assert b'streambus_link_stopped_topics{link="prod"} 1.0' in page
+
+
+def test_two_secured_clusters(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    there, here = Certificates(tmp_path / "there"), Certificates(tmp_path / "here")
+    root = there.user("admin")
+    with (
+        EmbeddedBroker(replace(EAST, security=there.broker(1))) as east,
+        EmbeddedBroker(replace(WEST, security=here.broker(1))) as west,
+        Admin(east.address, security=root) as source,
+        Producer(east.address, security=root) as producer,
+        Admin(west.address, security=here.user("admin")) as target,
+        Admin(west.address, security=here.user("olga")) as operator,
+    ):
+        monkeypatch.setenv("STREAMBUS_PROFILE", str(there.path / "user-admin"))
+        for line in (each for each in LINES if " -b $" not in each):
+            run_line(line, east.address)
+        source.alter_grants("west", add=["read group:billing"], remove=["read group:*"])
+        shutil.copytree("from-east", "west/link-profiles/from-east")
+        for topic in ("orders", "salaries"):
+            source.create_topic(topic, partitions=1)
+            producer.send(topic, b"one")
+        for group in ("billing", "hidden"):
+            source.reset_group(group, {TopicPartition("orders", 0): 1})
+        target.alter_grants("olga", add=["operate"])
+        for choose_source in (operator.create_link, operator.reverse_link):
+            with pytest.raises(NotAllowedError, match="grant olga admin"):
+                choose_source("prod", east.address, profile="from-east")
+        patiently(lambda: target.create_link("prod", east.address, profile="from-east"))
+        patiently(lambda: operator.promote_link("prod"))
+        status, audit = operator.link_status("prod"), json.dumps(target.audit_log())
+        assert [each.topic for each in status.topics] == ["orders"]
+        assert [each.name for each in target.list_groups()] == ["billing"]
+        assert target.offsets("orders")[0].latest == 1
+    assert '"action": "create"' in audit
+    assert '"action": "promote"' in audit
+    password = Path("from-east/password").read_bytes().strip()
+    files = [each for each in Path("west").rglob("*") if each.is_file()]
+    assert [each.name for each in files if password in each.read_bytes()] == ["password"]
+    assert password.decode() not in f"{status} {audit}"

@@ -1,0 +1,23 @@
+"""A slice of ``simulate links``, and the seeded bugs."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.links.mutants import MUTANTS, is_caught
+from tests.links.simulate import Scenario
+
+if TYPE_CHECKING:
+    from tests.support.seeded_bugs import Mutant
+
+
+@pytest.mark.timeout(600)
+def test_sites_change_places_under_faults() -> None:
+    assert Scenario(seed=0, duration_s=2.0).run().acknowledged > 10
+
+
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda each: each.name)
+def test_a_seeded_bug_is_caught(mutant: Mutant) -> None:
+    assert is_caught(mutant), mutant.effect

@@ -1,0 +1,354 @@
+"""The monitored metrics: one row for each curve of the dashboards, with its alarms.
+
+`monitoring_files` writes dashboards and alert rules out of this table.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+CLUSTER, TRAFFIC, BROKERS = "cluster", "traffic", "brokers"
+"""The dashboards."""
+
+
+class Alarm(NamedTuple):
+    """When somebody has to be told.
+
+    Attributes:
+        name: The alert's name.
+        when: The expression that is true then.
+        lasts: For how long, before it is told.
+        urgent: Whether records cannot be written or read, or may be lost.
+        says: The alert's text; ``$labels`` and ``$value`` as in Prometheus.
+        do: The way out.
+    """
+
+    name: str
+    when: str
+    lasts: str
+    urgent: bool
+    says: str
+    do: str
+
+
+class Row(NamedTuple):
+    """One curve.
+
+    Attributes:
+        dashboard: Where it is shown.
+        title: The panel's title.
+        unit: As Grafana names it.
+        curves: Expression and name of each line.
+        alarms: The panel's alarms.
+    """
+
+    dashboard: str
+    title: str
+    unit: str
+    curves: tuple[tuple[str, str], ...]
+    alarms: tuple[Alarm, ...] = ()
+
+
+_HANDLING = (
+    "sum by (api) (rate(streambus_request_handling_seconds_sum[1m]))"
+    " / (sum by (api) (rate(streambus_request_handling_seconds_count[1m])) > 0)"
+)
+TABLE = (
+    Row(
+        CLUSTER, "Brokers", "short",
+        (("max by (job, state) (streambus_brokers) > 0", "{{state}}"),),
+        (
+            Alarm(
+                "StreambusBrokerAway", 'max by (job) (streambus_brokers{state="fenced"}) > 0',
+                "5m", False, "{{ $value }} broker(s) of {{ $labels.job }} are away.",
+                "Start them again; for one that does not come back: streambus cluster replace.",
+            ),
+            Alarm(
+                "StreambusBrokerReadOnly",
+                'max by (job) (streambus_brokers{state="read_only"}) > 0',
+                "5m", True, "The storage of {{ $value }} broker(s) takes no writes.",
+                "Make room on their disks, or replace them: streambus cluster members names them.",
+            ),
+            Alarm(
+                "StreambusBrokerDown", 'up{job="streambus"} == 0', "5m", False,
+                "{{ $labels.instance }} does not answer.", "See its log and whether it runs.",
+            ),
+        ),
+    ),
+    Row(
+        CLUSTER, "Partitions that need attention", "short",
+        (("max by (job, problem) (streambus_troubled_partitions)", "{{problem}}"),),
+        (
+            Alarm(
+                "StreambusPartitionsOffline",
+                'max by (job) (streambus_troubled_partitions{problem="offline"}) > 0',
+                "1m", True, "{{ $value }} partition(s) have no leader: nobody can use them.",
+                "Bring back the brokers that hold them: streambus cluster check names them.",
+            ),
+            Alarm(
+                "StreambusPartitionsUnderMinInSync",
+                'max by (job) (streambus_troubled_partitions{problem="under_min_in_sync"}) > 0',
+                "1m", True, "{{ $value }} partition(s) refuse records sent with acks=all.",
+                "Bring back the brokers that hold them: streambus cluster check names them.",
+            ),
+            Alarm(
+                "StreambusPartitionsUnderReplicated",
+                'max by (job) (streambus_troubled_partitions{problem="under_replicated"}) > 0',
+                "15m", False, "{{ $value }} partition(s) have too few replicas in sync.",
+                "See streambus cluster check; streambus cluster copies tells what is on its way.",
+            ),
+            Alarm(
+                "StreambusMoveTakesLong",
+                'max by (job) (streambus_troubled_partitions{problem="reassigning"}) > 0',
+                "1d", False, "{{ $value }} partition(s) have been moving for a day.",
+                "See streambus cluster copies; a throttle may be too low.",
+            ),
+        ),
+    ),
+    Row(
+        CLUSTER, "Controllers", "short",
+        (("sum by (job) (streambus_controller)", "controllers"),),
+        (
+            Alarm(
+                "StreambusNoController", "sum by (job) (streambus_controller) == 0", "1m", True,
+                "{{ $labels.job }} has no controller: no majority of its voters agree.",
+                "Start voters until a majority runs: streambus cluster members names them.",
+            ),
+        ),
+    ),
+    Row(
+        CLUSTER, "Damage on disks", "short",
+        (
+            ("streambus_damaged_places", "{{instance}} not mended"),
+            ("increase(streambus_damage_found_total[1d])", "{{instance}} found in a day"),
+        ),
+        (
+            Alarm(
+                "StreambusRecordsDamaged", "streambus_damaged_places > 0", "10m", True,
+                "{{ $labels.instance }} has damaged records that no other broker could replace.",
+                "streambus cluster health names them and the way out.",
+            ),
+            Alarm(
+                "StreambusDiskLosesBits", "increase(streambus_damage_found_total[7d]) > 2",
+                "0m", False, "The disk of {{ $labels.instance }} was damaged in several places.",
+                "Replace the disk: streambus cluster replace.",
+            ),
+        ),
+    ),
+    Row(
+        CLUSTER, "Since everything was read and compared", "s",
+        (("streambus_scrub_age_seconds", "{{instance}}"),),
+        (
+            Alarm(
+                "StreambusNotScrubbed", "streambus_scrub_age_seconds > 30 * 86400", "1h", False,
+                "{{ $labels.instance }} has not read all its records for a month.",
+                "Raise scrub_bytes_per_s: a round has to end before the broker restarts.",
+            ),
+        ),
+    ),
+    Row(
+        CLUSTER, "Level of the cluster", "short",
+        (
+            ("max by (job) (streambus_cluster_level)", "in force"),
+            ("min by (job) (streambus_cluster_level_possible)", "possible"),
+        ),
+        (
+            Alarm(
+                "StreambusUpgradeNotEnded",
+                "min by (job) (streambus_cluster_level_possible)"
+                " > max by (job) (streambus_cluster_level)",
+                "7d", False, "An upgrade of {{ $labels.job }} was not ended.",
+                "Run streambus cluster upgrade --finalize, or go back.",
+            ),
+        ),
+    ),
+    Row(
+        TRAFFIC, "Records written", "wps",
+        (("sum by (instance) (rate(streambus_produced_records_total[1m]))", "{{instance}}"),),
+    ),
+    Row(
+        TRAFFIC, "Bytes written and read", "Bps",
+        (
+            ("sum (rate(streambus_produced_bytes_total[1m]))", "written"),
+            ("sum (rate(streambus_fetched_bytes_total[1m]))", "read"),
+            ("sum (rate(streambus_replicated_out_bytes_total[1m]))", "replicated"),
+        ),
+    ),
+    Row(
+        TRAFFIC, "Lag of groups", "short",
+        (("sum by (consumergroup, topic) (kafka_consumergroup_lag_sum)",
+          "{{consumergroup}} {{topic}}"),),
+        (
+            Alarm(
+                "StreambusGroupFallsBehind",
+                "min_over_time(kafka_consumergroup_lag_sum[1h]) > 1000"
+                " and delta(kafka_consumergroup_lag_sum[1h]) > 0",
+                "1h", False, "{{ $labels.consumergroup }} falls behind in {{ $labels.topic }}.",
+                "See streambus group describe: add members, or look why they are slow.",
+            ),
+        ),
+    ),
+    Row(
+        TRAFFIC, "Time to handle a request", "s",
+        ((_HANDLING, "{{api}}"),),
+    ),
+    Row(
+        TRAFFIC, "Refused requests and batches", "cps",
+        (
+            ("sum by (api) (rate(streambus_request_errors_total[1m])) > 0", "{{api}}"),
+            ("sum by (error) (rate(streambus_rejected_batches_total[1m])) > 0", "{{error}}"),
+        ),
+    ),
+    Row(
+        TRAFFIC, "Oldest open transaction", "s",
+        (("streambus_transaction_open_seconds_max", "{{instance}}"),),
+        (
+            Alarm(
+                "StreambusTransactionHangs", "streambus_transaction_open_seconds_max > 3600",
+                "5m", False, "A transaction has been open for an hour: its readers wait.",
+                "See streambus transaction list, and abort it there.",
+            ),
+        ),
+    ),
+    Row(
+        BROKERS, "Ready", "bool", (("streambus_ready", "{{instance}}"),),
+        (
+            Alarm(
+                "StreambusBrokerNotReady", "streambus_ready == 0", "5m", True,
+                "{{ $labels.instance }} runs, and cannot serve.",
+                "streambus cluster health says why.",
+            ),
+        ),
+    ),
+    Row(
+        BROKERS, "Room on the disk", "percentunit",
+        (("streambus_disk_free_bytes / streambus_disk_bytes", "{{instance}}"),),
+        (
+            Alarm(
+                "StreambusDiskFills", "streambus_disk_free_bytes / streambus_disk_bytes < 0.1",
+                "10m", False, "The disk of {{ $labels.instance }} is 90 % full.",
+                "Shorten the retention of large topics, or add a broker and rebalance.",
+            ),
+            Alarm(
+                "StreambusStorageFailed", "streambus_storage_failed == 1", "1m", True,
+                "The storage of {{ $labels.instance }} refuses writes.",
+                "streambus cluster health says why.",
+            ),
+        ),
+    ),
+    Row(
+        BROKERS, "Time to sync", "s",
+        (("rate(streambus_fsync_seconds_sum[1m]) / (rate(streambus_fsync_seconds_count[1m]) > 0)",
+          "{{instance}}"),),
+    ),
+    Row(
+        BROKERS, "Delay of the event loop", "s",
+        (("streambus_loop_lag_max_seconds", "{{instance}}"),),
+        (
+            Alarm(
+                "StreambusBrokerOverloaded", "streambus_loop_lag_max_seconds > 0.5", "10m", False,
+                "{{ $labels.instance }} answers half a second late.",
+                "It needs a faster core, or fewer partitions to lead.",
+            ),
+        ),
+    ),
+    Row(
+        BROKERS, "Errors of its own", "short",
+        (
+            ("increase(streambus_unexpected_errors_total[5m])", "{{instance}} requests"),
+            ("sum by (instance) (increase(streambus_job_failures_total[5m]))", "{{instance}} jobs"),
+        ),
+        (
+            Alarm(
+                "StreambusUnexpectedErrors",
+                "increase(streambus_unexpected_errors_total[15m]) > 0", "0m", False,
+                "{{ $labels.instance }} met errors that should not be.",
+                "Run streambus diagnose, and report them.",
+            ),
+            Alarm(
+                "StreambusJobFails",
+                "sum by (instance, job) (increase(streambus_job_failures_total[15m])) > 3",
+                "15m", False, "Background work of {{ $labels.instance }} keeps failing.",
+                "streambus cluster health names it.",
+            ),
+        ),
+    ),
+    Row(
+        CLUSTER, "Links: recovery point", "s",
+        (("max by (job, link) (streambus_link_lag_seconds)", "{{link}}"),),
+        (
+            Alarm(
+                "StreambusLinkBehind", "max by (job, link) (streambus_link_lag_seconds) > 60",
+                "5m", False, "Link {{ $labels.link }} is more than a minute behind its source.",
+                "streambus link status names the topics.",
+            ),
+            Alarm(
+                "StreambusLinkFails", "max by (job, link) (streambus_link_failing) > 0",
+                "5m", True, "Link {{ $labels.link }} cannot copy all records or offsets.",
+                "streambus link status says why.",
+            ),
+            Alarm(
+                "StreambusLinkStopped", "max by (job, link) (streambus_link_stopped_topics) > 0",
+                "1m", True, "Link {{ $labels.link }} has stopped copying {{ $value }} topic(s).",
+                "streambus link status says why, and what to do.",
+            ),
+        ),
+    ),
+    Row(
+        CLUSTER, "Links: left to copy", "bytes",
+        (("sum by (job, link) (streambus_link_lag_bytes)", "{{link}}"),),
+    ),
+    Row(
+        CLUSTER, "Age of the backup", "s",
+        (("max by (job) (streambus_backup_age_seconds)", "saved"),
+         ("max by (job) (streambus_backup_verified_age_seconds)", "verified")),
+        (
+            Alarm(
+                "StreambusBackupBehind", "max by (job) (streambus_backup_age_seconds) > 60",
+                "5m", True, "The backup of {{ $labels.job }} is {{ $value }} seconds behind.",
+                "Run streambus backup status. Raise the throttle, or bring missing brokers back.",
+            ),
+            Alarm(
+                "StreambusBackupFails", "max by (job) (streambus_backup_failing) == 1",
+                "5m", True, "The backup of {{ $labels.job }} cannot be written, or is damaged.",
+                "streambus backup status names the cause.",
+            ),
+        ),
+    ),
+    Row(
+        BROKERS, "Connections", "short", (("streambus_connections", "{{instance}}"),),
+    ),
+    Row(
+        BROKERS, "Memory", "bytes", (("process_resident_memory_bytes{job=\"streambus\"}",
+                                      "{{instance}}"),),
+    ),
+    Row(
+        BROKERS, "Open files", "percentunit",
+        (('process_open_fds{job="streambus"} / process_max_fds', "{{instance}}"),),
+        (
+            Alarm(
+                "StreambusFilesRunOut",
+                'process_open_fds{job="streambus"} / process_max_fds > 0.9', "5m", False,
+                "{{ $labels.instance }} has nearly as many files open as it may.",
+                "Raise LimitNOFILE of its service.",
+            ),
+        ),
+    ),
+    Row(
+        BROKERS, "Certificates end in", "s",
+        (("min by (instance, kind) (streambus_certificate_expires_seconds)",
+          "{{instance}} {{kind}}"),),
+        (
+            Alarm(
+                "StreambusCertificateEnds", "streambus_certificate_expires_seconds < 7 * 86400",
+                "1h", True, "{{ $labels.instance }}: the {{ $labels.kind }} certificate ends soon.",
+                "Brokers renew theirs by themselves: see streambus security check.",
+            ),
+            Alarm(
+                "StreambusAuditLogFails", "streambus_audit_problem == 1", "1m", True,
+                "{{ $labels.instance }} cannot write its audit log, and refuses changes.",
+                "Make room on its disk: its log says what it met.",
+            ),
+        ),
+    ),
+)  # fmt: skip

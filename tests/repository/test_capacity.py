@@ -1,0 +1,31 @@
+"""The capacity calculator, against sums made by hand."""
+
+from __future__ import annotations
+
+import pytest
+
+from bench.capacity import Load, Speeds, answer, plan
+
+SPEEDS = Speeds(1e-4, 100e6, 300e6, 100e6, 100e6)
+
+
+@pytest.mark.parametrize(
+    ("load", "brokers"),
+    [
+        (Load(10), "3, for replication"),
+        (Load(10, replicas=1), "1, for replication"),
+        (Load(10, replicas=2), "3, for a majority of voters"),
+        (Load(10_000), "13, for disk space"),  # 18,144 GB on disks that take 1,400
+        (Load(100_000, retention_days=0.01), "9, for throughput"),  # (0.6 + 3 + 1) / 0.6, a spare
+        (Load(10_000, 10, batch_records=1), "12, for throughput"),  # 6.004 / 0.6, a spare
+    ],
+)
+def test_the_scarcest_resource_decides(load: Load, brokers: str) -> None:
+    assert plan(load, SPEEDS)["brokers"] == brokers
+
+
+@pytest.mark.parametrize("rate", ["0", "-1", "nan", "inf", "many"])
+def test_an_impossible_rate_is_refused(rate: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        answer(["--records-per-s", rate])
+    assert "not a number above 0" in capsys.readouterr().err

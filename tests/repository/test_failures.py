@@ -1,0 +1,28 @@
+"""The tables of failures that other systems had: each names tests that there are."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.repository.conftest import ROOT
+
+FOLDER = ROOT / "docs/internals"
+_ROW = re.compile(r"^\| (\d+) \|.*\| ([^|]+) \|$", re.MULTILINE)
+_TEST = re.compile(r"\[`(\w+)`\]\(([^)]+)\)")
+
+
+@pytest.mark.parametrize(
+    ("table", "count"),
+    [("failures.md", 56), ("kafka-failures.md", 25), ("security-failures.md", 50)],
+)
+def test_each_failure_has_a_test(table: str, count: int) -> None:
+    rows = _ROW.findall((FOLDER / table).read_text("utf-8"))
+    assert [int(number) for number, _ in rows] == list(range(1, count + 1))
+    for number, tests in rows:
+        named = _TEST.findall(tests)
+        assert named, f"failure {number} has no test"
+        for name, path in named:
+            source = (FOLDER / path).read_text("utf-8")
+            assert re.search(rf"^def {name}\(", source, re.MULTILINE), f"{number}: {path}: {name}"

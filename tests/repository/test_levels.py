@@ -1,0 +1,27 @@
+"""The formats of an earlier release are frozen: every later addition names its level."""
+
+from __future__ import annotations
+
+from dataclasses import fields
+
+from streambus_broker.controller import commands
+from streambus_broker.controller.command_kinds import KINDS, LEVEL_OF
+
+FIELDS_OF_LEVEL_1 = {
+    1: 1, 2: 11, 3: 2, 4: 2, 5: 2, 6: 1, 7: 6, 8: 1, 9: 2, 10: 2, 11: 1, 12: 2, 13: 2, 14: 1, 15: 1,
+    16: 2, 17: 3, 18: 3, 20: 6, 21: 5, 22: 2, 23: 3, 24: 2, 25: 2, 40: 4, 41: 1, 42: 5, 43: 4,
+}  # fmt: skip
+"""Kind of a command → how many fields brokers of level 1 know. Never changed."""
+
+
+def test_commands_and_fields_that_came_later_name_their_level() -> None:
+    found = {}
+    for number, kind in KINDS.items():
+        if LEVEL_OF[kind] == 1:
+            found[number] = sum("level" not in each.metadata for each in fields(kind))
+    remedy = (
+        "a broker of the earlier release would end on it: write @_kind(NUMBER, level=N) for a new"
+        " command, and field(default=..., metadata={'level': N}) for a new field;"
+        f" N is {commands.LEVEL_MAX}"
+    )
+    assert found == FIELDS_OF_LEVEL_1, remedy

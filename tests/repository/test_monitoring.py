@@ -1,0 +1,115 @@
+"""Dashboards and alert rules are those of the table, and the table speaks of what there is."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import json
+import re
+import shlex
+import shutil
+import subprocess
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker import BrokerConfig, EmbeddedBroker
+from streambus_broker.http import backup_metrics, security_metrics
+from streambus_broker.http.cluster_metrics import PROBLEMS
+from streambus_broker.http.metrics import Metrics
+from streambus_client import Admin, Producer
+from tests.client.test_command_line import streambus
+from tests.repository import monitoring_files
+from tests.repository.conftest import ROOT
+from tests.repository.monitoring_table import TABLE
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+EXPRESSIONS = [curve for row in TABLE for curve, _ in row.curves]
+EXPRESSIONS += [alarm.when for row in TABLE for alarm in row.alarms]
+FIRES = """
+rule_files: [alerts.yml]
+tests:
+  - interval: 30s
+    input_series:
+      - series: 'streambus_troubled_partitions{job="streambus", problem="offline"}'
+        values: 0 0 2x9
+    alert_rule_test:
+      - {eval_time: 1m, alertname: StreambusPartitionsOffline}
+      - eval_time: 4m
+        alertname: StreambusPartitionsOffline
+        exp_alerts:
+          - exp_labels: {severity: critical, job: streambus}
+            exp_annotations:
+              summary: "2 partition(s) have no leader: nobody can use them."
+              description: >-
+                Bring back the brokers that hold them: streambus cluster check names them.
+"""
+
+
+def test_files_are_written_from_the_table() -> None:
+    remedy = "run: hatch run python -m tests.repository.monitoring_files"
+    folder = monitoring_files.FOLDER
+    written = {path.name: path.read_text(encoding="utf-8") for path in folder.iterdir()}
+    assert written == monitoring_files.files(), remedy
+
+
+def test_every_metric_exists() -> None:
+    with EmbeddedBroker() as running:
+        with Admin(running.address) as admin:
+            admin.create_topic("t")
+        with Producer(running.address) as producer:
+            producer.send("t", b"v")
+        assert running.broker is not None
+        metrics = Metrics(running.broker)
+        text = b"".join(asyncio.run(metrics.page(name)) for name in ("small", "kafka")).decode()
+    # These exist only with certificates, or with a backup.
+    text += inspect.getsource(security_metrics) + inspect.getsource(backup_metrics)
+    named = set(re.findall(r"\b(?:streambus|kafka|process)_\w+", " ".join(EXPRESSIONS)))
+    assert len(named) > 25
+    for name in named:
+        assert re.search(rf"\b{name}\b", text) or re.search(rf"\b{name}_total\b", text), name
+
+
+def test_all_that_a_check_of_the_cluster_knows_raises_an_alarm() -> None:
+    alarms = " ".join(alarm.when for row in TABLE for alarm in row.alarms)
+    for problem in (*PROBLEMS, "fenced", "read_only"):
+        assert f'"{problem}"' in alarms
+    assert "streambus_damaged_places" in alarms  # replicas that differ
+
+
+def test_dashboards_can_be_read() -> None:
+    for name, content in monitoring_files.files().items():
+        if name.endswith(".json"):
+            assert len(json.loads(content)["panels"]) >= 5
+
+
+def test_the_commands_of_the_guide_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    guide = (ROOT / "docs" / "guides" / "watching.md").read_text(encoding="utf-8")
+    lines = re.findall(r"^streambus .*$", guide, re.MULTILINE)
+    assert len(lines) == 2
+    monkeypatch.chdir(tmp_path)
+    config = BrokerConfig(data_dir="data", listen="127.0.0.1:0", http="127.0.0.1:0")
+    for file in ("broker.log", "broker.toml"):
+        (tmp_path / file).touch()
+    with EmbeddedBroker(config) as running:
+        assert running.broker is not None
+        for line in lines:
+            here = line.replace("127.0.0.1:9192", str(running.broker.http_address))
+            here = re.sub(r" /\S+/", " ", here)  # files are in this directory
+            done = streambus(*shlex.split(here)[1:], address=running.address)
+            assert done.returncode == 0, done.stderr
+
+
+def test_prometheus_takes_the_rules_and_they_fire(tmp_path: Path) -> None:
+    tool = shutil.which("promtool")
+    if tool is None:
+        pytest.skip("promtool is not installed: it comes with Prometheus")
+    shutil.copytree(monitoring_files.FOLDER, tmp_path, dirs_exist_ok=True)
+    (tmp_path / "fires.yml").write_text(FIRES, encoding="utf-8")
+    for command in (("check", "config", "prometheus.yml"), ("test", "rules", "fires.yml")):
+        done = subprocess.run(
+            [tool, *command], cwd=tmp_path, capture_output=True, text=True, check=False
+        )
+        assert done.returncode == 0, done.stdout + done.stderr

@@ -1,0 +1,108 @@
+"""Three real brokers: each id is allocated once, and no acknowledged schema is lost."""
+
+from __future__ import annotations
+
+import json
+import threading
+import urllib.error
+from contextlib import ExitStack
+from functools import partial
+from http.client import HTTPException
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.demo.server import ServerProcess
+from streambus_client import Admin
+from tests.schemas.conftest import Rest
+from tests.schemas.test_api import record
+from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+SHARED, OWN = 12, 12
+PATIENCE_S = 100.0
+
+
+class Writer:
+    """Registers schemas at one broker after the other, and again where no answer came."""
+
+    def __init__(self, name: str, brokers: list[Rest]) -> None:
+        self.ids: dict[str, int] = {}
+        self._name = name
+        self._brokers = brokers
+        self.thread = threading.Thread(target=self._write)
+        self.thread.start()
+
+    def _write(self) -> None:
+        own = (f"{self._name}{number}" for number in range(OWN))
+        shared = (f"shared{number}" for number in range(SHARED))
+        for number, pair in enumerate(zip(own, shared, strict=True)):
+            for field in pair:
+                self.ids[field] = self._register(field, number)
+
+    def _register(self, field: str, first: int) -> int:
+        """Ask until somebody answers; a client would do no less."""
+        for number in range(first, first + 200):
+            broker = self._brokers[number % len(self._brokers)]
+            try:
+                told = broker.register(field, record(field))
+            except (HTTPException, OSError, urllib.error.URLError):
+                continue
+            if told.status == 200:
+                return int(told.body["id"])
+            assert told.status == 503, told
+        raise AssertionError(f"nobody took {field}")
+
+
+@pytest.mark.timeout(400)
+def test_registrations_go_on_when_the_controller_is_killed(tmp_path: Path) -> None:
+    native, http = free_ports(3), free_ports(3)
+    voters = ",".join(f"{number}@127.0.0.1:{port}" for number, port in enumerate(native, 1))
+    servers = {
+        number: ServerProcess(
+            str(tmp_path / str(number)),
+            f"127.0.0.1:{native[number - 1]}",
+            ("--node-id", str(number), "--voters", voters,
+             "--http", f"127.0.0.1:{http[number - 1]}"),
+        )
+        for number in (1, 2, 3)
+    }  # fmt: skip
+    brokers = [Rest(f"127.0.0.1:{port}") for port in http]
+    with ExitStack() as stack:
+        for server in servers.values():
+            stack.callback(server.stop)
+            server.start()
+        admin = stack.enter_context(Admin([f"127.0.0.1:{port}" for port in native]))
+        wait_until(lambda: len(admin.describe_cluster().members) == 3, "three brokers", PATIENCE_S)
+        for broker in brokers:
+            wait_until(partial(is_there, broker), "its HTTP port", PATIENCE_S)
+        writers = [Writer(name, brokers) for name in "abc"]
+        wait_until(lambda: len(writers[0].ids) > 4, "some schemas", PATIENCE_S)
+        controller = admin.describe_cluster().controller
+        servers[controller].kill()
+        for writer in writers:
+            writer.thread.join(PATIENCE_S)
+        servers[controller].start()
+        wait_until(lambda: is_there(brokers[controller - 1]), "its return", PATIENCE_S)
+        given: dict[int, str] = {}
+        for writer in writers:
+            assert len(writer.ids) == SHARED + OWN
+            for field, schema_id in writer.ids.items():
+                assert given.setdefault(schema_id, field) == field, "an id was given twice"
+        assert len(given) == SHARED + 3 * OWN, "a schema has two ids"
+        for broker in brokers:
+            for schema_id, field in given.items():
+                assert json.loads(broker.get(f"/schemas/ids/{schema_id}")["schema"]) == record(
+                    field
+                )
+                assert broker.get(f"/subjects/{field}/versions") == [1]
+
+
+def is_there(broker: Rest) -> bool:
+    try:
+        return broker.call("GET", "/subjects").status == 200
+    except OSError:
+        return False

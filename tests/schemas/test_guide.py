@@ -1,0 +1,47 @@
+"""The guide runs, block by block, as it is read."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from typing import TYPE_CHECKING
+
+import pytest
+
+pytest.importorskip("confluent_kafka.schema_registry", reason="confluent-kafka is not installed")
+
+from streambus_broker import EmbeddedBroker
+from tests.repository.conftest import ROOT
+from tests.repository.test_command_guide import run_line
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+GUIDE = (ROOT / "docs" / "guides" / "schemas.md").read_text(encoding="utf-8")
+BLOCK = re.compile(r"^```(python|sh)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+
+
+def test_the_guide_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    outputs = {}
+    with EmbeddedBroker(http="127.0.0.1:0") as broker:
+        assert broker.http_address is not None
+        for kind, block in BLOCK.findall(GUIDE):
+            if kind == "sh":
+                for line in block.splitlines():
+                    outputs[line] = run_line(line, broker.address).stdout
+                continue
+            source = block.replace("127.0.0.1:9092", broker.address)
+            source = source.replace("127.0.0.1:9192", broker.http_address)
+            (tmp_path / "guide.py").write_text(source, encoding="utf-8")
+            done = subprocess.run(
+                [sys.executable, "guide.py"],
+                capture_output=True,
+                text=True,
+                timeout=100,
+                check=False,
+            )
+            assert done.returncode == 0, done.stderr
+    assert b'{"id": "order 2", "cents": 200}' in outputs["streambus consume orders --decode -e"]
+    assert outputs["streambus schema register orders-value order.avsc"] == b"2\n"

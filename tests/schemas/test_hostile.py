@@ -1,0 +1,123 @@
+"""Schemas that were made to hurt cost their sender an error, and nobody else anything."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+import urllib.request
+from base64 import b64encode
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.schemas.worker import send
+from tests.schemas.test_api import record
+
+if TYPE_CHECKING:
+    from streambus_broker import EmbeddedBroker
+    from tests.schemas.conftest import Rest
+
+DEEP = 20_000
+
+
+@pytest.mark.parametrize(
+    ("kind", "text"),
+    [
+        ("AVRO", '{"type":"array","items":' * DEEP + '"int"' + "}" * DEEP),
+        ("JSON", '{"not":' * DEEP + "{}" + "}" * DEEP),
+        ("PROTOBUF", 'syntax = "proto3";' + "message A{" * DEEP + "}" * DEEP),
+        ("PROTOBUF", 'syntax = "proto3"; import "/etc/hostname"; message A {}'),
+        ("PROTOBUF", 'syntax = "proto3"; import "../../etc/hostname"; message A {}'),
+        ("JSON", '{"$ref": "file:///etc/hostname"}'),
+        ("JSON", '{"$ref": "http://127.0.0.1:1/"}'),
+    ],
+    ids=range(7),
+)
+def test_hostile_schemas_are_refused(rest: Rest, kind: str, text: str) -> None:
+    assert rest.register("hostile", text, kind).code == 42201
+    assert rest.register(f"fine-{kind}", record("a")).status == 200
+
+
+def test_a_worker_that_dies_is_replaced(broker: EmbeddedBroker, rest: Rest) -> None:
+    rest.added("before", record("before"))
+    assert broker.broker is not None
+    worker = broker.broker.schemas._judge._process
+    assert worker is not None
+    os.kill(worker.pid, signal.SIGKILL)
+    rest.added("after", record("after"))
+
+
+def test_half_a_character_is_refused_and_spoils_no_list(rest: Rest) -> None:
+    good = {"schema": json.dumps(record("half"))}
+    for more in (
+        {"schema": "\ud800"},
+        {"metadata": {"properties": {"a": "\ud800"}}},
+        {"references": [{"name": "x", "subject": "\udfff", "version": 1}]},
+    ):
+        told = rest.call("POST", "/subjects/half/versions", good | more)
+        assert told.code == 400
+        assert "half a character" in told.body["message"]
+    whole = {"metadata": {"properties": {"a": "\N{GRINNING FACE}"}}}
+    assert rest.call("POST", "/subjects/half/versions", good | whole).status == 200
+    assert "half" in {each["subject"] for each in rest.get("/schemas")}
+
+
+def test_half_a_character_in_one_record_leaves_the_others_readable(rest: Rest) -> None:
+    head = b"\0" + rest.added("halves", "{}", "JSON").to_bytes(4, "big")
+    values = (b'{"a": 1}', b'{"a": "\\ud800"}')
+    records = [b64encode(head + each).decode() for each in values]
+    told = rest.call("POST", "/decode", {"records": records})
+    assert [(each["text"], each["problem"]) for each in told.body] == [
+        (each.decode(), "") for each in values
+    ]
+
+
+@pytest.mark.parametrize(
+    "name", ["x" * 1_001, "%20", "%E2%80%AEx"], ids=["long", "space", "hidden"]
+)
+def test_rules_want_a_name_that_a_subject_can_have(rest: Rest, name: str) -> None:
+    assert rest.call("PUT", f"/config/{name}", {"compatibility": "FULL"}).code == 42208
+    assert rest.call("PUT", f"/mode/{name}", {"mode": "READONLY"}).code == 42208
+
+
+def test_a_worker_whose_broker_was_killed_does_not_work_for_ever() -> None:
+    code = "from streambus_broker.schemas import worker; worker._load('JSON'); worker.main(0.5)"
+    endless = [1, b"[" + b"1," * 1_000_000 + b"1]"]  # decoded again for each record: for minutes
+    schemas = {1: ("JSON", ("{}", ()))}
+    with subprocess.Popen(
+        [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL
+    ) as worker:
+        assert worker.stdin is not None
+        send(worker.stdin, ["decode", schemas, [endless] * 200])  # type: ignore[arg-type]  # IO[bytes] is as good
+        try:
+            assert worker.wait(60) == -signal.SIGALRM
+        finally:
+            worker.kill()
+
+
+def test_readers_that_stop_cost_no_memory(rest: Rest) -> None:
+    def held_bytes() -> float:
+        with urllib.request.urlopen(f"{rest.url}/metrics", timeout=60) as answer:
+            found = re.search(rb"^process_resident_memory_bytes (\S+)", answer.read(), re.M)
+        assert found is not None
+        return float(found[1])
+
+    for number in range(16):
+        rest.added(f"long-{number}", {**record(f"long{number}"), "doc": "x" * 1_000_000})
+    assert sum(each["subject"].startswith("long-") for each in rest.get("/schemas")) == 16
+    before = held_bytes()
+    host, _, port = rest.url.removeprefix("http://").rpartition(":")
+    with contextlib.ExitStack() as stack:
+        for _ in range(40):
+            client = stack.enter_context(socket.socket())
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+            client.connect((host, int(port)))
+            client.sendall(b"GET /schemas HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            assert client.recv(12) == b"HTTP/1.1 200"
+        assert held_bytes() - before < 400_000_000  # 640 MB of answers

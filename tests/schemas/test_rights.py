@@ -1,0 +1,147 @@
+"""A right on a topic covers its schemas, over HTTPS and over StreamBus's own protocol."""
+
+from __future__ import annotations
+
+import base64
+import json
+import ssl
+import urllib.error
+import urllib.request
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from streambus_broker import EmbeddedBroker
+from streambus_client import Admin, Security
+from streambus_client.errors import NotAllowedError
+from tests.broker.conftest import config_for
+from tests.broker.secured import Certificates
+from tests.schemas.test_api import record
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+class World:
+    """A broker with certificates, its administrator, and bob with a password."""
+
+    def __init__(self, broker: EmbeddedBroker, root: Security) -> None:
+        self.broker = broker
+        self.admin = Admin(broker.address, security=root)
+        self.admin.add_user("bob", "secret")
+        self.login = Security(root.authority, user="bob", password="secret")
+        self._context = ssl.create_default_context(cafile=str(root.authority))
+
+    def grant(self, *grants: str) -> None:
+        """Let bob do this, and nothing else."""
+        held = self.admin.alter_grants().get("bob", ())
+        gone = [each for each in held if each not in grants]
+        self.admin.alter_grants("bob", add=grants, remove=gone)
+
+    def ask(self, method: str, path: str, body: Any = None, *, password: str = "secret") -> int:
+        """The status that bob gets."""
+        login = base64.b64encode(f"bob:{password}".encode()).decode()
+        request = urllib.request.Request(
+            f"https://{self.broker.http_address}{path}",
+            None if body is None else json.dumps(body).encode(),
+            {"Authorization": f"Basic {login}"},
+            method=method,
+        )
+        try:
+            with urllib.request.urlopen(request, timeout=60, context=self._context) as answer:
+                return int(answer.status)
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.code
+
+
+@pytest.fixture(scope="module")
+def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
+    certificates = Certificates(tmp_path_factory.mktemp("certificates"))
+    path = tmp_path_factory.mktemp("data")
+    config = config_for(path, security=certificates.broker(1), http="127.0.0.1:0")
+    with EmbeddedBroker(config) as broker:
+        made = World(broker, certificates.user("admin"))
+        with made.admin:
+            yield made
+
+
+SCHEMA = {"schema": json.dumps(record("a"))}
+
+
+def test_a_right_on_a_topic_is_one_on_its_schemas(world: World) -> None:
+    def may() -> list[bool]:
+        """Whether bob may read, register, set rules, and read by the id."""
+        asked = (
+            ("GET", "/subjects/t-value/versions", None),
+            ("POST", "/subjects/t-value/versions", SCHEMA),
+            ("PUT", "/config/t-value", {"compatibility": "FULL"}),
+            ("GET", f"/schemas/ids/{number}", None),
+        )
+        return [world.ask(*each) == 200 for each in asked]
+
+    number = world.admin.schema_registry("POST", "/subjects/t-value/versions", SCHEMA)["id"]
+    world.grant()
+    assert may() == [False] * 4
+    for grants, wanted in (
+        (["read t"], [True, False, False, True]),
+        (["write t"], [True, True, False, True]),
+        (["manage t"], [True, False, True, True]),
+        (["read subject:t-*"], [True, False, False, True]),
+        (["write subject:t-value"], [True, True, False, True]),
+        (["read other", "write subject:other"], [False] * 4),
+        (["monitor"], [True, False, False, True]),
+        (["admin"], [True] * 4),
+    ):
+        world.grant(*grants)
+        assert may() == wanted, grants
+    assert world.ask("GET", "/subjects", password="wrong") == 401
+
+
+def test_rules_for_all_subjects_need_operate(world: World) -> None:
+    world.grant("manage *")
+    assert world.ask("PUT", "/config", {"compatibility": "FULL"}) == 403
+    assert world.ask("PUT", "/mode", {"mode": "READONLY"}) == 403
+    world.grant("operate")
+    assert world.ask("PUT", "/config", {"compatibility": "BACKWARD"}) == 200
+
+
+def test_changes_and_refusals_are_in_the_audit_log(world: World) -> None:
+    world.grant("read t")
+    assert world.ask("POST", "/subjects/audited-value/versions", SCHEMA) == 403
+    world.grant("write audited")
+    assert world.ask("POST", "/subjects/audited-value/versions", SCHEMA) == 200
+    entries = world.admin.audit_log(20)
+    changes = [each for each in entries if each.get("what") == "register_schema"]
+    assert changes[-1]["who"] == "user bob"
+    assert changes[-1]["before"]["subject"] == "audited-value"
+    assert any(each["event"] == "refusal" and "audited-value" in each["what"] for each in entries)
+
+
+def test_the_native_protocol_refuses_the_same(world: World) -> None:
+    world.admin.schema_registry("POST", "/subjects/native-value/versions", SCHEMA)
+    world.grant()
+    with Admin(world.broker.address, security=world.login) as bob:
+        assert bob.schema_registry("GET", "/subjects") == []
+        with pytest.raises(NotAllowedError, match="streambus grant bob"):
+            bob.schema_registry("GET", "/subjects/native-value/versions")
+        world.grant("read native")
+        assert bob.schema_registry("GET", "/subjects") == ["native-value"]
+
+
+def test_references_show_nothing_that_the_caller_may_not_see(world: World) -> None:
+    salary = {"schema": json.dumps({**record("salary"), "name": "Salary"})}
+    world.admin.schema_registry("POST", "/subjects/salaries-value/versions", salary)
+    world.admin.schema_registry("POST", "/subjects/t-value/versions", SCHEMA)
+    world.grant("write t")
+    peeking = {
+        "schema": json.dumps({"type": "array", "items": "Salary"}),
+        "references": [{"name": "Salary", "subject": "salaries-value", "version": 1}],
+    }
+    for path in ("/subjects/t-value/versions", "/subjects/t-value"):
+        assert world.ask("POST", path, peeking) == 403, path
+    for version in ("", "/latest"):
+        path = f"/compatibility/subjects/t-value/versions{version}"
+        assert world.ask("POST", path, peeking) == 403, path
+    world.grant("write t", "read salaries")
+    assert world.ask("POST", "/compatibility/subjects/t-value/versions", peeking) == 200

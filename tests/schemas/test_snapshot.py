@@ -1,0 +1,54 @@
+"""A backup or a new broker gets all schemas, and continues their ids."""
+
+from __future__ import annotations
+
+import pytest
+
+from streambus_broker.controller.commands import ChangeSchemas, decode_command, encode_command
+from streambus_broker.controller.schemas import (
+    Reference,
+    SchemaRecord,
+    SubjectRecord,
+    VersionRecord,
+)
+from streambus_broker.controller.state import ClusterState
+from streambus_broker.errors import RefusedError
+
+CHANGE = ChangeSchemas(
+    0,
+    (SchemaRecord(7, "JSON", b"digest", "{}", (Reference("a", "b", 1),), "{}"),),
+    {"s": SubjectRecord((VersionRecord(3, 7),), 4, "FULL", "IMPORT")},
+    8,
+    "NONE",
+    "READONLY",
+)
+
+
+def changed() -> ClusterState:
+    state = ClusterState()
+    command = decode_command(encode_command(CHANGE))
+    changes = state.judge(1, command)
+    assert changes.answer is True
+    state.adopt(changes)
+    return state
+
+
+def test_a_snapshot_has_every_schema_and_the_next_id() -> None:
+    before, after = changed(), ClusterState()
+    after.load(before.encode())
+    assert after.schemas.row() == before.schemas.row()
+    assert after.schemas.ids == {b"digest": 7}
+    assert after.schemas.uses == {7: {"s"}}
+    assert after.schemas.next_id == 8
+
+
+def test_a_change_that_was_decided_on_older_schemas_is_not_made() -> None:
+    state = changed()
+    assert state.judge(2, CHANGE).answer is False
+
+
+def test_an_id_keeps_its_meaning_whatever_is_proposed() -> None:
+    state = changed()
+    other = SchemaRecord(7, "AVRO", b"another", "x")
+    with pytest.raises(RefusedError, match="never given twice"):
+        state.judge(2, ChangeSchemas(1, (other,)))

@@ -1,0 +1,92 @@
+"""Failures of other registries; each test names its source."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING
+
+from streambus_broker import EmbeddedBroker
+from tests.broker.conftest import config_for
+from tests.schemas.conftest import Rest
+from tests.schemas.test_api import record
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+def test_ids_survive_a_restart_and_are_never_given_twice(tmp_path: Path) -> None:
+    """Apicurio/apicurio-registry#4255, confluentinc/schema-registry#1975."""
+    config = config_for(tmp_path, http="127.0.0.1:0")
+    with EmbeddedBroker(config) as broker:
+        rest = Rest(str(broker.http_address))
+        first = rest.added("a", record("a"))
+        last = rest.added("b", record("b"))
+        rest.call("DELETE", "/subjects/b")
+        rest.call("DELETE", "/subjects/b?permanent=true")
+    with EmbeddedBroker(config) as broker:
+        rest = Rest(str(broker.http_address))
+        assert rest.get(f"/schemas/ids/{first}") == {"schema": json.dumps(record("a"))}
+        assert rest.added("c", record("c")) == last + 1
+        assert rest.added("d", record("b")) == last
+
+
+def test_a_deleted_schema_that_comes_back_has_its_id(rest: Rest) -> None:
+    """confluentinc/schema-registry#2430: it collided with a newer one."""
+    first = rest.added("back", record("back"))
+    rest.call("DELETE", "/subjects/back/versions/1")
+    rest.added("back", record("other"))
+    rest.call("DELETE", "/subjects/back/versions/2")
+    assert rest.added("back", record("back")) == first
+    assert rest.get("/subjects/back/versions") == [3]
+
+
+def test_what_is_referred_to_cannot_be_removed(rest: Rest) -> None:
+    """confluentinc/schema-registry#4277: cleaning up deleted versions broke references."""
+    rest.added("base", record("a", name="Base"))
+    uses = [{"name": "Base", "subject": "base", "version": 1}]
+    holder = {"type": "record", "name": "H", "fields": [{"name": "b", "type": "Base"}]}
+    number = rest.added("holder", holder, references=uses)
+    assert rest.get("/subjects/base/versions/1/referencedby") == [number]
+    assert rest.call("DELETE", "/subjects/base").code == 42206
+    rest.call("DELETE", "/subjects/holder")
+    assert rest.call("DELETE", "/subjects/base").status == 200
+    assert rest.call("DELETE", "/subjects/base?permanent=true").code == 42206
+    rest.call("DELETE", "/subjects/holder?permanent=true")
+    assert rest.call("DELETE", "/subjects/base?permanent=true").body == [1]
+
+
+def test_a_schema_written_differently_is_found(rest: Rest) -> None:
+    """provectus/kafka-ui#4375, Aiven-Open/karapace#1060: a serializer missed its own schema."""
+    first = '{"type":"record","name":"a.R","fields":[{"name":"x","type":"int"}]}'
+    fields = '[{"type": {"type": "int"}, "name": "x"}]'
+    second = f'{{ "namespace": "a", "fields": {fields},\n "name": "R", "type": "record" }}'
+    number = rest.added("same", first)
+    assert rest.added("same", second) == number
+    assert rest.added("elsewhere", second) == number
+    found = rest.call("POST", "/subjects/same", {"schema": second}).body
+    assert found["schema"] == first  # the registered text, unchanged
+
+
+def test_the_normal_form_is_never_what_clients_get(rest: Rest) -> None:
+    """confluentinc/schema-registry#4438, karapace#1319: it was no valid Protobuf."""
+    text = (
+        'syntax = "proto3";\n\n// An order.\nmessage Order {\n  string id = 1;\n'
+        "  enum State { NEW = 0; }\n  State state = 2;\n}\n"
+    )
+    number = rest.added("text", text, "PROTOBUF")
+    assert rest.get(f"/schemas/ids/{number}")["schema"] == text
+    assert rest.added("text", text.replace("// An order.\n", ""), "PROTOBUF") == number
+
+
+def test_transitive_rules_see_a_field_that_came_back_with_another_type(rest: Rest) -> None:
+    """Checking against the latest version alone misses it."""
+
+    def versions(subject: str) -> int:
+        rest.added(subject, record("a", "b?"))
+        rest.added(subject, record("a"))
+        fields = [{"name": "a", "type": "int"}, {"name": "b", "type": "string", "default": ""}]
+        return rest.register(subject, record() | {"fields": fields}).status
+
+    assert versions("blind") == 200
+    rest.call("PUT", "/config/seeing", {"compatibility": "BACKWARD_TRANSITIVE"})
+    assert versions("seeing") == 409

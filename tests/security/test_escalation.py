@@ -1,0 +1,221 @@
+"""A user with some grants tries to do, or to learn, more than they allow."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.backup.format import DATA
+from streambus_broker.controller.grants import parse_grant
+from streambus_broker.controller.state import ClusterState
+from streambus_broker.http.console.query import Compare, parse
+from streambus_client import Admin
+from streambus_client.errors import BrokerError, NotAllowedError
+from streambus_protocol import (
+    COORDINATION_PARTITIONS,
+    AlterLinkRequest,
+    AlterUserRequest,
+    BatchFlags,
+    CreateTopicsRequest,
+    ErrorCode,
+    FetchPartition,
+    FetchRequest,
+    NewTopic,
+    ProducePartition,
+    ProduceRequest,
+    ProducerStamp,
+    encode_batch,
+    kafka,
+)
+from streambus_protocol.kafka import KafkaErrorCode
+from streambus_protocol.kafka.messages.alter_user_scram_credentials import (
+    AlterUserScramCredentialsRequest,
+)
+from streambus_protocol.kafka.messages.elect_leaders import ElectLeadersRequest
+from streambus_protocol.kafka.messages.find_coordinator import FindCoordinatorRequest
+from streambus_protocol.kafka.messages.init_producer_id import InitProducerIdRequest
+from tests.broker.raw import RawClient
+from tests.broker.test_kafka_logins import upsertion
+from tests.broker.test_security import BETWEEN_BROKERS
+from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
+from tests.transactions.raw import PATIENCE_S, Transaction, Transactor
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from tests.security.conftest import Target
+
+
+def test_each_topic_of_a_request_is_judged(target: Target) -> None:
+    target.grant("write mine", "read mine")
+    batch, names = encode_batch([b"v"], base_timestamp_ms=1_000), ("mine", "secret")
+    with target.raw() as client:
+        for request in (
+            ProduceRequest(1, 1_000, tuple(ProducePartition(name, 0, batch) for name in names)),
+            FetchRequest(0, 0, 100, tuple(FetchPartition(name, 0, 0, -1, 100) for name in names)),
+        ):
+            assert getattr(client.call(request), "error", 0) == ErrorCode.NOT_ALLOWED
+
+
+def test_settings_are_not_looked_at_before_the_grant(target: Target) -> None:
+    request = CreateTopicsRequest((NewTopic("new", 1, -1, {"retention_ms": "x"}),), 1_000, True)
+    with target.raw() as client:
+        target.grant()
+        assert getattr(client.call(request), "error", 0) == ErrorCode.NOT_ALLOWED
+        target.grant("manage new")
+        assert client.call(request).topics[0].error == ErrorCode.INVALID_CONFIG
+
+
+def test_a_user_with_a_brokers_name_is_no_broker(target: Target) -> None:
+    target.admin.alter_grants("2", add=["admin"])
+    with RawClient(target.address, tls=target.certificates.user("2").context()) as client:
+        for name, request in BETWEEN_BROKERS.items():
+            assert getattr(client.call(request(2)), "error", 0) == ErrorCode.NOT_ALLOWED, name
+
+
+def test_a_grant_is_no_regular_expression() -> None:
+    assert not parse_grant("read orders.*").allows("read", "topic", "orders-secret")
+    assert not parse_grant("read group:a|b").allows("read", "group", "b")
+    assert not parse_grant("read group:a").allows("read", "group", ".*")
+
+
+def test_a_search_is_no_program() -> None:
+    for word in ("6*7", "__import__"):
+        found = parse(f"value.a = {word}", 0)
+        assert isinstance(found, Compare)
+        assert found[2:] == (word, word)
+
+
+# --- transactions ------------------------------------------------------------------------------
+
+
+def test_a_forged_batch_neither_joins_nor_aborts_the_transaction_of_another(target: Target) -> None:
+    target.grant("write mine")
+    with RawClient(target.address, tls=target.root.context()) as owner, target.raw() as bob:
+        theirs = Transactor(owner).begin()
+        assert theirs.send("secret", b"theirs").error == 0
+        for forged in (theirs.id, theirs.id + COORDINATION_PARTITIONS):
+            assert Transaction(bob, forged).send("mine", b"forged").error == ErrorCode.NOT_ALLOWED
+        assert theirs.end(commit=True) == 0
+        own = Transactor(bob).begin()
+        assert (own.send("mine", b"own").error, own.end(commit=True)) == (0, 0)
+
+
+def test_a_batch_of_a_named_transaction_needs_the_grant_for_the_name(target: Target) -> None:
+    with KafkaClient(target.kafka_address, target.root.context()) as owner:
+
+        def stamp() -> ProducerStamp | None:
+            owner.ask(FindCoordinatorRequest("pay", 1), 3)
+            given = owner.ask(InitProducerIdRequest("pay", 600_000), 4)
+            return (
+                None
+                if given.error_code
+                else ProducerStamp(given.producer_id, given.producer_epoch, 0)
+            )
+
+        producer = wait_until(stamp, "a producer id", PATIENCE_S)
+    batch = kafka.encode_record_batch(
+        [b"v"], base_timestamp_ms=1_000, flags=BatchFlags.TRANSACTIONAL, producer=producer
+    )
+    with target.kafka() as bob:
+        target.grant("write mine", "write transaction:own")
+        for name in (None, "own", "pay"):
+            assert (
+                bob.produce("mine", batch, name=name).error_code
+                == KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED
+            )
+        target.grant("write mine", "write transaction:pay")
+        assert bob.produce("mine", batch, name="pay").error_code == 0
+
+
+# --- users -------------------------------------------------------------------------------------
+
+
+def test_an_administrators_password_is_not_set_among_others(target: Target) -> None:
+    target.grant("manage user:*")
+    both = upsertion("mia", "one"), upsertion("admin", "two")
+    with target.kafka() as client:
+        results = client.ask(AlterUserScramCredentialsRequest((), both), 0).results
+    assert [each.error_code for each in results] == [0, KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED]
+    assert "admin" not in [each.name for each in target.admin.list_users()]
+
+
+def test_the_answer_to_a_change_shows_only_users_that_the_caller_manages(target: Target) -> None:
+    target.grant("manage user:shop-*")
+    for name in ("shop-1", "shop-2", "bank"):
+        target.admin.add_user(name, "password")
+    with target.raw() as client:
+        shown = client.call(AlterUserRequest("remove", "shop-1", ())).users
+    assert [each.name for each in shown] == ["shop-2"]
+
+
+def test_a_role_is_not_removed_as_a_user(target: Target) -> None:
+    target.grant("manage user:*")
+    target.admin.alter_grants("role:auditors", add=["audit"])
+    with (
+        Admin(target.address, security=target.bob) as bob,
+        pytest.raises(BrokerError, match="is a role"),
+    ):
+        bob.remove_user("role:auditors")
+
+
+# --- backups -----------------------------------------------------------------------------------
+
+
+def test_an_operator_does_not_copy_the_records_away(target: Target, tmp_path: Path) -> None:
+    target.grant("operate")
+    with (
+        Admin(target.address, security=target.bob) as bob,
+        pytest.raises(NotAllowedError, match="grant bob admin"),
+    ):
+        bob.start_backup(str(tmp_path))
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_restore_brings_nobody_more_grants(target: Target) -> None:
+    target.grant("operate", "manage *", "write *", "manage user:*")
+    forged = ClusterState(grants={"bob": (parse_grant("admin"),)}).encode()
+    with (
+        Admin(target.address, security=target.bob) as bob,
+        pytest.raises(NotAllowedError, match="grant bob admin"),
+    ):
+        bob.begin_restore(forged)
+
+
+# --- names -------------------------------------------------------------------------------------
+
+
+def test_a_links_profile_is_no_path(target: Target) -> None:
+    with RawClient(target.address, tls=target.root.context()) as client:
+        for profile in ("..", "../security", str(target.certificates.path / "user-admin")):
+            request = AlterLinkRequest("create", "east", source=target.address, profile=profile)
+            assert "no path" in client.call(request).detail
+
+
+def test_a_backups_files_are_not_named_after_topics(target: Target, tmp_path: Path) -> None:
+    with RawClient(target.address, tls=target.root.context()) as client:
+        assert client.produce("secret", b"v", acks=-1).error == 0
+    target.admin.start_backup(str(tmp_path))
+    wait_until(lambda: list((tmp_path / DATA).glob("*")), "saved records", PATIENCE_S)
+    target.admin.stop_backup()
+    assert not list(tmp_path.rglob("*secret*"))
+
+
+def test_a_refused_schema_does_not_name_its_topic(target: Target) -> None:
+    target.grant()
+    made = target.admin.schema_registry(
+        "POST", "/subjects/secret-value/versions", {"schema": '"int"'}
+    )
+    with Admin(target.address, security=target.bob) as bob, pytest.raises(NotAllowedError) as error:
+        bob.schema_registry("GET", f"/schemas/ids/{made['id']}")
+    assert "secret" not in str(error.value)
+
+
+def test_a_refused_election_of_all_leaders_names_no_topic(target: Target) -> None:
+    target.grant()
+    with target.kafka() as client:
+        answer = client.ask(ElectLeadersRequest(0, None), 2)
+    assert answer.error_code == KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED
+    assert not answer.replica_election_results

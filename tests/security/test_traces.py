@@ -1,0 +1,102 @@
+"""Changes leave their trace in the audit log by every way, and none in the metadata log."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import TYPE_CHECKING, Any, get_args
+
+from streambus_broker.controller.commands import Command, SetPassword
+from streambus_broker.controller.grants import parse_grant
+from streambus_broker.controller.state import ClusterState
+from streambus_broker.kafka.group_requests import GroupRequest
+from streambus_broker.kafka.table import SERVED
+from streambus_client import Producer
+from streambus_protocol.kafka.messages import (
+    create_acls,
+    delete_acls,
+    delete_records,
+    offset_delete,
+)
+from streambus_protocol.kafka.messages.alter_user_scram_credentials import (
+    AlterUserScramCredentialsRequest,
+)
+from streambus_protocol.kafka.messages.delete_groups import DeleteGroupsRequest
+from streambus_protocol.kafka.messages.describe_acls import DescribeAclsRequest
+from streambus_protocol.kafka.messages.describe_user_scram_credentials import (
+    DescribeUserScramCredentialsRequest,
+)
+from tests.broker.test_kafka_logins import upsertion
+from tests.broker.test_logins import keys_of
+from tests.support.kafka_client import KafkaClient
+
+if TYPE_CHECKING:
+    from tests.security.conftest import Target
+
+RULE = (2, "mine", 3, "User:mia", "*", 3, 3)  # mia may read the topic
+RECORDS = delete_records.DeleteRecordsTopic("mine", (delete_records.DeleteRecordsPartition(0, 1),))
+CHANGES: dict[str, tuple[Any, str | None]] = {
+    "kafka_create_acls": (
+        create_acls.CreateAclsRequest((create_acls.AclCreation(*RULE),)),
+        "'mia': ['read mine']",
+    ),
+    "kafka_describe_acls": (DescribeAclsRequest(*RULE), None),
+    "kafka_delete_acls": (
+        delete_acls.DeleteAclsRequest((delete_acls.DeleteAclsFilter(*RULE[:5], 1, 1),)),
+        "'mia': []",
+    ),
+    "kafka_alter_user_scram_credentials": (
+        AlterUserScramCredentialsRequest((), (upsertion("mia", "one"),)),
+        "'password': True",
+    ),
+    "kafka_describe_user_scram_credentials": (DescribeUserScramCredentialsRequest(None), None),
+    "kafka_delete_records": (
+        delete_records.DeleteRecordsRequest((RECORDS,), 20_000),
+        "'first_offset': 1",
+    ),
+    "kafka_delete_groups": (DeleteGroupsRequest(("g",)), "'delete': True"),
+    "kafka_offset_delete": (offset_delete.OffsetDeleteRequest("g"), "'group': 'g'"),
+}
+"""Each request, and a part of the state after it; None where it changes nothing."""
+
+
+def test_changes_that_the_kafka_listener_makes_itself_are_audited(target: Target) -> None:
+    assert target.embedded.broker is not None
+    changing = {row.api for row in target.embedded.broker.pipeline.rows if row.changes}
+    versions = {
+        each.name: each.version_max
+        for each in SERVED.values()
+        if issubclass(each.translation, GroupRequest) and each.translation.api in changing
+    }
+    assert set(versions) == set(CHANGES), "each of them has to call Pipeline.carry_out"
+    with Producer(target.address, security=target.root) as producer:
+        producer.send("mine", b"v")
+
+    def entries() -> list[dict[str, Any]]:
+        return [
+            each for each in target.admin.audit_log(1000) if each["event"] in ("change", "outcome")
+        ]
+
+    with KafkaClient(target.kafka_address, target.root.context()) as client:
+        for name, (request, after) in CHANGES.items():
+            before = len(entries())
+            client.ask(request, versions[name])
+            new = entries()[before:]
+            assert [each["event"] for each in new] == (["change", "outcome"] if after else []), name
+            assert after is None or after in str(new[1]["after"]), name
+
+
+def test_a_login_over_http_is_audited(target: Target) -> None:
+    with closing(target.get("/console/", target.certificates.user("eve"))) as connection:
+        assert connection.getresponse().read()
+    found = [each for each in target.admin.audit_log(1000) if each.get("who") == "user eve"]
+    assert (found[0]["event"], found[0]["what"]) == ("login", "http")
+
+
+def test_a_command_is_applied_whatever_grants_a_member_knows() -> None:
+    command = SetPassword("ann", True, keys_of("a"), b"secret")
+    members = ClusterState(), ClusterState(grants={"bob": (parse_grant("manage user:*"),)})
+    for state in members:
+        state.adopt(state.judge(1, command))
+    assert members[0].users == members[1].users != ClusterState().users
+    for kind in get_args(Command):
+        assert not {"caller", "principal", "who"} & set(kind.__annotations__), kind

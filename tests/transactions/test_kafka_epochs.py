@@ -1,0 +1,213 @@
+"""Transactions v2 (KIP-890) request by request: late, repeated and overtaking ones do no harm."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin
+from streambus_protocol import (
+    BatchFlags,
+    ErrorCode,
+    ProducerStamp,
+    TransactionMarker,
+    WriteMarkersRequest,
+    kafka,
+)
+from streambus_protocol.kafka import KafkaErrorCode as Code
+from streambus_protocol.kafka.messages import (
+    api_versions,
+    describe_producers,
+    describe_transactions,
+    end_txn,
+    fetch,
+    find_coordinator,
+    init_producer_id,
+    list_offsets,
+    list_transactions,
+    txn_offset_commit,
+)
+from tests.broker.raw import RawClient
+from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
+from tests.transactions.raw import PATIENCE_S
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+NOW_MS = 4_000_000_000_000  # retention never reaches it
+
+
+class Writer:
+    """A producer whose transactional id, topic and group have the same name."""
+
+    def __init__(self, client: KafkaClient, name: str) -> None:
+        self.client, self.name = client, name
+        client.create(name)
+        self.ask(find_coordinator.FindCoordinatorRequest(name, 1), 3)
+        self.id = self.initialize().producer_id
+
+    def ask(self, request: tuple[Any, ...], version: int) -> Any:
+        """Repeat a request while its error is a passing one."""
+        answers = []
+
+        def is_final() -> bool:
+            answers.append(self.client.ask(request, version))
+            return not Code(answers[-1].error_code).retriable
+
+        wait_until(is_final, "an answer", PATIENCE_S)
+        return answers[-1]
+
+    def initialize(self, *claimed: Any) -> Any:
+        return self.ask(init_producer_id.InitProducerIdRequest(self.name, 600_000, *claimed), 5)
+
+    def send(self, value: bytes, epoch: int, sequence: int = 0) -> int:
+        batch = kafka.encode_record_batch(
+            [value], base_timestamp_ms=NOW_MS, flags=BatchFlags.TRANSACTIONAL,
+            producer=ProducerStamp(self.id, epoch, sequence),
+        )  # fmt: skip
+        return int(self.client.produce(self.name, batch, 12, name=self.name).error_code)
+
+    def end(self, epoch: int, *, commit: bool, version: int = 5) -> tuple[int, int]:
+        answer = self.ask(end_txn.EndTxnRequest(self.name, self.id, epoch, commit), version)
+        return answer.error_code, answer.producer_epoch
+
+    def committed(self) -> list[bytes | None]:
+        partitions = (fetch.FetchPartition(0, partition_max_bytes=1 << 20),)
+        topics = (fetch.FetchTopic(self.name, partitions=partitions),)
+        answer = self.client.ask(fetch.FetchRequest(isolation_level=1, topics=topics), 12)
+        batches = kafka.iterate_records(answer.responses[0].partitions[0].records)
+        return [one.values[0] for one in batches if not one.header.flags & BatchFlags.CONTROL]
+
+
+@pytest.fixture(scope="module")
+def broker() -> Iterator[EmbeddedBroker]:
+    with EmbeddedBroker(kafka=True) as running:
+        yield running
+
+
+@pytest.fixture
+def writer(broker: EmbeddedBroker, request: pytest.FixtureRequest) -> Iterator[Writer]:
+    assert broker.kafka_address is not None
+    with KafkaClient(broker.kafka_address) as client:
+        yield Writer(client, request.node.name)
+
+
+def test_feature_is_announced(writer: Writer) -> None:
+    answer = writer.ask(api_versions.ApiVersionsRequest("a", "1"), 4)
+    assert ("transaction.version", 2, 2) in answer.finalized_features
+
+
+def test_late_batch_does_not_join_the_next_transaction(writer: Writer) -> None:
+    assert writer.send(b"aborted", 0) == 0
+    assert writer.end(0, commit=False) == (0, 1)
+    assert writer.send(b"late", 0, 1) == Code.INVALID_PRODUCER_EPOCH
+    assert writer.send(b"overtakes", 1, 1) == Code.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert writer.send(b"late", 0, 1) == Code.INVALID_PRODUCER_EPOCH
+    assert writer.send(b"next", 1) == 0
+    assert writer.send(b"late", 0, 1) == Code.INVALID_PRODUCER_EPOCH
+    assert writer.send(b"forged", 9) == Code.INVALID_PRODUCER_EPOCH
+    assert writer.end(1, commit=True) == (0, 2)
+    assert writer.committed() == [b"next"]
+
+
+def test_transaction_begins_with_sequence_0(writer: Writer) -> None:
+    assert writer.send(b"second", 0, 1) == Code.OUT_OF_ORDER_SEQUENCE_NUMBER
+
+
+def test_repeated_end_leaves_the_next_transaction_open(writer: Writer) -> None:
+    assert writer.send(b"first", 0) == 0
+    assert writer.end(0, commit=True) == (0, 1)
+    assert writer.send(b"second", 1) == 0
+    assert writer.end(0, commit=True) == (0, 1)
+    assert writer.end(0, commit=False)[0] == Code.PRODUCER_FENCED
+    assert writer.committed() == [b"first"]
+
+
+def test_another_connection_commits(broker: EmbeddedBroker, writer: Writer) -> None:
+    assert writer.send(b"checkpointed", 0) == 0
+    assert broker.kafka_address is not None
+    with KafkaClient(broker.kafka_address) as writer.client:
+        assert writer.end(0, commit=True) == (0, 1)
+        assert writer.end(0, commit=True, version=3)[0] == 0
+        assert writer.committed() == [b"checkpointed"]
+
+
+def test_late_marker_ends_nothing(broker: EmbeddedBroker, writer: Writer) -> None:
+    assert writer.end(0, commit=False) == (0, 1)
+    assert writer.send(b"kept", 1) == 0
+    assert broker.broker is not None
+    partition_id = broker.broker.node.logs[writer.name, 0].partition_id
+    marker = TransactionMarker(partition_id, writer.id, 0, False, True)
+    with RawClient(broker.address) as raw:
+        assert not raw.call(WriteMarkersRequest(1, (marker,))).partitions[0].error
+        deposed = raw.call(WriteMarkersRequest(2, (marker._replace(epoch=1),)))
+        assert deposed.error == ErrorCode.FENCED_LEADER_EPOCH
+    assert writer.end(1, commit=True) == (0, 2)
+    assert writer.committed() == [b"kept"]
+
+
+def test_late_offsets_are_fenced(writer: Writer) -> None:
+    def commit(epoch: int) -> Any:
+        rows = (txn_offset_commit.TxnOffsetCommitRequestPartition(0, 7),)
+        topics = (txn_offset_commit.TxnOffsetCommitRequestTopic(writer.name, partitions=rows),)
+        request = txn_offset_commit.TxnOffsetCommitRequest(
+            writer.name, writer.name, writer.id, epoch, topics=topics
+        )
+        return writer.client.ask(request, 5).topics[0].partitions[0].error_code
+
+    assert writer.end(0, commit=False) == (0, 1)
+    assert [commit(1), commit(0)] == [0, Code.INVALID_PRODUCER_EPOCH]
+
+
+def test_only_a_producer_without_a_successor_recovers(
+    broker: EmbeddedBroker, writer: Writer
+) -> None:
+    assert writer.send(b"too slow", 0) == 0
+    with Admin(broker.address) as admin:
+        admin.abort_transaction(writer.id)
+    assert writer.end(0, commit=True)[0] == Code.PRODUCER_FENCED
+    assert writer.end(0, commit=False) == (0, 1)
+    for _ in range(2):  # the first answer is lost
+        assert writer.initialize(writer.id, 1)[1:4] == (0, writer.id, 2)
+    assert writer.initialize().producer_epoch == 3
+    assert writer.initialize(writer.id, 2).error_code == Code.PRODUCER_FENCED
+    assert writer.end(2, commit=False)[0] == Code.PRODUCER_FENCED
+    assert writer.end(2, commit=False, version=1)[0] == Code.INVALID_PRODUCER_EPOCH
+
+
+def test_end_of_the_log_depends_on_the_isolation_level(writer: Writer) -> None:
+    assert writer.send(b"open", 0) == 0
+    rows = (list_offsets.ListOffsetsPartition(0, -1, -1),)
+    topics = (list_offsets.ListOffsetsTopic(writer.name, rows),)
+    for level, end in ((0, 1), (1, 0)):
+        answer = writer.client.ask(list_offsets.ListOffsetsRequest(-1, level, topics), 7)
+        assert answer.topics[0].partitions[0].offset == end
+    fetched = writer.client.fetch(writer.name)
+    assert (fetched.high_watermark, fetched.last_stable_offset) == (1, 0)
+
+
+def test_tools_see_an_open_transaction(writer: Writer) -> None:
+    def listed(**filters: Any) -> list[str]:
+        answer = writer.ask(list_transactions.ListTransactionsRequest(**filters), 2)
+        return [state for name, _, state in answer.transaction_states if name == writer.name]
+
+    assert listed() == ["Empty"]
+    assert writer.send(b"open", 0) == 0
+    assert listed(state_filters=("Ongoing",), transactional_id_pattern="test_t.*") == ["Ongoing"]
+    assert not listed(state_filters=("Empty",))
+    assert not listed(transactional_id_pattern="test")
+    assert not listed(producer_id_filters=(1,))
+    assert not listed(duration_filter=10**9)
+    request = describe_transactions.DescribeTransactionsRequest((writer.name,))
+    [found] = writer.client.ask(request, 0).transaction_states
+    assert (found.producer_id, found.topics) == (writer.id, ((writer.name, (0,)),))
+    topics = (describe_producers.TopicRequest(writer.name, (0, 1)),)
+    answer = writer.client.ask(describe_producers.DescribeProducersRequest(topics), 0)
+    there, missing = answer.topics[0].partitions
+    assert there.active_producers == ((writer.id, 0, 0, NOW_MS, -1, 0),)
+    assert missing.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+    assert writer.end(0, commit=True) == (0, 1)
+    assert listed() == ["CompleteCommit"]

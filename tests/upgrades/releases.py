@@ -1,0 +1,67 @@
+"""Two releases in one simulation.
+
+The earlier release is this one without its newest level. It founds clusters and registers at the
+level before, and it fails on a command of the newest level. ``test_mixed_releases`` runs the real
+earlier sources instead, as processes.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import weakref
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING
+
+import msgpack
+
+from streambus_broker.controller.commands import LEVEL_MAX, brought_by, decode_command
+from streambus_broker.testing.process import current_process
+from tests.cluster.mutant_planting import planted
+from tests.support.seeded_bugs import Mutant
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_broker.controller.commands import Command
+    from streambus_broker.testing.process import SimulatedProcess
+
+EARLIER, NEW = LEVEL_MAX - 1, LEVEL_MAX
+_UNKNOWN = frozenset(brought_by(NEW))
+_HERE = f"__import__('sys').modules[{__name__!r}]"
+_DIFFERENCES = (
+    ("liveness.registration", "_founding", "c.LEVEL_MAX", f"{_HERE}.level()"),
+    ("liveness.registration", "Registration._register", "c.LEVEL_MAX", f"{_HERE}.level()"),
+    ("quorum.metadata", "MetadataMachine._apply", "decode_command", f"{_HERE}.decode"),
+)
+upgraded: weakref.WeakSet[SimulatedProcess] = weakref.WeakSet()
+"""The processes that run the new release."""
+_unreadable: list[str] = []
+
+
+def level() -> int:
+    """Return the newest level of the calling process's release."""
+    return NEW if current_process.get() in upgraded else EARLIER
+
+
+def decode(data: bytes) -> Command:
+    """Decode a command as the calling process's release does."""
+    command = decode_command(data)
+    kind, written = type(command).__name__, len(msgpack.unpackb(data)) - 2
+    used = {kind, *(f"{kind}.{each.name}" for each in dataclasses.fields(command)[:written])}
+    if level() == EARLIER and used & _UNKNOWN:
+        _unreadable.extend(used & _UNKNOWN)
+        raise ValueError("a later release wrote this command")
+    return command
+
+
+@contextmanager
+def two_releases() -> Iterator[None]:
+    """Have every broker run the earlier release, unless its process is in `upgraded`."""
+    _unreadable.clear()
+    with ExitStack() as stack:
+        for difference in _DIFFERENCES:
+            stack.enter_context(planted(Mutant("earlier-release", *difference, effect="")))
+        try:
+            yield
+        finally:
+            assert not _unreadable, f"the earlier release cannot read {_unreadable[0]}"

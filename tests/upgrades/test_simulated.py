@@ -1,0 +1,52 @@
+"""Simulated upgrades hold, and the simulation finds bugs that are seeded in the levels."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.cluster.mutant_planting import planted
+from tests.support.seeded_bugs import Mutant
+from tests.upgrades.scenario import UpgradeScenario
+
+SEEDS_MAX = 10
+MUTANTS = [
+    Mutant(
+        "new-command-before-its-level", "quorum.metadata", "MetadataQuorum._check_level",
+        "needed > present", "False", "cannot read",
+    ),
+    Mutant(
+        "refused-rise-enters-the-log", "quorum.metadata", "MetadataQuorum._check_level",
+        "check_rise(self.state, command.level)", "pass", "cannot read",
+    ),
+    Mutant(
+        "new-field-always-written", "controller.commands", "encode_command",
+        "row[-1] != each.default", "True", "cannot read",
+    ),
+    Mutant(
+        "absent-broker-does-not-count", "controller.levels", "check_rise",
+        "each.level_max < level", "each.level_max < level and not each.fenced", "rose early",
+    ),
+    Mutant(
+        "finalised-without-waiting", "liveness.finalizing", "Finalizing.look",
+        "now_s - self._since_s < after_ms / 1000", "False", "rose early",
+    ),
+    Mutant(
+        "way-back-not-registered", "controller.registering", "register",
+        "level_max=command.level_max",
+        "level_max=max(command.level_max, (known or command).level_max)",
+        "rose early",
+    ),
+]  # fmt: skip
+
+
+def test_an_upgrade_and_its_way_back_hold_under_faults() -> None:
+    outcome = UpgradeScenario(1, 10.0).run()
+    assert outcome.counts["back"] > 0
+    assert outcome.acknowledged > 20
+
+
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_seeded_bug_is_found(mutant: Mutant) -> None:
+    with planted(mutant), pytest.raises(AssertionError, match=mutant.effect):
+        for seed in range(SEEDS_MAX):
+            UpgradeScenario(seed, 0.0).run()
