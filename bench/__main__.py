@@ -1,7 +1,7 @@
-"""``hatch run bench [SUITE] [OPTION ...]``: run ``bench.bench_<suite>``, by default every suite.
+"""``hatch run bench [SUITE] [OPTION ...]``: run ``bench.bench_<suite>``, by default most suites.
 
-A run keeps its results only with ``--record``. It then also writes the plots and the tables of the
-documents anew.
+A run keeps its results only with ``--record``. It then also regenerates the plots and the
+documents' tables.
 """
 
 from __future__ import annotations
@@ -12,13 +12,16 @@ from pathlib import Path
 
 from bench import tables
 
+_BY_NAME_ONLY = ("growth", "interpreters", "soak")
+"""They need 50 GB of disk, other interpreters, and an hour."""
+
 
 def main(arguments: list[str]) -> int:
-    """Run the named suite, or all of them in alphabetical order."""
+    """Run the named suite, or the usual ones in alphabetical order."""
     known = sorted(
         path.stem.removeprefix("bench_") for path in Path(__file__).parent.glob("bench_*.py")
     )
-    chosen = known
+    chosen = [suite for suite in known if suite not in _BY_NAME_ONLY]
     if arguments and not arguments[0].startswith("-"):
         chosen, arguments = [arguments[0]], arguments[1:]
     for suite in chosen:

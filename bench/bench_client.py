@@ -1,7 +1,7 @@
 """``hatch run bench client``: the client and the broker together, seen from a user's program.
 
-Rows and targets are those of the design's budget: ``send`` and fetch against a blocking TCP echo,
-batched produce and consume against Redis Streams and NATS JetStream where these are installed.
+``send`` and fetch are compared with a blocking TCP echo. Batched produce and consume are compared
+with Redis Streams and NATS JetStream, if installed.
 """
 
 from __future__ import annotations

@@ -5,9 +5,9 @@
     hatch run bench cluster --only catchup --gigabytes 0.2
     hatch run bench cluster --only partitions --partitions 10 1000
 
-Latency and throughput of ``acks=all`` stand beside one broker and beside the plain floor, the same
-bytes written and fdatasynced to three files at once; failover, catching up of an empty follower,
-and many partitions are figures of their own.
+Latency and throughput of ``acks=all`` are compared with one broker, and with writing and syncing
+the same bytes to three files at once. Failover, an empty follower's catch-up and many partitions
+have no baseline.
 """
 
 from __future__ import annotations

@@ -5,8 +5,8 @@
     hatch run bench groups --only moves --partitions 12
 
 A commit, and a transaction, stand beside a ``send`` with ``acks=all`` to the same brokers, in
-turns. Moves are seconds until other members read what a member had, and until commits go on after a
-coordinator's end.
+turns. Moves are measured in seconds: until other members read a lost member's partitions, and until
+commits resume after a coordinator's death.
 """
 
 from __future__ import annotations
@@ -15,13 +15,14 @@ import argparse
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from bench.groups import commits, many, moves, transactions
+from bench.groups import beside_kafka, commits, isolation, many, moves
 from bench.report import Report
+from tests.support.kafka import KafkaMissingError
 
 if TYPE_CHECKING:
     from bench.report import Row
 
-PARTS = ("commits", "transactions", "moves", "many")
+PARTS = ("commits", "moves", "many", "isolation", "kafka")
 
 
 def main(arguments: list[str]) -> int:
@@ -34,7 +35,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
     parser.add_argument("--commits", type=int, default=500, help="in each of five rounds")
     parser.add_argument("--partitions", type=int, default=100, help="of the topic that is shared")
-    parser.add_argument("--groups", type=int, default=100, help="of ten members each")
+    parser.add_argument("--groups", type=int, default=1000, help="of ten members each")
     parser.add_argument("--record", action="store_true", help="keep the figures for the README")
     given = parser.parse_args(arguments)
     options = {
@@ -49,10 +50,15 @@ def main(arguments: list[str]) -> int:
 
     if "commits" in given.only:
         add("commits", commits.rows(given.commits))
-    if "transactions" in given.only:
-        add("transactions", transactions.rows(given.commits))
     if "moves" in given.only:
         add("moves", moves.rows(given.partitions))
     if "many" in given.only:
         add("many", many.rows(given.groups))
+    if "isolation" in given.only:
+        add("isolation", isolation.rows())
+    if "kafka" in given.only:
+        try:
+            add("kafka", beside_kafka.rows(given.commits))
+        except KafkaMissingError as error:
+            print(f"nothing is measured beside Kafka: {error}")
     return report.finish(save=given.record)

@@ -118,7 +118,7 @@ def records(count: int, key_bytes: int) -> dict[str, dict[str, Callable[[], Any]
 
 
 def stored() -> dict[str, dict[str, Callable[[], Any]]]:
-    """What a broker does with a batch of 1,000 records: take it, give it, translate one."""
+    """Time a broker's work on a batch of 1,000 records: storing, serving, translating."""
     values: list[bytes | None] = [b"x" * 100] * 1000
     batch = kafka.encode_record_batch(values, base_timestamp_ms=_NOW_MS)
     native = encode_batch(values, base_timestamp_ms=_NOW_MS)

@@ -1,8 +1,9 @@
 """``hatch run bench listener``: the listener for Kafka's clients beside Apache Kafka itself.
 
 Both brokers run on this machine with their usual settings and one replica. The same clients use
-them in turns: Kafka's own ProducerPerformance, and confluent-kafka. What a broker's own processes
-cost is measured too, which busy neighbours disturb least.
+them in turns: Kafka's own ProducerPerformance and EndToEndLatency, and confluent-kafka. With
+``acks=all`` Kafka syncs each write too. EndToEndLatency prints its percentiles in whole
+milliseconds, so its mean is shown, and confluent-kafka measures the percentiles in the same way.
 """
 
 from __future__ import annotations
@@ -13,10 +14,11 @@ import subprocess
 import tempfile
 import time
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, NamedTuple
 
 from bench.broker.rows import BrokerProcess
 from bench.report import (
@@ -36,12 +38,16 @@ from tests.support.kafka_client import KafkaClient
 from tests.support.ports import free_ports
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
 OURS, THEIRS = "StreamBus", "Apache Kafka"
 VALUE = b"x" * 100
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
-_ROUND_TRIPS = 1_000
+_RECORDS_PER_ECHO = 100
+_FASTER, _HALF = ratio_at_least(1), ratio_at_most(0.5)
+_TOPICS = {"1": "records", "all": "synced"}
+_KAFKA_JVM = ("-Xmx1G", "-Xms1G", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20")
+"""Heap and collector of kafka-server-start.sh."""
 
 
 class Contender:
@@ -66,6 +72,7 @@ class Contender:
             now_s = time.clock_gettime(time.CLOCK_BOOTTIME)
             self.start_s = now_s - began_ticks / _TICKS_PER_S
             client.create("records")
+            client.create("synced", config={"flush.messages": "1"})
             client.create("echo")
 
     def _stat(self) -> list[str]:
@@ -74,7 +81,7 @@ class Contender:
         return text.rpartition(") ")[2].split()
 
     def processor_s(self) -> float:
-        """What it has cost so far."""
+        """The CPU time used so far."""
         fields = self._stat()
         return (int(fields[11]) + int(fields[12])) / _TICKS_PER_S
 
@@ -83,33 +90,47 @@ class Contender:
         return int(self._stat()[21]) * os.sysconf("SC_PAGE_SIZE") / 2**20
 
     def cost_of(self, work: Callable[[], float]) -> float:
-        """What it costs the broker when clients do something."""
+        """Measure the broker's cost of a client workload."""
         before_s = self.processor_s()
         work()
         return self.processor_s() - before_s
 
 
-def java_produces(contender: Contender, count: int) -> float:
-    """Records a second of Kafka's own measuring program."""
+def _tool(name: str, contender: Contender, *arguments: str) -> str:
+    """The output of one of Kafka's measuring programs."""
     command = (
-        "java", "-Xmx512m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp",
-        f"{jars()}/*", "org.apache.kafka.tools.ProducerPerformance", "--topic", "records",
-        "--num-records", str(count), "--record-size", str(len(VALUE)), "--throughput", "-1",
-        "--command-property", f"bootstrap.servers={contender.address}", "acks=1",
+        "java", "-Xmx512m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp", f"{jars()}/*",
+        f"org.apache.kafka.tools.{name}", "--bootstrap-server", contender.address,
+        "--record-size", str(len(VALUE)), *arguments,
     )  # fmt: skip
-    done = subprocess.run(command, capture_output=True, text=True, check=True)
-    last = done.stdout.strip().splitlines()[-1]
-    return float(last.split(" sent, ")[1].split()[0])
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
 
-def confluent_produces(contender: Contender, count: int) -> float:
+def java_produces(contender: Contender, count: int, acks: str) -> float:
     """Records a second."""
-    library = import_module("confluent_kafka")
-    settings = {"bootstrap.servers": contender.address, "acks": 1, "linger.ms": 5}
+    output = _tool(
+        "ProducerPerformance", contender, "--topic", _TOPICS[acks], "--num-records", str(count),
+        "--throughput", "-1", "--command-property", f"acks={acks}",
+    )  # fmt: skip
+    return float(output.rpartition(" sent, ")[2].split()[0])
+
+
+def java_echoes(contender: Contender, count: int) -> float:
+    """Mean microseconds from sending a record to reading it."""
+    arguments = ("--topic", "echo", "--num-records", str(count), "--producer-acks", "1")
+    output = _tool("EndToEndLatency", contender, *arguments)
+    return float(output.partition("Avg latency:")[2].split()[0]) * 1000
+
+
+def confluent_produces(contender: Contender, count: int, acks: str = "1") -> float:
+    """Records a second."""
+    library, topic = import_module("confluent_kafka"), _TOPICS[acks]
+    settings = {"bootstrap.servers": contender.address, "acks": acks, "linger.ms": 5}
     producer = library.Producer({**settings, "queue.buffering.max.messages": count + 1})
+    producer.list_topics(topic, 60)
     began_s = time.perf_counter()
     for _ in range(count):
-        producer.produce("records", VALUE)
+        producer.produce(topic, VALUE)
     assert producer.flush(300) == 0
     return count / (time.perf_counter() - began_s)
 
@@ -117,7 +138,9 @@ def confluent_produces(contender: Contender, count: int) -> float:
 def confluent_consumes(contender: Contender, count: int) -> float:
     """Records a second, from the first one on."""
     library = import_module("confluent_kafka")
-    consumer = library.Consumer({"bootstrap.servers": contender.address, "group.id": "bench"})
+    settings = {"bootstrap.servers": contender.address, "group.id": "bench"}
+    # By default librdkafka sleeps for a second when its queue is full, whatever the broker does.
+    consumer = library.Consumer({**settings, "fetch.queue.backoff.ms": 1})
     consumer.assign([library.TopicPartition("records", 0, 0)])
     left = count - len(consumer.consume(1, 60))
     began_s = time.perf_counter()
@@ -143,41 +166,74 @@ def echoes(contender: Contender, count: int) -> Sample:
         began_s = time.perf_counter()
         producer.produce("echo", value)
         while (found := consumer.poll(60)) is None or found.value() != value:
-            pass  # one that was sent while it got ready
+            pass  # a record sent during the setup
         taken.append((time.perf_counter() - began_s) * 1e6)
+    producer.flush(60)
     consumer.close()
     return Sample(tuple(taken))
 
 
-def measured(contenders: dict[str, Contender], count: int, repeats: int) -> list[Row]:
-    """All figures that clients see, and what they cost the broker."""
-    rows: list[Row] = []
+class Figure(NamedTuple):
+    """One row: its name, its unit, the measurement of one broker, and the target."""
 
-    def row(
-        what: str, unit: str, work: Callable[[Contender], float], target: Target | None
-    ) -> None:
-        functions = {name: partial(work, one) for name, one in contenders.items()}
-        samples = interleave(functions, repeats=repeats)
-        rows.append(compare(what, samples, unit, ours=OURS, baseline=THEIRS, target=target))
+    what: str
+    unit: str
+    measure: Callable[[Contender], float]
+    target: Target | None = None
 
-    fast, small = ratio_at_least(1), ratio_at_most(0.5)
-    row("produce, ProducerPerformance", "records/s", lambda one: java_produces(one, count), fast)
-    row("produce, confluent-kafka", "records/s", lambda one: confluent_produces(one, count), fast)
-    row("consume, confluent-kafka", "records/s", lambda one: confluent_consumes(one, count), fast)
+
+def java_figures(count: int) -> Iterator[Figure]:
+    """Measure with Kafka's own performance tools; each round starts a new JVM."""
+    for acks in _TOPICS:
+        produces = partial(java_produces, count=count, acks=acks)
+        yield Figure(f"produce, ProducerPerformance, acks={acks}", "records/s", produces, _FASTER)
+    echo = partial(java_echoes, count=count // _RECORDS_PER_ECHO)
+    yield Figure("EndToEndLatency, mean", "µs", echo, _HALF)
+
+
+def confluent_figures(count: int) -> Iterator[Figure]:
+    """Measure confluent-kafka's figures, and their cost to the broker."""
+
+    def cost(work: Callable[[Contender, int], float], contender: Contender) -> float:
+        return contender.cost_of(lambda: work(contender, count))
+
+    def latency(share: float, contender: Contender) -> float:
+        return percentile(echoes(contender, count // _RECORDS_PER_ECHO).values, share)
+
+    for acks in _TOPICS:
+        produces = partial(confluent_produces, count=count, acks=acks)
+        yield Figure(f"produce, confluent-kafka, acks={acks}", "records/s", produces, _FASTER)
+    consumes = partial(confluent_consumes, count=count)
+    yield Figure("consume, confluent-kafka", "records/s", consumes, _FASTER)
     for what, work in (("produce", confluent_produces), ("consume", confluent_consumes)):
-        cost: Any = partial(_cost, work, count)
-        row(f"processor time of the broker, {what}", "s", cost, None)
+        yield Figure(f"processor time of the broker, {what}", "s", partial(cost, work))
     for name, share in (("p50", 0.5), ("p99", 0.99)):
-
-        def latency(one: Contender, share: float = share) -> float:
-            return percentile(echoes(one, _ROUND_TRIPS).values, share)
-
-        row(f"from a producer to a consumer, {name}", "µs", latency, small)
-    return rows
+        yield Figure(f"from a producer to a consumer, {name}", "µs", partial(latency, share), _HALF)
 
 
-def _cost(work: Callable[[Contender, int], float], count: int, contender: Contender) -> float:
-    return contender.cost_of(lambda: work(contender, count))
+PARTS = {"java": java_figures, "confluent": confluent_figures}
+_ONCE = (
+    Figure("memory after that", "MB", Contender.memory_mb, ratio_at_most(0.15)),
+    Figure("from start to the first record", "s", lambda one: one.start_s, ratio_at_most(0.2)),
+)
+
+
+def measured(contenders: dict[str, Contender], figure: Figure, repeats: int, part: str) -> Row:
+    """Measure both brokers in turns."""
+    what, unit, measure, target = figure
+    functions = {name: partial(measure, one) for name, one in contenders.items()}
+    samples = interleave(functions, repeats=repeats)
+    row = compare(what, samples, unit, ours=OURS, baseline=THEIRS, target=target)
+    return replace(row, part=part)
+
+
+def _start_ours(stack: ExitStack) -> Contender:
+    [port] = free_ports(1)
+    address = f"127.0.0.1:{port}"
+    directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="streambus-bench-"))
+    broker = BrokerProcess(directory, "--http", "127.0.0.1:0", "--kafka-listen", address)
+    stack.callback(broker.stop)
+    return Contender(address, broker.popen.pid)
 
 
 def _child(word: str) -> int:
@@ -194,6 +250,7 @@ def _command(pid: str) -> str:
 def main(arguments: list[str]) -> int:
     """Run the suite; returns an exit code."""
     parser = argparse.ArgumentParser(prog="hatch run bench listener", description=__doc__)
+    parser.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS))
     parser.add_argument("--repeats", type=int, default=5, help="rounds of each measurement")
     parser.add_argument("--records", type=int, default=500_000, help="records of each round")
     parser.add_argument("--strict", action="store_true", help="exit 1 where a target is missed")
@@ -205,21 +262,17 @@ def main(arguments: list[str]) -> int:
         options={"repeats": options.repeats, "records": options.records},
     )
     with ExitStack() as stack:
+        _start_ours(stack)  # compiles the modules, as an installation does
+    with ExitStack() as stack:
+        ours = _start_ours(stack)
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="streambus-bench-")))
-        theirs = Contender(stack.enter_context(running_kafka(folder)), _child("kafka.Kafka"))
-        [port] = free_ports(1)
-        address = f"127.0.0.1:{port}"
-        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="streambus-bench-"))
-        broker = BrokerProcess(directory, "--http", "127.0.0.1:0", "--kafka-listen", address)
-        stack.callback(broker.stop)
-        contenders = {THEIRS: theirs, OURS: Contender(address, broker.popen.pid)}
-        report.add(*measured(contenders, options.records, options.repeats))
-        for what, unit, attribute, limit in (
-            ("memory after that", "MB", Contender.memory_mb, 0.15),
-            ("from start to the first record", "s", lambda one: one.start_s, 0.2),
-        ):
-            samples = {name: Sample((attribute(one),)) for name, one in contenders.items()}
-            target = ratio_at_most(limit)
-            row = compare(what, samples, unit, ours=OURS, baseline=THEIRS, target=target)
-            report.add(row)
+        theirs = Contender(
+            stack.enter_context(running_kafka(folder, jvm=_KAFKA_JVM)), _child("kafka.Kafka")
+        )
+        contenders = {THEIRS: theirs, OURS: ours}
+        for part in options.only:
+            for figure in PARTS[part](options.records):
+                report.add(measured(contenders, figure, options.repeats, part))
+        if "confluent" in options.only:
+            report.add(*(measured(contenders, figure, 1, "confluent") for figure in _ONCE))
     return report.finish(save=options.record, strict=options.strict)

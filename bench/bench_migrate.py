@@ -72,7 +72,7 @@ class Moves:
 
     async def _look(self) -> Plan:
         async with KafkaCluster(self._source, Access()) as cluster:
-            return await make_plan(cluster, self._source, "", self._target, [TOPIC])
+            return await make_plan(cluster, self._source, "", self._target, [TOPIC], 0)
 
     def consume(self) -> float:
         """Read everything with a plain consumer; give MB/s."""
@@ -104,7 +104,7 @@ class Moves:
         plan, [topic] = self._plan, self._plan.moving
         async with open_clusters(plan) as clusters:
             await create_copy(clusters.admin, plan, topic)
-            copier = Copier(clusters.source, clusters.importer, plan, [topic])
+            copier = Copier(clusters, plan, [topic])
             began_s = time.perf_counter()
             copying = asyncio.create_task(copier.run(until_caught_up=True))
             early = 0.0
@@ -126,7 +126,7 @@ class Moves:
         [topic] = self._plan.moving
         async with open_clusters(self._plan) as clusters:
             began_s = time.perf_counter()
-            proofs = await verify_topic(clusters.source, clusters.importer, topic)
+            proofs = await verify_topic(clusters, self._plan, topic)
             passed_s = time.perf_counter() - began_s
         assert all(proof.is_whole for proof in proofs)
         return self._megabytes / passed_s

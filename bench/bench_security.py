@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import argparse
+from dataclasses import replace
+from functools import partial
 
 from bench.report import Report
 from bench.security import connections, cost
 
-PARTS = ("cost", "connections")
+PARTS = ("plain", "cost", "connections", "short")
 
 
 def main(arguments: list[str]) -> int:
@@ -17,23 +19,25 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--sends", type=int, default=2000, help="round trips in each round")
     parser.add_argument("--records", type=int, default=500_000, help="records in each round")
     parser.add_argument("--short", type=int, default=100_000, help="short connections")
-    parser.add_argument("--only", choices=PARTS, help="half of the suite")
+    parser.add_argument("--only", nargs="+", choices=PARTS, help="parts of the suite")
     parser.add_argument("--record", action="store_true", help="keep the figures for the README")
     parser.add_argument("--strict", action="store_true", help="exit 1 where a target is missed")
     options = parser.parse_args(arguments)
-    if options.record and options.only is not None:
-        parser.error("--record needs the whole suite")
     report = Report(
         "security",
         title="Security",
         options={"value_bytes": 100, "records": options.records, "repeats": options.repeats},
     )
-    if options.only != "connections":
-        report.add(*cost.verdicts(options.repeats))
-        report.add(*cost.round_trips(options.repeats, options.sends))
-        report.add(*cost.bulk(options.repeats, options.records))
-    if options.only != "cost":
-        report.add(*connections.memory())
-        report.add(*connections.stalls())
-        report.add(*connections.short_ones(options.short))
+    repeats = options.repeats
+    for part, measure in (
+        ("plain", partial(cost.without_certificates, repeats)),
+        ("cost", partial(cost.verdicts, repeats)),
+        ("cost", partial(cost.round_trips, repeats, options.sends)),
+        ("cost", partial(cost.bulk, repeats, options.records)),
+        ("connections", partial(connections.memory)),
+        ("connections", partial(connections.stalls, repeats)),
+        ("short", partial(connections.short_ones, options.short)),
+    ):
+        if part in (options.only or PARTS):
+            report.add(*(replace(row, part=part) for row in measure()))
     return report.finish(save=options.record, strict=options.strict)

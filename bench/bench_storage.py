@@ -4,7 +4,7 @@ All contenders store the same pairs in the same run, in turns. See `bench.storag
 the rules of fairness, and each module there for what its figures mean.
 
     hatch run bench storage                         # 10⁶ entries, a quarter of an hour
-    hatch run bench storage --only points log --record   # these rows anew, others as they were
+    hatch run bench storage --only points log --record   # replace these rows, keep the others
     hatch run bench storage --only large --open-gib 10 --engines StreamBus
     hatch run bench storage --only growth --growth 10000000
     hatch run bench storage --only points --entries 100000 --repeats 2

@@ -1,11 +1,12 @@
-"""The chart of the project's first page, drawn from ``bench/results/client.json``.
+"""The charts of the project's first page, drawn from ``bench/results``.
 
-``python -m bench.tables`` writes it. Its colours are legible on light and on dark pages: a picture
-does not learn which of them a site shows.
+``python -m bench.tables`` writes them. Their colours are legible on light and on dark pages: a
+picture does not learn which of them a site shows.
 """
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, Any, NamedTuple
 from xml.sax.saxutils import escape
 
@@ -13,6 +14,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 _WIDTH, _LABEL, _BAR, _ROW, _GAP = 720, 150, 400, 24, 20
+_PAR, _DOUBLING, _FACTOR_BAR_MAX = 490, 40, 170
+"""The position of equal speed, the length of a factor of two, and the longest bar; in pixels."""
 _OURS = "StreamBus"
 _PARTS = {
     "produce, batched, acks=1": "Records written per second",
@@ -36,10 +39,10 @@ class Bar(NamedTuple):
 
 
 def bars(rows: Sequence[dict[str, Any]], what: str) -> list[Bar]:
-    """What the systems did, the fastest first.
+    """The systems' results, the fastest first.
 
     Args:
-        rows: of the suite's results.
+        rows: the suite's result rows.
         what: the measurement.
     """
     measured = [row for row in rows if row["what"] == what]
@@ -52,7 +55,7 @@ def throughput(content: dict[str, Any]) -> str:
     """Draw the chart.
 
     Args:
-        content: of the client suite's JSON.
+        content: the client suite's JSON.
     """
     machine, options = content["machine"], content["options"]
     lines, y = [], 0
@@ -74,13 +77,50 @@ def throughput(content: dict[str, Any]) -> str:
         f"One Python program, {options['value_bytes']}-byte values in batches, not synced;"
         f" {machine['cores']} cores, {content['measured_at'][:10]}"
     )
+    return _picture(" and ".join(_PARTS.values()).lower(), lines, y, note)
+
+
+def beside_kafka(content: dict[str, Any]) -> str:
+    """Draw every comparison with Kafka as a factor: wins to the right, losses to the left.
+
+    Args:
+        content: the programs suite's JSON.
+    """
+    y = _GAP
+    lines = [
+        f'  <text class="title" x="{_PAR - 8}" y="{y}" text-anchor="end">Kafka is faster</text>',
+        f'  <text class="title" x="{_PAR + 8}" y="{y}">{_OURS} is faster</text>',
+    ]
+    for row in content["rows"]:
+        if not row["baseline_name"].startswith("Kafka"):
+            continue
+        y += _GAP
+        doublings = math.log2(row["ratio"]) * (-1 if row["unit"] == "µs" else 1)
+        width = min(max(2, round(_DOUBLING * abs(doublings))), _FACTOR_BAR_MAX)
+        kind, x = ("ours", _PAR) if doublings >= 0 else ("others", _PAR - width)
+        label = row["what"] + (" (librdkafka tuned)" if "tuned" in row["baseline_name"] else "")
+        factor = f"{2 ** abs(doublings):.1f} ×" + (" slower" if doublings < 0 else "")
+        lines += [
+            f'  <text x="0" y="{y + 4}">{escape(label)}</text>',
+            f'  <rect class="{kind}" x="{x}" y="{y - 7}" width="{width}" height="14"/>',
+            f'  <text x="{x + width + 8}" y="{y + 4}">{factor}</text>',
+        ]
+    note = (
+        "Python programs, a call for each record; Kafka with confluent-kafka;"
+        f" {content['machine']['cores']} cores; logarithmic"
+    )
+    return _picture("StreamBus beside Apache Kafka", lines, y + _GAP, note)
+
+
+def _picture(title: str, lines: list[str], y: int, note: str) -> str:
+    """Put a note below lines that reach down to ``y``, and the frame around them."""
     lines.append(f'  <text x="0" y="{y + 8}">{escape(note)}</text>')
     height = y + 16
     size = f'viewBox="0 0 {_WIDTH} {height}" width="{_WIDTH}" height="{height}"'
     return "\n".join(
         [
             f'<svg xmlns="http://www.w3.org/2000/svg" {size} role="img">',
-            f"  <title>{escape(' and '.join(_PARTS.values()).lower())}</title>",
+            f"  <title>{escape(title)}</title>",
             _STYLE,
             *lines,
             "</svg>\n",

@@ -1,9 +1,9 @@
 """The table that every benchmark prints, and the JSON that it leaves behind.
 
-A *row* is one figure, the baseline that was measured beside it in the same run, and the target
-that the design sets. A *target* bounds either the figure itself or the ratio figure ÷ baseline:
-ratios survive a change of machine, figures do not. A *sample* is every repeat of one measurement;
-what is reported is its median, and the spread is kept so that a reader can judge the noise.
+A *row* is one figure, the baseline that was measured beside it in the same run, and the target that
+the design sets. A *target* bounds either the figure itself or the ratio figure ÷ baseline: ratios
+survive a change of machine, figures do not. A *sample* is every repeat of one measurement. The
+report shows its median, and the spread is kept so that a reader can judge the noise.
 
     report = Report("storage", title="Storage engine", options={"entries": 1_000_000}, seed=1)
     times = interleave({"ours": put_ours, "RocksDB": put_rocks}, repeats=5)
@@ -51,7 +51,7 @@ class Target:
     limit: float
 
     def met_by(self, value: float) -> bool:
-        """Tell whether ``value`` lies on the right side of the bound; the bound itself does."""
+        """Whether ``value`` meets the bound; the bound is inclusive."""
         return value <= self.limit if self.sense == "≤" else value >= self.limit
 
     def __str__(self) -> str:
@@ -192,6 +192,32 @@ def interleave(
     return {name: Sample(tuple(values)) for name, values in taken.items()}
 
 
+def compare_latencies(
+    what: str,
+    ours: Callable[[], list[float]],
+    baseline: str,
+    theirs: Callable[[], list[float]],
+    *,
+    repeats: int,
+    p50: Target | None = None,
+    p99: Target | None = None,
+) -> list[Row]:
+    """Measure two series of times in µs, in turns; make a row for p50 and one for p99.
+
+    Each figure is the median of the rounds' percentiles. A first round warms up.
+    """
+    rounds = [(ours(), theirs()) for _ in range(repeats + 1)][1:]
+    rows = []
+    for name, share, target in (("p50", 0.5, p50), ("p99", 0.99, p99)):
+        mine, other = (
+            Sample(tuple(percentile(times, share) for times in side))
+            for side in zip(*rounds, strict=True)
+        )
+        title = f"{what}, {name}"
+        rows.append(Row(title, mine.median, "µs", baseline, other.median, target, "", mine, other))
+    return rows
+
+
 def percentile(values: Sequence[float], share: float) -> float:
     """The smallest value that at least ``share`` (0 to 1) of ``values`` do not exceed."""
     ranked = sorted(values)
@@ -300,8 +326,8 @@ class Report:
     def save(self, directory: Path = RESULTS) -> Path:
         """Write ``<suite>.json``, replacing the last run's file in one step.
 
-        Rows that name their part replace the rows of the same part only: what other parts left in
-        the file stays, with the time, the machine and the options of its own run.
+        Rows that name their part replace the rows of the same part only. Other parts keep their
+        rows, with the time, machine and options of their own run.
         """
         directory.mkdir(parents=True, exist_ok=True)
         path = directory / f"{self.suite}.json"

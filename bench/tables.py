@@ -1,33 +1,49 @@
 """Put the figures of ``bench/results`` into the documents: ``python -m bench.tables``.
 
 Words are written by hand. Tables stand between two marks and are made from the JSON of the last
-run, and so are single figures within a sentence: ``<!--= SUITE | WHAT | BASELINE | FIELD -->``,
-where an empty BASELINE takes any row and FIELD is ``figure``, ``baseline`` or ``ratio``. (A line
-that began with such a mark would be HTML, and no part of its paragraph.) No figure is ever typed.
-The chart of the first page is drawn, too.
+run. So are single figures within a sentence: ``<!--= SUITE | WHAT | BASELINE | FIELD -->``. An
+empty BASELINE takes any row and FIELD is ``figure``, ``baseline`` or ``ratio``. (A line that began
+with such a mark would be HTML, and no part of its paragraph.) No figure is ever typed. Within a
+table the mark has ``¦``, because ``|`` would end the cell. The charts of the first page are drawn,
+too.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from bench.chart import throughput
+from bench.capacity import answer
+from bench.chart import beside_kafka, throughput
 from bench.report import BENCH, PLOTS, RESULTS, number
 
+if TYPE_CHECKING:
+    from pathlib import Path
+
 README = BENCH / "README.md"
-PAGES = (README, BENCH.parent / "README.md", BENCH.parent / "docs" / "faq.md")
-CHART = PLOTS / "throughput.svg"
+PAGES = (
+    README,
+    BENCH.parent / "README.md",
+    BENCH.parent / "docs" / "faq.md",
+    BENCH.parent / "docs" / "guides" / "capacity.md",
+    BENCH.parent / "docs" / "guides" / "coming-from-plyvel-lmdb-or-shelve.md",
+)
+CHARTS = {
+    PLOTS / "throughput.svg": ("client", throughput),
+    PLOTS / "beside-kafka.svg": ("programs", beside_kafka),
+}
 _INLINE = re.compile(
-    r"(<!--= (\w+) \| ([^|]+) \| ([^|]*?) ?\| (figure|baseline|ratio) -->).*?(<!--/-->)"
+    r"(<!--= (\w+) [|¦] ([^|¦]+) [|¦] ([^|¦]*?) ?[|¦] (figure|baseline|ratio) -->).*?(<!--/-->)"
 )
 _MARKED = re.compile(r"(<!-- table (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
+_CAPACITY = re.compile(r"(\$ hatch run capacity ([^\n]*)\n).*?(?=```)", re.DOTALL)
 
 
 def filled(text: str) -> str:
     """Fill every table and figure of a page from the results; a suite without results says so."""
     text = _MARKED.sub(lambda match: f"{match[1]}{_table(match[2])}\n{match[3]}", text)
+    text = _CAPACITY.sub(lambda match: match[1] + answer(match[2].split()), text)
     return _INLINE.sub(lambda match: f"{match[1]}{_single(*match.groups()[1:5])}{match[6]}", text)
 
 
@@ -44,9 +60,10 @@ def _single(suite: str, what: str, baseline: str, field: str) -> str:
     return f"{float(f'{value:.2g}'):,g}"
 
 
-def chart() -> str:
-    """Draw the first page's chart from the results."""
-    return throughput(json.loads((RESULTS / "client.json").read_text(encoding="utf-8")))
+def chart(path: Path) -> str:
+    """Draw one of `CHARTS` from the results."""
+    suite, draw = CHARTS[path]
+    return draw(json.loads((RESULTS / f"{suite}.json").read_text(encoding="utf-8")))
 
 
 def _table(suite: str) -> str:
@@ -54,7 +71,7 @@ def _table(suite: str) -> str:
     if not path.exists():
         return "Not measured yet."
     content = json.loads(path.read_text(encoding="utf-8"))
-    runs: dict[str, list[str]] = {}  # what a run was like: its parts
+    runs: dict[str, list[str]] = {}  # the parts, by the description of their run
     for part, run in content.get("parts", {"": content}).items():
         runs.setdefault(_run(run), []).append(part)
     lines = [
@@ -90,7 +107,8 @@ def write() -> None:
     """Put the figures that are kept into the documents."""
     for page in PAGES:
         page.write_text(filled(page.read_text(encoding="utf-8")), encoding="utf-8")
-    CHART.write_text(chart(), encoding="utf-8")
+    for path in CHARTS:
+        path.write_text(chart(path), encoding="utf-8")
 
 
 if __name__ == "__main__":

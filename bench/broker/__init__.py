@@ -1,1 +1,1 @@
-"""What a broker process costs: memory, start, pauses."""
+"""The costs of a broker process: memory, start, pauses."""

@@ -16,7 +16,7 @@ _KEYS_AT_ONCE = 2_000
 
 
 def compaction(keys: int, rounds: int) -> list[Row]:
-    """Write every key some times; compare what is on disk with each key's last record."""
+    """Write every key repeatedly; compare the disk usage with each key's last record."""
     largest = last_bytes = 0
     with (
         tempfile.TemporaryDirectory(prefix="streambus-bench-") as directory,

@@ -3,11 +3,10 @@
     python -m bench.broker.probe DIRECTORY
     python -m bench.broker.probe --idle
 
-The second is the baseline: the same timer on a loop that has nothing else to do, so that what it
-measures is the machine's. Prints ``listening on ADDRESS``; at the end of its standard input it
-stops and prints one JSON object: lateness of a timer of one millisecond, the part of it during
-which the loop was at work (the rest is other threads and programs), and the collector's pauses;
-all in milliseconds.
+The second is the baseline: the same timer on an idle loop, which measures only the machine's
+delays. The probe prints ``listening on ADDRESS``. When its standard input ends, it stops and prints
+one JSON object, in milliseconds. That holds the lateness of a 1 ms timer, the loop's own share of
+it, and the garbage collector's pauses.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from typing import Any
 
 from streambus_broker import Broker, BrokerConfig
 from streambus_broker.commands.serve import tune_collector
-from streambus_broker.embedded import event_loop
+from streambus_broker.doors import event_loop
 
 _TICK_S = 0.001
 
@@ -46,7 +45,7 @@ class Probe:
         now_s = time.perf_counter()
         late_ms = max(0.0, now_s - self._due_s) * 1e3
         self.late_ms.append(late_ms)
-        # What the loop itself can have caused: its thread was at work for no longer than this.
+        # The loop's own share is at most its thread's CPU time.
         worked_ms = (time.thread_time() - self._worked_s) * 1e3
         self.worked_late_ms.append(min(late_ms, worked_ms))
         self._worked_s = time.thread_time()
@@ -86,9 +85,10 @@ async def main(directory: str) -> None:
         probe.start()
         await _input_ended()
         stats = broker.data_tree.stats()
+        ticks = len(probe.late_ms)  # the shutdown is not measured
     result = {
-        "late_ms": probe.late_ms,
-        "worked_late_ms": probe.worked_late_ms,
+        "late_ms": probe.late_ms[:ticks],
+        "worked_late_ms": probe.worked_late_ms[:ticks],
         "pauses_ms": probe.pauses_ms,
         "flushes": stats.flushes,
         "merges": stats.merges,

@@ -6,18 +6,16 @@ import contextlib
 import json
 import os
 import random
-import resource
-import socket
 import subprocess
 import sys
 import tempfile
 import time
 from typing import TYPE_CHECKING
 
+from bench.growth import sizes
 from bench.report import Row, Sample, at_most, compare, interleave, percentile
 from streambus_broker.log.keys import KEY, STAMPED_TOTALS, TOTALS_BYTES, batch_key, partition_of
 from streambus_client import Admin, Consumer, Producer
-from streambus_protocol import HandshakeRequest, encode_frame, encode_message
 from streambus_storage import LSMTree, Options
 
 if TYPE_CHECKING:
@@ -31,7 +29,7 @@ _COMPILED = tempfile.TemporaryDirectory(prefix="streambus-bench-compiled-")
 
 
 def _environment() -> dict[str, str]:
-    """Have modules compiled once, as an installed package has them, whatever is set here."""
+    """Enable cached bytecode, as in an installed package, regardless of the environment."""
     kept = {key: each for key, each in os.environ.items() if key != "PYTHONDONTWRITEBYTECODE"}
     return {**kept, "PYTHONPYCACHEPREFIX": _COMPILED.name}
 
@@ -65,7 +63,7 @@ class BrokerProcess:
         return int(line.split()[1]) / 1024
 
     def stop(self) -> str:
-        """End it; what it still printed."""
+        """Stop the process, and return its remaining output."""
         assert self.popen.stdin is not None
         self.popen.stdin.close()
         assert self.popen.stdout is not None
@@ -115,26 +113,10 @@ def memory(repeats: int) -> list[Row]:
 
 
 def _full_memory(broker: BrokerProcess) -> float:
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, max(soft, 2 * CONNECTIONS)), hard))
-    with Admin(broker.address) as admin:
-        admin.create_topic("many", partitions=PARTITIONS)
-    with Producer(broker.address, acks=1) as producer:
-        for partition in range(PARTITIONS):
-            producer.submit("many", b"x" * 100, partition=partition)
-    host, _, port = broker.address.rpartition(":")
-    hello = encode_message(HandshakeRequest("bench", "0", None), 0)
-    connections = []
-    for number in range(CONNECTIONS):
-        connection = socket.create_connection((host, int(port)))
-        connection.sendall(encode_frame(0, 0, 0, number, hello))
-        if not connection.recv(4096):
-            raise RuntimeError("the broker closed a connection")
-        connections.append(connection)
-    time.sleep(_SETTLE_S)
-    found = broker.memory_mb()
-    for connection in connections:
-        connection.close()
+    list(sizes.partitions(broker.address, [PARTITIONS]))
+    for _ in sizes.connections(broker.address, [CONNECTIONS]):
+        time.sleep(_SETTLE_S)
+        found = broker.memory_mb()
     return found
 
 
@@ -182,8 +164,8 @@ def _pass_s() -> float:
 def _fill(directory: str, gigabytes: float) -> None:
     """Leave so much in 100 partitions: a batch in each by a broker, and copies of it in bulk.
 
-    The copies go straight into the data tree's tables, with offsets and totals as the broker
-    gives them: through a producer, ten gigabytes would take many minutes.
+    The copies go straight into the data tree's tables, with offsets and totals as the broker gives
+    them. Through a producer, ten gigabytes would take many minutes.
     """
     with running(directory=directory) as broker:
         with Admin(broker.address) as admin:
@@ -228,8 +210,8 @@ def _copy_of(stored: bytes, number: int) -> bytes:
 def pauses(seconds: float) -> list[Row]:
     """Produce at full rate; measure how late the loop is, and how long the collector takes.
 
-    Beside it runs a loop with nothing to do, in a process of its own: what it is late by is the
-    machine's doing (the producer, the broker's other threads and the neighbours share its cores).
+    An idle loop runs beside it in another process. That loop's lateness comes from the machine,
+    whose cores are shared with the producer, the broker's threads and other programs.
     """
     with tempfile.TemporaryDirectory(prefix="streambus-bench-") as directory:
         probe = BrokerProcess(directory, module="bench.broker.probe", data=False)

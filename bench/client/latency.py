@@ -100,7 +100,7 @@ def _rows(
 
         send_times = interleave(
             {
-                "echo": lambda: _echo_us(sends, *SEND_BYTES, count),
+                "echo": lambda: echo_us(sends, *SEND_BYTES, count),
                 "send": lambda: median_us(lambda: producer.send(TOPIC, VALUE), count),
             },
             repeats=repeats,
@@ -108,7 +108,7 @@ def _rows(
         )
         fetch_times = interleave(
             {
-                "echo": lambda: _echo_us(fetches, *FETCH_BYTES, count),
+                "echo": lambda: echo_us(fetches, *FETCH_BYTES, count),
                 "fetch": lambda: median_us(fetch, count),
             },
             repeats=repeats,
@@ -168,7 +168,7 @@ def median_us(call: Callable[[], object], count: int) -> float:
     return statistics.median(times) / 1000
 
 
-def _echo_us(address: str, question_bytes: int, answer_bytes: int, count: int) -> float:
+def echo_us(address: str, question_bytes: int, answer_bytes: int, count: int) -> float:
     host, _, port = address.partition(":")
     question = b"q" * question_bytes
     with socket.create_connection((host, int(port))) as peer:

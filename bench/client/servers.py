@@ -1,7 +1,7 @@
 """Servers that the suite starts and stops: the broker, a TCP echo, and those of the baselines.
 
-Each is a process of its own on a free loopback port, with its data in a temporary directory. What
-it inherits from this process (the cores that it may run on) is part of the measurement.
+Each is a process of its own on a free loopback port, with its data in a temporary directory. It
+inherits this process's CPU affinity, which is part of the measurement.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Records a second, batched, one producer and one consumer, against Redis Streams and JetStream.
 
-All values are 100 bytes; everybody acknowledges what is written and not yet synced. Each contender
-is used as its own documentation advises for throughput: Redis pipelined, JetStream with
-asynchronous publishes and pulls of many.
+All values are 100 bytes; every system acknowledges a write before syncing it. Each contender is
+used as its own documentation advises for throughput: Redis pipelined, JetStream with asynchronous
+publishes and pulls of many.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _REDIS_PIPELINE = 1_000
 _NATS_PULL = 1_000
 _numbers = count()
 _written: dict[str, str] = {}
-"""Where each contender wrote last: that is what it reads."""
+"""Where each contender wrote last; it reads from there."""
 
 Contenders = dict[str, "Callable[[], float]"]
 

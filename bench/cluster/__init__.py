@@ -1,1 +1,1 @@
-"""What a cluster of three brokers on one machine can do, part by part."""
+"""Benchmarks of a cluster of three brokers on one machine."""

@@ -1,7 +1,7 @@
 """The leader is killed with SIGKILL: until the next record is acknowledged by all in sync.
 
-And it is paused with SIGSTOP, which leaves its connections open: until a producer that was
-connected to it has its next record acknowledged, and until a consumer that waited there has it.
+The leader is also paused with SIGSTOP, which leaves its connections open. The times run until a
+connected producer's next record is acknowledged, and until a waiting consumer has it.
 """
 
 from __future__ import annotations
@@ -73,7 +73,8 @@ def pause_leader(brokers: ClusterProcesses, *, controller: bool) -> Pause:
 
     Args:
         brokers: The cluster.
-        controller: Whether it is to be the controller, too; control is handed over if need be.
+        controller: Whether the leader must be the controller, too; control is handed over if need
+            be.
     """
     leader = busiest(brokers)
     if controller != leader.controls:

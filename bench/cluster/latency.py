@@ -1,8 +1,7 @@
 """``acks=all`` with three replicas: beside one broker, and beside plain files, in turns.
 
-Synced is the default: every acknowledged record is on three disks. Unsynced is the same with all
-directories in memory (tmpfs), where a sync has nothing to do: what is left is the way of a record
-through three processes.
+Synced is the default: every acknowledged record is on three disks. Unsynced puts all directories in
+memory (tmpfs), where a sync is free. It measures only a record's path through three processes.
 """
 
 from __future__ import annotations

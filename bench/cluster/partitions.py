@@ -1,4 +1,4 @@
-"""What many partitions cost: memory, start, failover. Each has three replicas and one record."""
+"""The costs of many partitions: memory, start, failover. Each has three replicas and one record."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _SETTLE_S = 2.0
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """What was measured with one number of partitions.
+    """The measurements for one number of partitions.
 
     Attributes:
         partitions: How many.

@@ -4,14 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-import matplotlib as mpl
-
-mpl.use("svg")
-mpl.rcParams["svg.hashsalt"] = "streambus"  # the same figures give the same file
-
-from matplotlib import pyplot as plt  # noqa: E402 - the backend must be chosen first
-
-from bench.report import PLOTS  # noqa: E402 - the same
+from bench.drawing import plt, save
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -43,7 +36,7 @@ def gaps(kills: Sequence[Kill], name: str = "cluster-failover") -> Path:
     axes.yaxis.get_major_locator().set_params(integer=True)
     axes.set_title(f"Failover, acks=all, three replicas, {len(kills)} kills")
     axes.legend(fontsize=8)
-    return _save(figure, name)
+    return save(figure, name)
 
 
 def many(costs: Sequence[Cost], name: str = "cluster-partitions") -> Path:
@@ -68,13 +61,4 @@ def many(costs: Sequence[Cost], name: str = "cluster-partitions") -> Path:
         axes.set_ylim(bottom=0)
         axes.set_xlabel("partitions, three replicas each")
         axes.grid(visible=True, alpha=0.3)
-    return _save(figure, name)
-
-
-def _save(figure: plt.Figure, name: str) -> Path:
-    PLOTS.mkdir(exist_ok=True)
-    path = PLOTS / f"{name}.svg"
-    figure.tight_layout()
-    figure.savefig(path, metadata={"Date": None})
-    plt.close(figure)
-    return path
+    return save(figure, name)

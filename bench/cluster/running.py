@@ -20,16 +20,16 @@ TOPIC = "bench"
 VALUE = b"x" * 100
 REPLICAS = 3
 _SESSION = ("--broker-timeout-ms", "1800")
-"""The default: what starts the processes is more patient than that by itself."""
+"""The broker's default; the launcher would otherwise use a longer timeout."""
 _POLL_S = 0.02
 
 
 class Leader(NamedTuple):
-    """Whom a kill meets.
+    """The broker to kill.
 
     Attributes:
         node: Its node id.
-        partition: One that it leads.
+        partition: A partition that it leads.
         controls: Whether it is the controller besides.
     """
 
@@ -71,7 +71,7 @@ def busiest(brokers: ClusterProcesses) -> Leader:
 
 
 def send_somehow(producer: Producer, partition: int) -> None:
-    """Send one record, again and again while what hinders it may pass."""
+    """Send one record, retrying after temporary errors."""
     while True:
         try:
             producer.send(TOPIC, VALUE, partition=partition)
@@ -101,7 +101,7 @@ def wait_until(what: str, holds: Callable[[Admin], bool], address: str, timeout_
 def wait_whole(brokers: ClusterProcesses, timeout_s: float = 120.0) -> None:
     """Wait until every broker lives, and every replica is in sync, by what each of them knows.
 
-    One that has just started still knows the cluster as it was before it died.
+    A broker that has just restarted still has its old view of the cluster.
     """
 
     def whole(admin: Admin) -> bool:

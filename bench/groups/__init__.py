@@ -1,1 +1,1 @@
-"""What a group costs: commits, members that come and go, coordinators that die, many groups."""
+"""The costs of groups: commits, joining and leaving, coordinator failures, many groups."""

@@ -120,7 +120,7 @@ class _Crowd:
         return join_s, (_cpu_s(self._server.pid) - before_s) / (time.monotonic() - began)
 
     def answered(self, number: int, membership: Membership) -> None:
-        """Take note of how a member stands."""
+        """Record a member's state."""
         for claim in membership.gained():
             self._reading.add((membership.group, claim.where.partition))
             claim.stage = Stage.READ
@@ -153,7 +153,7 @@ class _Members(asyncio.Protocol):
         self._transport.write(encode_frame(ApiKey.HANDSHAKE, 0, 0, 0, hello))
 
     def data_received(self, data: bytes) -> None:
-        """Have everybody who was answered go on."""
+        """Let each answered member continue."""
         for frame in self._decoder.receive(data):
             if frame.api == ApiKey.HANDSHAKE:
                 for number in self._numbers:

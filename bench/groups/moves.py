@@ -7,6 +7,7 @@ between two records of a partition is how long somebody waited for it.
 from __future__ import annotations
 
 import contextlib
+import signal
 import subprocess
 import sys
 import tempfile
@@ -15,16 +16,17 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from bench.cluster.running import TOPIC, cluster
+from bench.cluster.running import TOPIC, cluster, wait_whole
 from bench.report import Row, at_most
 from streambus_client import Admin, Consumer, Producer
 from streambus_client.errors import ClientError
 from streambus_protocol import COORDINATION_TOPIC, coordination_partition
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from streambus_broker.demo.cluster import ClusterProcesses
+    from streambus_broker.demo.server import ServerProcess
 
 GROUP = "bench"
 EVERY_S = 0.05
@@ -91,7 +93,7 @@ class Crew:
 
 
 def rows(partitions: int) -> list[Row]:
-    """A member joins, is killed, is paused; the coordinator is killed."""
+    """A member joins, is killed, is paused; the coordinator is paused, and killed."""
     found = []
     with (
         tempfile.TemporaryDirectory(prefix="streambus-bench-") as directory,
@@ -118,20 +120,41 @@ def rows(partitions: int) -> list[Row]:
             measure("a member joins", 3, 0.2)
             began = time.time()
             crew.processes[0].kill()
-            measure("a member is killed", 2, 2.5)
+            measure("a member is killed", 2, 2.0)
             began = time.time()
-            gap_s = _longest_commit_s(brokers)
-            target = at_most(1.0)
-            found.append(
-                Row("the coordinator is killed: a commit takes", gap_s, "s", target=target)
-            )
+            crew.processes[1].send_signal(signal.SIGSTOP)
+            measure("a member is paused", 1, 12.0)
+            for how, hit, limit_s in (("paused", _paused, 3.0), ("killed", _killed, 1.0)):
+                wait_whole(brokers)
+                what = f"the coordinator is {how}: a commit takes"
+                found.append(
+                    Row(what, _longest_commit_s(brokers, hit), "s", target=at_most(limit_s))
+                )
         finally:
             crew.dismiss()
     return found
 
 
-def _longest_commit_s(brokers: ClusterProcesses) -> float:
-    """Kill the coordinator of a group of one, and commit on."""
+@contextlib.contextmanager
+def _paused(server: ServerProcess) -> Iterator[None]:
+    server.pause()
+    try:
+        yield
+    finally:
+        server.resume()
+
+
+@contextlib.contextmanager
+def _killed(server: ServerProcess) -> Iterator[None]:
+    server.kill()
+    yield
+
+
+def _longest_commit_s(
+    brokers: ClusterProcesses,
+    hit: Callable[[ServerProcess], contextlib.AbstractContextManager[None]],
+) -> float:
+    """Take away the coordinator of a group of one, and commit on."""
     with (
         Admin(brokers.address) as admin,
         Consumer(brokers.address, TOPIC, group="alone", commit="manual") as consumer,
@@ -141,13 +164,13 @@ def _longest_commit_s(brokers: ClusterProcesses) -> float:
         consumer.commit()
         topic = admin.describe_topic(COORDINATION_TOPIC)
         leader = topic.partitions[coordination_partition("alone")].leader
-        brokers.servers[leader].kill()
         longest_s, ends = 0.0, time.monotonic() + 5
-        while time.monotonic() < ends:
-            consumer.poll(timeout=0.1)
-            began = time.monotonic()
-            consumer.commit()
-            longest_s = max(longest_s, time.monotonic() - began)
+        with hit(brokers.servers[leader]):
+            while time.monotonic() < ends:
+                consumer.poll(timeout=0.1)
+                began = time.monotonic()
+                consumer.commit()
+                longest_s = max(longest_s, time.monotonic() - began)
     return longest_s
 
 

@@ -1,21 +1,23 @@
-"""How long a record is on its way from a program that sends to one that waits for it.
+"""The latency of a record from a producing program to a waiting consumer.
 
-The sum of a send and a fetch, measured by one program that does one after the other, is what the
-way would take if nothing overlapped and nobody had to be woken.
+One program also times a send followed by a fetch. That sum is the latency without overlap and
+without wake-ups.
 """
 
 from __future__ import annotations
 
 import os
-import statistics
 import struct
 import subprocess
 import sys
 import tempfile
 import time
+from functools import partial
 from itertools import count
 
-from bench.report import Row, Sample, interleave, ratio_at_most
+from bench.client import servers
+from bench.programs.contenders import StreamBus, times_us
+from bench.report import Row, compare_latencies, ratio_at_most
 from streambus_client import Admin, Consumer, Producer
 
 _STAMP = struct.Struct(">q")
@@ -25,29 +27,25 @@ _PAUSE_S = 0.0005
 _numbers = count()
 
 
-def rows(address: str, repeats: int, records: int = 2_000) -> list[Row]:
+def rows(repeats: int, records: int = 1_000) -> list[Row]:
     """Measure, in turns with their baselines, on whatever cores there are."""
-    with tempfile.NamedTemporaryFile() as file:
-        samples = interleave(
-            {
-                "way": lambda: _way_us(address, records),
-                "send and fetch": lambda: _send_and_fetch_us(address, records),
-                "send, acks=all": lambda: _durable_us(address, records // 4),
-                "write + fdatasync": lambda: _disk_us(file.fileno(), records // 4),
-            },
+    with servers.broker() as address, tempfile.NamedTemporaryFile() as file:
+        return compare_latencies(
+            "from send to a waiting consumer",
+            partial(ways_us, address, records),
+            "a send and a fetch",
+            partial(_send_and_fetch_us, address, records),
             repeats=repeats,
-            warm_up=True,
+            p50=ratio_at_most(1.5),
+            p99=ratio_at_most(3),
+        ) + compare_latencies(
+            "send, acks=all",
+            partial(StreamBus(address, "all").send, records // 4),
+            "write + fdatasync",
+            partial(times_us, partial(_write_and_sync, file.fileno()), records // 4),
+            repeats=repeats,
+            p50=ratio_at_most(1.2),
         )
-    return [
-        _row("from send to a waiting consumer, p50", samples, "way", "send and fetch", 1.5),
-        _row("send, acks=all, p50", samples, "send, acks=all", "write + fdatasync", 1.2),
-    ]
-
-
-def _row(what: str, samples: dict[str, Sample], ours: str, baseline: str, limit: float) -> Row:
-    mine, other = samples[ours], samples[baseline]
-    target = ratio_at_most(limit)
-    return Row(what, mine.median, "µs", baseline, other.median, target, "", mine, other)
 
 
 def _new_topic(address: str) -> str:
@@ -57,7 +55,8 @@ def _new_topic(address: str) -> str:
     return topic
 
 
-def _way_us(address: str, records: int) -> float:
+def ways_us(address: str, records: int) -> list[float]:
+    """Send records to a consumer that waits in another process: µs until it has each."""
     topic = _new_topic(address)
     command = [sys.executable, "-m", "bench.programs.waiting", address, topic, str(records)]
     with (
@@ -69,24 +68,24 @@ def _way_us(address: str, records: int) -> float:
         for _ in range(records):
             producer.send(topic, _STAMP.pack(time.monotonic_ns()) + _FILLING)
             time.sleep(_PAUSE_S)
-        return float(consumer.stdout.readline())
+        return [float(word) for word in consumer.stdout.readline().split()]
 
 
 def _consume(address: str, topic: str, records: int) -> None:
-    """The other program: wait for records, and print the median of their ways."""
-    ways_us: list[float] = []
+    """The other program: wait for records, and print how long each was on its way."""
+    taken_us: list[float] = []
     with Consumer(address, topic, start="earliest") as consumer:
         consumer.positions()
         print("ready", flush=True)
-        while len(ways_us) < records:
+        while len(taken_us) < records:
             for record in consumer.poll():
                 (sent_ns,) = _STAMP.unpack_from(record.value or b"")
-                ways_us.append((time.monotonic_ns() - sent_ns) / 1e3)
-    print(statistics.median(ways_us), flush=True)
+                taken_us.append((time.monotonic_ns() - sent_ns) / 1e3)
+    print(*taken_us, flush=True)
 
 
-def _send_and_fetch_us(address: str, records: int) -> float:
-    topic, times_us = _new_topic(address), []
+def _send_and_fetch_us(address: str, records: int) -> list[float]:
+    topic, taken_us = _new_topic(address), []
     with (
         Producer(address, acks=1) as producer,
         Consumer(address, topic, start="earliest", prefetch_bytes_max=0) as consumer,
@@ -95,29 +94,14 @@ def _send_and_fetch_us(address: str, records: int) -> float:
             began = time.perf_counter()
             producer.send(topic, _FILLING)
             assert len(consumer.poll()) == 1
-            times_us.append((time.perf_counter() - began) * 1e6)
+            taken_us.append((time.perf_counter() - began) * 1e6)
             time.sleep(_PAUSE_S)
-    return statistics.median(times_us)
+    return taken_us
 
 
-def _durable_us(address: str, records: int) -> float:
-    topic, times_us = _new_topic(address), []
-    with Producer(address) as producer:
-        for _ in range(records):
-            began = time.perf_counter()
-            producer.send(topic, _FILLING)
-            times_us.append((time.perf_counter() - began) * 1e6)
-    return statistics.median(times_us)
-
-
-def _disk_us(file: int, records: int) -> float:
-    times_us = []
-    for _ in range(records):
-        began = time.perf_counter()
-        os.write(file, _FILLING * 2)
-        os.fdatasync(file)
-        times_us.append((time.perf_counter() - began) * 1e6)
-    return statistics.median(times_us)
+def _write_and_sync(file: int) -> None:
+    os.write(file, _FILLING * 2)  # about what the log holds for one record
+    os.fdatasync(file)
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
 """One node as a process of its own: ``python -m bench.raft.node NODE DIRECTORY PORTS TICK``.
 
 It reads requests as JSON lines from its standard input and answers each with one line:
-``["leader"]``, ``["load", clients, size_bytes, seconds]``, ``["put"]`` (once, through whoever
-leads; the answer is the time of the acknowledgement on the monotonic clock, which processes
-share).
+``["leader"]``, ``["load", clients, size_bytes, seconds]``, ``["put"]``. A put goes through the
+current leader. Its answer is the time of the acknowledgement on the monotonic clock, which
+processes share.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ async def serve(node: int, directory: str, ports: list[int], tick_seconds: float
 
 
 async def answer(server: RaftServer, request: list[Any]) -> Any:
-    """Do what is asked."""
+    """Carry out one request."""
     if request[0] == "leader":
         return await server.wait_for_leader()
     if request[0] == "load":

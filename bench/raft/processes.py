@@ -102,7 +102,7 @@ class Processes:
         process.wait()
         for pipe in (process.stdin, process.stdout):
             if pipe is not None:
-                with contextlib.suppress(BrokenPipeError):  # what it never read is flushed here
+                with contextlib.suppress(BrokenPipeError):  # its unread input is flushed here
                     pipe.close()
 
     def __enter__(self) -> Self:
@@ -128,10 +128,9 @@ def load(processes: Processes, clients: int, size_bytes: int, seconds: float) ->
 
 
 def load_theirs(clients: int, size_bytes: int, seconds: float) -> Load:
-    """Measure PySyncObj as fresh processes: one that has failed is not to spoil the next figure.
+    """Measure PySyncObj in fresh processes, so that a failure cannot spoil the next figure.
 
-    Under much load its journal loses its footing (an IndexError for every message); what is
-    reported then is not a number.
+    Under heavy load its journal breaks (an IndexError for every message). The result is then NaN.
     """
     with tempfile.TemporaryDirectory() as directory, Processes(directory, THEIRS) as nodes:
         try:

@@ -1,4 +1,4 @@
-"""What every contender is asked to do: clients that each wait for their answer, then ask again."""
+"""Every contender's workload: clients that each wait for their answer, then ask again."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class KeyValues:
 
 
 class Load(NamedTuple):
-    """What one measurement found."""
+    """The result of one measurement."""
 
     per_second: float
     p50_us: float
@@ -73,7 +73,7 @@ async def measure(server: RaftServer, clients: int, size_bytes: int, seconds: fl
         while began < end:
             try:
                 await propose(command)
-            except RaftError:  # leadership changed under the load: go on, and tell
+            except RaftError:  # leadership changed under the load: count it, and continue
                 failures.append(1)
                 await anyio.sleep(0.01)
                 began = clock()

@@ -1,1 +1,1 @@
-"""What encryption, grants and certificates cost."""
+"""The costs of encryption, grants and certificates."""

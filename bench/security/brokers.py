@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 _MANY = ("--connections-max", "20000", "--connections-per-address-max", "20000")
 _OFTEN = ("--connections-new-per-address-per-s-max", "1000000")
-FLAGS = (*_MANY, *_OFTEN)
+FLAGS = (*_MANY, *_OFTEN, "--http", "off")  # HTTP is loaded late, which would count as growth
 
 
 def certify(folder: Path) -> Security:

@@ -1,31 +1,41 @@
-"""Many TLS connections: what one keeps, what 100,000 short ones leave, and how late others are."""
+"""Many TLS connections: memory of each, leaks after 100,000 short ones, and delays to others."""
 
 from __future__ import annotations
 
 import json
 import socket
+import ssl
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
+from itertools import cycle, islice
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from bench.broker.rows import BrokerProcess, running
-from bench.report import Row, at_most
+from bench.report import Row, Sample, at_most
 from bench.security.brokers import FLAGS, certify
-
-if TYPE_CHECKING:
-    import ssl
+from streambus_client import Security
+from streambus_protocol import ApiKey, HandshakeRequest, encode_frame, encode_message
 
 _HELD = 500
 _AT_ONCE = 200
 _HANDSHAKES = 4  # clients that shake hands at the same time
 _WARM = 50
+_GREETING = encode_frame(
+    ApiKey.HANDSHAKE, 0, 0, 1, encode_message(HandshakeRequest("bench", "0", None), 0)
+)
 
 
 def _connect(address: str, context: ssl.SSLContext | None) -> socket.socket:
+    """Connect, and wait for the answer to a greeting: the broker has done all its part then."""
     host, _, port = address.rpartition(":")
-    plain = socket.create_connection((host, int(port)), 60)
-    return plain if context is None else context.wrap_socket(plain, server_hostname=host)
+    opened = socket.create_connection((host, int(port)), 60)
+    opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    if context is not None:
+        opened = context.wrap_socket(opened, server_hostname=host)
+    opened.sendall(_GREETING)
+    if not opened.recv(64 * 1024):
+        raise ConnectionError("the broker has turned a connection away")
+    return opened
 
 
 def memory() -> list[Row]:
@@ -46,10 +56,13 @@ def memory() -> list[Row]:
 
 
 def short_ones(count: int) -> list[Row]:
-    """Open and close many connections; tell how much the broker has grown since the first tenth."""
-    first = count // 10
+    """Open and close many connections; tell how much the broker grows after a warm-up."""
+    first = count // 50
     with tempfile.TemporaryDirectory(prefix="streambus-bench-") as folder:
-        context = certify(Path(folder)).context()
+        admin = certify(Path(folder))
+        stranger = Security(admin.authority).context()
+        stranger.check_hostname, stranger.verify_mode = False, ssl.CERT_NONE  # spares the client
+        contexts = cycle([admin.context(), *[stranger] * 9])
         with (
             running(*FLAGS, directory=folder) as broker,
             ThreadPoolExecutor(_HANDSHAKES) as pool,
@@ -57,33 +70,51 @@ def short_ones(count: int) -> list[Row]:
 
             def open_and_close(times: int) -> float:
                 for _ in pool.map(
-                    lambda _: _connect(broker.address, context).close(), range(times)
+                    lambda each: _connect(broker.address, each).close(), islice(contexts, times)
                 ):
                     pass
                 return broker.memory_mb()
 
             before = open_and_close(first)
-            grown = open_and_close(count - first) - before
-    what = f"growth over {count - first:,} short TLS connections, after {first:,} others"
+            grown = open_and_close(count) - before
+    what = f"growth over {count:,} short TLS connections, after {first:,} others"
     return [Row(what, grown, "MiB", target=at_most(10))]
 
 
-def stalls() -> list[Row]:
+def stalls(repeats: int) -> list[Row]:
     """Measure how long the event loop stands still while many clients come at once."""
+    late, idle, worked = map(Sample, zip(*(_storm() for _ in range(repeats)), strict=True))
+    beyond = Sample(tuple(a - b for a, b in zip(late.values, idle.values, strict=True)))
+    what = f"longest loop stall while {_AT_ONCE} clients shake hands"
+    return [
+        Row(what, late.median, "ms", "idle loop beside", idle.median, None, "", late, idle),
+        Row(
+            "that stall minus the idle loop's",
+            beyond.median,
+            "ms",
+            target=at_most(10),
+            sample=beyond,
+        ),
+        Row(
+            "longest stall by the loop's own work",
+            worked.median,
+            "ms",
+            target=at_most(10),
+            sample=worked,
+        ),
+    ]
+
+
+def _storm() -> tuple[float, float, float]:
+    """The longest stalls in ms: of the broker, of an idle loop, and by the broker's own work."""
     probe = "bench.broker.probe"
     with tempfile.TemporaryDirectory(prefix="streambus-bench-") as folder:
         context = certify(Path(folder)).context()
-        beside = BrokerProcess("--idle", module=probe, data=False)
         broker = BrokerProcess(folder, module=probe, data=False)
+        beside = BrokerProcess("--idle", module=probe, data=False)
         with ThreadPoolExecutor(_AT_ONCE) as pool:
             held = list(pool.map(lambda _: _connect(broker.address, context), range(_AT_ONCE)))
+        idle, measured = json.loads(beside.stop()), json.loads(broker.stop())
         for each in held:
             each.close()
-        measured, idle = json.loads(broker.stop()), json.loads(beside.stop())
-    late, machine = max(measured["late_ms"]), max(idle["late_ms"])
-    what = f"longest loop stall while {_AT_ONCE} clients shake hands"
-    own = max(measured["worked_late_ms"])
-    return [
-        Row(what, late, "ms", "idle loop beside", machine),
-        Row(f"{what}: the loop at work", own, "ms", target=at_most(10)),
-    ]
+    return max(measured["late_ms"]), max(idle["late_ms"]), max(measured["worked_late_ms"])

@@ -7,9 +7,9 @@ import timeit
 from contextlib import ExitStack
 from functools import partial
 from itertools import count
-from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING
 
+from bench.bench_versions import NOT_SLOWER, both_versions
 from bench.client import servers
 from bench.client.latency import TOPIC, VALUE, median_us
 from bench.report import (
@@ -24,17 +24,42 @@ from bench.report import (
 from bench.security.brokers import secured
 from streambus_broker.controller.grants import parse_grant
 from streambus_broker.controller.state import ClusterState
+from streambus_broker.network.connection import Connection
 from streambus_broker.requests.rules import GrantRules, Operation, Resource
 from streambus_broker.security.principal import Principal
 from streambus_client import Admin, Consumer, Producer
 
 if TYPE_CHECKING:
-    from streambus_broker.network.connection import Connection
     from streambus_client import Security
 
+_BEFORE = "2e3f62b7"
 _COLUMN = 10_000
+_VERDICTS = 100_000
 _numbers = count()
 Place = tuple[str, "Security | None"]
+
+
+def without_certificates(repeats: int) -> list[Row]:
+    """Measure plain loopback beside the last version that had no security."""
+    rows = []
+    with both_versions(_BEFORE, None) as sides:
+        for name, what in (("send", "plain send acks=1"), ("fetch", "plain fetch of one record")):
+            contenders = {
+                key: partial(one_core.measure, name) for key, (_, one_core) in sides.items()
+            }
+            found = interleave(contenders, repeats=repeats)
+            rows.append(
+                compare(
+                    f"{what}, one core",
+                    found,
+                    "µs",
+                    ours="this",
+                    baseline=_BEFORE,
+                    target=NOT_SLOWER,
+                    note="p50",
+                )
+            )
+    return rows
 
 
 def round_trips(repeats: int, sends: int) -> list[Row]:
@@ -105,26 +130,20 @@ def bulk(repeats: int, records: int) -> list[Row]:
 
 
 def verdicts(repeats: int) -> list[Row]:
-    """Measure how long it takes to allow what was allowed before."""
+    """Time the authorisation of a request that was allowed before."""
     state = ClusterState()
     state.grants = {"bob": tuple(parse_grant(f"write topic-{number}") for number in range(100))}
     rules = GrantRules("d", state)
-    caller: Any = SimpleNamespace(principal=Principal("d", "user", "bob"))
-    connection, resource = cast("Connection", caller), Resource("topic", "topic-99")
-    loops = 200_000
-    times = [
-        min(
-            timeit.repeat(
-                lambda: rules.authorise(connection, Operation.WRITE, resource),
-                number=loops,
-                repeat=3,
-                timer=time.process_time,
-            )
-        )
-        / loops
-        * 1e6
-        for _ in range(repeats)
-    ]
+    connection = object.__new__(Connection)  # it needs no server for this
+    connection.principal, connection.allowed = Principal("d", "user", "bob"), frozenset()
+    asked = connection, Operation.WRITE, Resource("topic", "topic-99")
+    timer = timeit.Timer(
+        "authorise(connection, operation, resource)",
+        globals=dict(zip(("connection", "operation", "resource"), asked, strict=True))
+        | {"authorise": rules.authorise},
+        timer=time.process_time,
+    )
+    times = [min(timer.repeat(5, _VERDICTS)) / _VERDICTS * 1e6 for _ in range(repeats)]
     sample = Sample(tuple(times))
     what = "allow a repeated request (beside the fast lanes, which ask for nothing)"
     return [Row(what, sample.median, "µs", target=at_most(0.2), sample=sample)]

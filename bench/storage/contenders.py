@@ -4,9 +4,9 @@ Rules of fairness, the same for every engine:
 
 - the same memtable and block cache sizes, 10 bloom bits a key where there are bloom filters;
 - no compression anywhere: the values are random, so compression would only cost;
-- a write-ahead log that is written, not synced, on each write (what ``put`` means by default in
-  LevelDB, RocksDB and here); LMDB and SQLite are measured for reads alone, because their writes
-  promise something else;
+- a write-ahead log that is written, not synced, on each write (the default of ``put`` in LevelDB,
+  RocksDB and here). LMDB and SQLite are measured for reads alone, because their writes give other
+  guarantees;
 - methods are bound straight to the binding where the signatures allow it, so that no adapter
   costs a call in the inner loop.
 """
@@ -33,7 +33,7 @@ BLOOM_BITS = 10
 
 
 class Contender(Protocol):
-    """What a workload may ask of an engine; ``name`` is the column of the table."""
+    """A workload's interface to an engine; ``name`` is the column of the table."""
 
     name: str
 

@@ -1,7 +1,7 @@
 """Reads as applications do them: short scans beside writes, and more data than the cache holds.
 
-The time is the calling thread's own on a processor: where the machine is busy with other things,
-the clock on the wall says more about them. What an engine does in the background does not count.
+Times are the calling thread's CPU time, because wall time on a busy machine mostly measures other
+programs. An engine's background work does not count.
 """
 
 from __future__ import annotations
@@ -110,9 +110,9 @@ def beyond_the_cache(arena: Arena) -> list[Row]:
     once: dict[str, Target] = {"RocksDB": ratio_at_most(1.0)}
     try:
         made = [
-            *rows("get, uniform", each(lambda c: gets(c, uniform)), "µs", twice, size),
-            *rows("get, Zipf 0.99", each(lambda c: gets(c, skewed)), "µs", twice, size),
-            *rows("get, missing key", each(lambda c: gets(c, missing)), "µs", once, size),
+            *rows("get, uniform", each(lambda c: gets(c, uniform, now)), "µs", twice, size),
+            *rows("get, Zipf 0.99", each(lambda c: gets(c, skewed, now)), "µs", twice, size),
+            *rows("get, missing key", each(lambda c: gets(c, missing, now)), "µs", once, size),
             *rows("scan of 10", each(lambda c: _scan_each(c, missing[:SCANS], 10)), "µs", {}, size),
             *rows(
                 "scan of 100", each(lambda c: _scan_each(c, missing[:SCANS], 100)), "µs", once, size

@@ -1,9 +1,10 @@
 """The log workload: keys (partition, offset), appended, synced by group commit, retired in front.
 
-The baseline writes the same bytes to one file and calls ``fdatasync`` as often: the least that
-any durable log must do. All sync after every megabyte, as a broker under load does when many
-producers wait for one group commit. A second baseline does what any engine with a log and tables
-must do: beside the log, a thread writes the same bytes once more, 64 MiB and a sync at a time.
+The baseline writes the same bytes to one file and calls ``fdatasync`` as often: the least that any
+durable log must do. All sync after every megabyte, as a broker under load does when many producers
+wait for one group commit. A second baseline imitates an engine that copies its log into tables.
+Beside the log, a thread writes the same bytes once more, 64 MiB and a sync at a time. Ours leaves
+values of 4 KiB and more where they were written first (`raw_values_in_log`).
 """
 
 from __future__ import annotations
@@ -27,12 +28,12 @@ if TYPE_CHECKING:
 
 GROUP_BYTES = 1 << 20
 COPY_BYTES = 64 << 20
-"""What the tree flushes at once, too."""
+"""This equals the size of the tree's flushes."""
 
 TWICE = "the same bytes twice"
 
 KEPT_SHARE = 0.5
-"""Retention keeps this share of what was written; the rest is range-deleted meanwhile."""
+"""Retention keeps this share of the written data; the rest is range-deleted meanwhile."""
 
 
 def partition_of(key: bytes) -> bytes:
@@ -47,12 +48,12 @@ def _key(partition: int, offset: int) -> bytes:
 def _append_to_tree(
     arena: Arena, values: list[bytes], count: int, prefixes: int, found: dict[str, float]
 ) -> float:
-    """MB/s through the tree; leaves write amplification and what was left in ``found``."""
+    """MB/s through the tree; stores write amplification and the remainder in ``found``."""
     path = arena.path(OURS, "log")
     engines.wipe(path)
     size = len(values[0])
     before = bytes_written()
-    tree = LSMTree.open(str(path), Options(key_partitioner=partition_of))
+    tree = LSMTree.open(str(path), Options(key_partitioner=partition_of, raw_values_in_log=True))
     try:
         offsets = [0] * prefixes
         low = [0] * prefixes

@@ -64,8 +64,8 @@ def after_crash(arena: Arena) -> list[Row]:
 def with_much_data(arena: Arena, gib: float) -> list[Row]:
     """Open a large closed database with a cold page cache, and get one key.
 
-    Ascending keys and 1,000-byte values, so that loading takes minutes and not hours; what is
-    measured, opening, depends on the count of files and entries and not on their order.
+    Ascending keys and 1,000-byte values, so that loading takes minutes and not hours. The time to
+    open depends on the count of files and entries and not on their order.
     """
     count = int(gib * 2**30 / (8 + LARGE_VALUE_BYTES))
     names = [name for name in WRITERS if name in arena.makers]

@@ -4,14 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-import matplotlib as mpl
-
-mpl.use("svg")
-mpl.rcParams["svg.hashsalt"] = "streambus"  # the same figures give the same file
-
-from matplotlib import pyplot as plt  # noqa: E402 - the backend must be chosen first
-
-from bench.report import PLOTS  # noqa: E402 - the same
+from bench.drawing import OURS_COLOUR, plt, save
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -20,7 +13,6 @@ if TYPE_CHECKING:
     from bench.report import Row
     from bench.storage.growth import Curves
 
-OURS_COLOUR = "#c2410c"
 COLOURS = {
     "StreamBus": OURS_COLOUR,
     "RocksDB": "#1d4ed8",
@@ -60,7 +52,7 @@ def bars(rows: Sequence[Row], unit: str, name: str, title: str) -> Path:
     axes.set_xlabel(unit)
     axes.set_title(title)
     axes.legend(loc="best", fontsize=8)
-    return _save(figure, name)
+    return save(figure, name)
 
 
 def lines(curves: Curves, name: str, title: str) -> Path:
@@ -77,7 +69,7 @@ def lines(curves: Curves, name: str, title: str) -> Path:
         axes.grid(visible=True, which="major", alpha=0.3)
     panels[0].legend(fontsize=8)
     figure.suptitle(title)
-    return _save(figure, name)
+    return save(figure, name)
 
 
 def distribution(series: Mapping[str, Sequence[float]], name: str, title: str, unit: str) -> Path:
@@ -94,13 +86,4 @@ def distribution(series: Mapping[str, Sequence[float]], name: str, title: str, u
     axes.set_title(title)
     axes.grid(visible=True, which="major", alpha=0.3)
     axes.legend(fontsize=8)
-    return _save(figure, name)
-
-
-def _save(figure: plt.Figure, name: str) -> Path:
-    PLOTS.mkdir(parents=True, exist_ok=True)
-    path = PLOTS / f"{name}.svg"
-    figure.tight_layout()
-    figure.savefig(path, metadata={"Date": None})
-    plt.close(figure)
-    return path
+    return save(figure, name)

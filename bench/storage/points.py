@@ -85,12 +85,12 @@ def memtable_gets(arena: Arena) -> list[Row]:
     return rows("get, in the memtable", samples, "µs", {})
 
 
-def gets(contender: Contender, keys: list[bytes]) -> float:
+def gets(contender: Contender, keys: list[bytes], clock: Callable[[], float] = now) -> float:
     get = contender.get
-    start = now()
+    start = clock()
     for key in keys:
         get(key)
-    return (now() - start) / len(keys) * 1e6
+    return (clock() - start) / len(keys) * 1e6
 
 
 def reads(arena: Arena) -> list[Row]:
@@ -200,7 +200,7 @@ def _cold_gets(arena: Arena, names: list[str]) -> list[Row]:
 
 
 def range_deletes(arena: Arena) -> list[Row]:
-    """Delete the middle 80 % of a settled database by one range, then scan what is left."""
+    """Delete the middle 80 % of a settled database by one range, then scan the rest."""
     count = max(BATCH_ENTRIES, arena.entries // 10)
     pairs = arena.pairs[:count]
     ranked = sorted(key for key, _ in pairs)

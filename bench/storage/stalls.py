@@ -1,11 +1,12 @@
 """Pauses of an event loop that shares its process with a busy tree.
 
 A task writes as fast as it can, giving way after each millisecond of work, as a broker's
-connections do; meanwhile memtables fill, are flushed and compacted in the background. The tree
-is opened with ``stall_seconds_max=0``: a write that would have to wait for the background is
-refused at once, and the task tries again a millisecond later, so back-pressure never blocks the
-loop. A stall is how late the loop comes to a timer, beyond the writer's own slice. The same loop
-with the writer replaced by equal busy work, and no tree, says what the machine itself costs.
+connections do. Meanwhile memtables fill, are flushed and compacted in the background. The tree is
+opened with ``stall_seconds_max=0``. A write that would have to wait for the background is refused
+at once. The task tries again a millisecond later, so back-pressure never blocks the loop.
+
+A stall is how late the loop comes to a timer, beyond the writer's own slice. The same loop with the
+writer replaced by equal busy work, and no tree, measures the machine's own stalls.
 """
 
 from __future__ import annotations

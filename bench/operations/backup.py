@@ -1,0 +1,126 @@
+"""A running backup's cost to a producer, and the speed of a restore."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from functools import partial
+from pathlib import Path
+
+from bench.broker.rows import running
+from bench.report import Row, compare, interleave, percentile, ratio_at_least, ratio_at_most
+from streambus_broker.backup.conducting import SAVE_S
+from streambus_client import Admin, Producer
+
+_OTHER_DEVICE = "/dev/shm"  # a backup does not belong on the broker's disk
+_RESTORED_MB = 500
+_PACE_S = 0.002
+
+
+def wait_saved(address: str) -> None:
+    """Wait until the present moment can be restored, if the cluster has a backup."""
+    now_ms = time.time() * 1000
+    with Admin(address) as admin:
+        while (status := admin.backup_status()).url and (status.last_ms or 0) < now_ms:
+            time.sleep(0.05)
+
+
+def restore_into(address: str, url: str) -> None:
+    """Run ``streambus restore``."""
+    command = [sys.executable, "-m", "streambus_client", "restore", url, "--yes", "-b", address]
+    subprocess.run(command, check=True, capture_output=True)
+
+
+def latency(folder: Path, repeats: int) -> list[Row]:
+    """Send to a broker with a backup and to one without, in turns."""
+    with (
+        tempfile.TemporaryDirectory(dir=_OTHER_DEVICE) as url,
+        running(directory=str(folder / "saved")) as saved,
+        running(directory=str(folder / "plain")) as plain,
+    ):
+        brokers = {"ours": saved.address, "no backup": plain.address}
+        for address in brokers.values():
+            with Admin(address) as admin:
+                admin.create_topic("t")
+                if address == saved.address:
+                    admin.start_backup(url)
+        wait_saved(saved.address)
+        rows = []
+        for load, pace_s in (("one after the other", 0.0), ("500 a second", _PACE_S)):
+            turns = {name: partial(_p99_ms, each, pace_s) for name, each in brokers.items()}
+            what = f"send under backup, acks=all, 1 KiB, {load}, p99"
+            found, target = interleave(turns, repeats=repeats), ratio_at_most(1.05)
+            rows.append(
+                compare(what, found, "ms", ours="ours", baseline="no backup", target=target)
+            )
+        return rows
+
+
+def _p99_ms(address: str, pace_s: float) -> float:
+    """Send until the backup has saved once more. A paced send counts from when it was due."""
+    value, times_ms = os.urandom(1024), []
+    with Producer(address) as producer:
+        producer.send("t", value)
+        due_s = time.perf_counter()
+        ends_s = due_s + SAVE_S + 0.5
+        while due_s < ends_s:
+            if (early_s := due_s - time.perf_counter()) > 0:
+                time.sleep(early_s)
+            producer.send("t", value)
+            now_s = time.perf_counter()
+            times_ms.append((now_s - due_s) * 1000)
+            due_s = due_s + pace_s if pace_s else now_s
+    wait_saved(address)  # the rest of this turn's records must not be saved in the other's turn
+    return percentile(times_ms, 0.99)
+
+
+def restore(folder: Path, repeats: int) -> list[Row]:
+    """Restore a backup into a new broker, beside a synced copy of the backup's folder."""
+    url = str(folder / "backup")
+    os.mkdir(url)
+    with running() as broker, Admin(broker.address) as admin:
+        admin.create_topic("t", partitions=4)
+        admin.start_backup(url)
+        values = [os.urandom(1000) for _ in range(1000)]
+        with Producer(broker.address) as producer:
+            for _ in range(_RESTORED_MB):
+                producer.submit_many("t", values)
+        wait_saved(broker.address)
+    files = [each for each in Path(url).rglob("*") if each.is_file()]
+    size_mb = sum(each.stat().st_size for each in files) / 1e6
+
+    def ours() -> float:
+        with running() as target, Admin(target.address) as admin:
+            admin.describe_cluster()
+            began_s = time.perf_counter()
+            restore_into(target.address, url)
+            took_s = time.perf_counter() - began_s
+            assert sum(each.latest for each in admin.offsets("t")) == _RESTORED_MB * len(values)
+        return size_mb / took_s
+
+    def copy() -> float:
+        with tempfile.TemporaryDirectory(dir=folder) as target:
+            began_s = time.perf_counter()
+            for source in files:
+                with open(Path(target, source.name), "wb", buffering=0) as file:
+                    file.write(source.read_bytes())
+                    os.fdatasync(file.fileno())
+            return size_mb / (time.perf_counter() - began_s)
+
+    baseline = "copy + fdatasync"
+    found = interleave({"ours": ours, baseline: copy}, repeats=repeats)
+    note, target = f"{size_mb:.0f} MB, with the command's start", ratio_at_least(0.5)
+    return [
+        compare(
+            "restore into one broker",
+            found,
+            "MB/s",
+            ours="ours",
+            baseline=baseline,
+            target=target,
+            note=note,
+        )
+    ]
