@@ -37,6 +37,7 @@ from streambus_client.errors import (
 )
 from streambus_protocol import (
     ErrorCode,
+    FetchedPartition,
     FetchPartition,
     FetchRequest,
     FetchResponse,
@@ -104,6 +105,7 @@ class Fetcher(Taking):
         self._place_s = session.options.metadata_age_s_max
         self._calm = True  # nothing waits for a pause to end
         self.in_group = False  # then the coordinator reports missing topics and partitions
+        self.set_back: list[TopicPartition] = []  # for the group: were beyond their log's end
         self.changes = 0  # counts assignments and seeks
 
     def assign(self, partitions: Iterable[TopicPartition], start: Start) -> None:
@@ -372,7 +374,7 @@ class Fetcher(Taking):
                 if reader.place.replica == call.node_id:
                     self._leave(reader, result.error, now)
                 else:
-                    self._refused(reader, result.error, result.detail or "", now)
+                    self._refused(reader, result, now)
                 continue
             reader.backoff.succeeded()
             reader.place.served()
@@ -476,25 +478,29 @@ class Fetcher(Taking):
             self._failure = ProtocolViolationError(f"{reader.where}: {error}")
             self._failure.__cause__ = error
 
-    def _refused(self, reader: PartitionReader, code: int, detail: str, now: float) -> None:
+    def _refused(self, reader: PartitionReader, result: FetchedPartition, now: float) -> None:
         self._calm = False
-        error = error_for(code, str(reader.where), detail)
+        error = error_for(result.error, str(reader.where), result.detail or "")
         if isinstance(error, OffsetOutOfRangeError):
-            self._out_of_range(reader, error, now)
+            self._out_of_range(reader, error, result.high_watermark, now)
             return
-        if error.retriable or code in OUTDATED_CODES:
+        if error.retriable or result.error in OUTDATED_CODES:
             self._session.cluster.mark_stale(reader.where.topic)
             reader.blocked_until = now + reader.backoff.next_wait_s()
             return
         reader.blocked_until = now + reader.backoff.next_wait_s()
         self._failure = error
 
-    def _out_of_range(self, reader: PartitionReader, error: BrokerError, now: float) -> None:
+    def _out_of_range(
+        self, reader: PartitionReader, error: BrokerError, end: int, now: float
+    ) -> None:
         if reader.doubted != reader.fetch_offset:  # it may be the offset of a deleted topic
             reader.doubted = reader.fetch_offset
             self._session.cluster.mark_stale(reader.where.topic)
             return
         if self._options.out_of_range != "error":
+            if self.in_group and reader.fetch_offset > end:
+                self.set_back.append(reader.where)
             reader.begin_at(self._options.out_of_range)
             self.changes += 1
             return

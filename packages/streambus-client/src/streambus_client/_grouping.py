@@ -147,7 +147,7 @@ class GroupCore:
         """Whether `follow` has something to do."""
         return (
             self.failure is not None
-            or bool(self.revoked or self.assigned)
+            or bool(self.revoked or self.assigned or self._core.fetcher.set_back)
             or self.membership.changes != self._seen_changes
             or any(claim.stage is Stage.ASKED_BACK for claim in self.membership.claims.values())
         )
@@ -176,6 +176,7 @@ class GroupCore:
         Where an exception from a signal handler cuts this off, the next call does the same again.
         """
         membership, core = self.membership, self._core
+        self._forget_lost_offsets()
         changes, lost = membership.changes, list(membership.lost)
         gained = membership.gained()
         unsaved = [each.where for each in lost if each.progress.done_to < each.progress.handed_to]
@@ -205,6 +206,20 @@ class GroupCore:
             claim.stage = Stage.READ
         del membership.lost[: len(lost)]
         self._seen_changes = changes
+
+    def _forget_lost_offsets(self) -> None:
+        """Forget the progress of partitions that are read again, as their logs end before it.
+
+        Otherwise new records at those offsets would count as finished. A partition with unfinished
+        records goes back to the coordinator first: they must not finish the new ones.
+        """
+        set_back = self._core.fetcher.set_back
+        for claim in filter(None, map(self.membership.reads, set_back)):
+            if claim.progress.done_to < claim.progress.handed_to:
+                self.membership.gave_up(claim)
+            else:
+                claim.progress.begin(UNKNOWN)
+        set_back.clear()
 
     def check_begun(self) -> Operation[None]:
         """Rewind, or report an error, if the log has lost records that the group had read.
@@ -247,6 +262,19 @@ class GroupCore:
                     claim.progress.begin(reader.position)
             elif reader.position > claim.progress.handed_to:
                 claim.progress.hand(reader.position, reader.position)
+
+    def check_seek(self, where: TopicPartition) -> None:
+        """Refuse a seek that would commit an open transaction's records without it.
+
+        Raises:
+            TransactionStateError: the transaction has read from the partition.
+        """
+        claim = self.membership.claims.get(where)
+        if self.consumption is not None and claim is not None and claim.working:
+            raise TransactionStateError(
+                f"the open transaction has read from {where}: seek after its end, or raise in its"
+                " block to read the records again"
+            )
 
     def sought(self, where: TopicPartition) -> None:
         """The program has sought another place in a partition."""

@@ -185,6 +185,7 @@ class AsyncConsumer(AsyncMemberClient):
 
         Raises:
             InvalidArgumentError: ``to`` is not a valid position, or the partition is not assigned.
+            TransactionStateError: an open transaction has read from the partition.
         """
         await self._seek(topic, partition_of(partition), to)
 

@@ -85,9 +85,12 @@ class AsyncMemberClient(AsyncFetchingClient):
         self._core.assign(partitions)
 
     async def _seek(self, topic: str, partition: int, to: Start) -> None:
+        member, where = self._member, TopicPartition(topic, partition)
+        if member is not None:
+            member.group.check_seek(where)
         await super()._seek(topic, partition, to)
-        if self._member is not None:
-            self._member.group.sought(TopicPartition(topic, partition))
+        if member is not None:
+            member.group.sought(where)
 
     # --- Records ----------------------------------------------------------------------------------
 

@@ -188,6 +188,7 @@ class Consumer(MemberClient):
 
         Raises:
             InvalidArgumentError: ``to`` is not a valid position, or the partition is not assigned.
+            TransactionStateError: an open transaction has read from the partition.
         """
         self._seek(topic, partition_of(partition), to)
 

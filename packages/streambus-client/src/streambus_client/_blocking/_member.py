@@ -133,10 +133,13 @@ class MemberClient(FetchingClient):
         self._core.assign(partitions)
 
     def _seek(self, topic: str, partition: int, to: Start) -> None:
+        member, where = self._member, TopicPartition(topic, partition)
+        if member is not None:
+            member.group.check_seek(where)
         super()._seek(topic, partition, to)
-        if self._member is not None:
+        if member is not None:
             with self._lock:
-                self._member.group.sought(TopicPartition(topic, partition))
+                member.group.sought(where)
 
     # --- Records ----------------------------------------------------------------------------------
 
