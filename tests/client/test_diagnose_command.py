@@ -21,6 +21,8 @@ SECRETS = {
     "escaped": (r'{{"error": "token=\"{}\""}}', "tok-escaped-1234"),
     "header": ("Authorization: Bearer {}", "abcDEF123456"),
     "url": ("fetched from https://ann:{}@vault.example/x", "in-a-url"),
+    "query": ('oauth_keys = "https://login.example/certs?key={}"', "in-a-query"),
+    "cloud": ("AZURE_STORAGE_ACCOUNT_KEY={}", "of-an-account"),
     "flag": ("streambus serve --token-text {} --http off", "tok-4711-flag"),
     "pem": ("-----BEGIN PRIVATE KEY-----\n{}\n-----END PRIVATE KEY-----", "MIIBVgIBADANBgkq"),
     "pem in a line": (r'{{"key": "-----BEGIN EC PRIVATE KEY-----\n{}\n"}}', "MHcCAQEEIOnly"),

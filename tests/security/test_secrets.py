@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import base64
+import gzip
 import hmac
+import shutil
 import sys
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
@@ -21,9 +23,11 @@ from streambus_protocol.sasl import (
     check_password,
     make_keys,
 )
+from tests.client.test_command_line import streambus
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from pathlib import Path
 
     from tests.security.conftest import Target
 
@@ -112,3 +116,24 @@ def test_pods_of_the_chart_cannot_ask_kubernetes_for_secrets() -> None:
     assert "rbac.authorization" not in repr(documents())
     [brokers] = [each for each in manifests({}, "bus", "shop") if each["kind"] == "StatefulSet"]
     assert brokers["spec"]["template"]["spec"]["automountServiceAccountToken"] is False
+
+
+@pytest.mark.parametrize("login", ["certificate", "password"])
+def test_a_diagnosis_has_the_metrics_of_a_secured_broker_and_no_login(
+    target: Target, login: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    profile = target.certificates.path / "user-admin"
+    if login == "password":
+        target.admin.add_user("helper", "planted-password")
+        target.admin.alter_grants("helper", add=["monitor"])
+        shutil.copy(profile / "ca.crt", tmp_path)
+        (tmp_path / "username").write_text("helper", encoding="utf-8")
+        (tmp_path / "password").write_text("planted-password", encoding="utf-8")
+        profile = tmp_path
+    monkeypatch.setenv("STREAMBUS_PROFILE", str(profile))
+    file, http = tmp_path / "found.tar.gz", str(target.embedded.http_address)
+    done = streambus("diagnose", str(file), "--http", http, address=target.address)
+    assert done.returncode == 0, done.stderr
+    everything = gzip.decompress(file.read_bytes())
+    assert b"streambus_requests_total" in everything
+    assert b"planted" not in everything

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import logging
 import os
 import secrets
@@ -220,6 +221,14 @@ class TlsFiles:
         except OSError:
             return []
         return [(each.st_ino, each.st_size, each.st_mtime_ns) for each in found]
+
+
+def authorization_of(security: Security) -> str:
+    """The header ``Authorization`` of a client that logs in; for HTTPS alone."""
+    if token := security.token:
+        return f"Bearer {_fetch(token) if callable(token) else _value(token)}"
+    login = f"{security.user}:{_value(security.password)}"
+    return f"Basic {base64.b64encode(login.encode()).decode()}"
 
 
 def _fetch(function: Callable[[], object]) -> str:

@@ -8,7 +8,8 @@ from __future__ import annotations
 import re
 
 LEFT_OUT = "(left out)"
-_NAMES = r"[\w.-]*(?:password|passwd|secret|token|credential|authorization|api_?key|private)[\w.-]*"
+_WORDS = "password|passwd|secret|token|credential|authorization|(?:api|access|account)_?key|private"
+_NAMES = rf"[\w.-]*(?:{_WORDS})[\w.-]*"
 _VALUE = r"""(?:"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|\([^)]*\)|[^\s,;}\]]+)"""
 _RULES = (
     # A key or certificate, also where a log line holds its line breaks as \n.
@@ -17,6 +18,7 @@ _RULES = (
     (re.compile(rf"(?i)(\b{_NAMES}[\"']?\s*[:=]\s*){_VALUE}"), rf'\1"{LEFT_OUT}"'),
     (re.compile(rf"(?i)(--{_NAMES}\s+){_VALUE}"), rf"\1{LEFT_OUT}"),
     (re.compile(r"(\w+://)[^/\s:@\"']*:[^/\s@\"']*@"), rf"\1{LEFT_OUT}@"),
+    (re.compile(r"(\w+://[^\s?\"']*\?)[^\s\"']+"), rf"\1{LEFT_OUT}"),  # may hold a signature
     # Bytes as Python writes them: parts of records.
     (re.compile(r"""\bb(?:'(?:[^'\\]|\\.)*'|\\?"(?:[^"\\]|\\.)*?\\?")"""), f"b{LEFT_OUT}"),
 )

@@ -12,6 +12,7 @@ import time
 import urllib.request
 from contextlib import closing
 from dataclasses import asdict
+from http.client import HTTPException
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -19,12 +20,15 @@ import typer
 
 from streambus_client._cli._admin import admin_of
 from streambus_client._cli._options import DEFAULT_BROKERS, Brokers, TimeoutS
+from streambus_client._cli._profile import profile
 from streambus_client._cli._redacting import redact
 from streambus_client._cli._running import say
+from streambus_client._security import authorization_of
 from streambus_client._version import __version__
 from streambus_client.errors import ClientError
 
 if TYPE_CHECKING:
+    import ssl
     from collections.abc import Callable, Iterator
 
     from streambus_client import Admin
@@ -32,6 +36,8 @@ if TYPE_CHECKING:
 LOG_BYTES_MAX = 20 << 20
 """Only the end of each log file is included."""
 _PAGES = ("health", "metrics", "metrics/detail", "metrics/kafka")
+_NO_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+"""What versions of OpenSSL say of an answer in plain text."""
 
 
 def diagnose(
@@ -93,8 +99,8 @@ def _parts(
         for page in _PAGES:
             name = f"{address.replace(':', '-')}/{page.replace('/', '-')}.txt"
             try:
-                yield name, _page(f"http://{address}/{page}", timeout_s)
-            except OSError as error:
+                yield name, _page(f"{address}/{page}", timeout_s)
+            except (OSError, HTTPException) as error:
                 yield name, f"cannot be read: {error}"
     for number, path in enumerate(configs, 1):
         yield f"settings/{number}-{path.name}", path.read_text(encoding="utf-8", errors="replace")
@@ -103,9 +109,25 @@ def _parts(
             yield f"logs/{number}-{each.name}", _end_of(each)
 
 
-def _page(url: str, timeout_s: float) -> str:
+def _page(place: str, timeout_s: float) -> str:
+    """Read ``HOST:PORT/PATH`` as the profile's user."""
+    security = profile()
+    if security is not None:
+        request = urllib.request.Request(f"https://{place}")
+        if security.logs_in:
+            request.add_unredirected_header("Authorization", authorization_of(security))
+        try:
+            return _read(request, timeout_s, security.context())
+        except urllib.error.URLError as error:
+            # A cluster that changes over to certificates still serves HTTP without TLS.
+            if getattr(error.reason, "reason", "") not in _NO_TLS:
+                raise
+    return _read(urllib.request.Request(f"http://{place}"), timeout_s, None)
+
+
+def _read(request: urllib.request.Request, timeout_s: float, tls: ssl.SSLContext | None) -> str:
     try:
-        with urllib.request.urlopen(url, timeout=timeout_s) as answer:  # noqa: S310 - http alone
+        with urllib.request.urlopen(request, timeout=timeout_s, context=tls) as answer:  # noqa: S310 - http or https
             text: str = answer.read().decode(errors="replace")
     except urllib.error.HTTPError as answer:  # an unhealthy broker gives the reason here
         with answer:
