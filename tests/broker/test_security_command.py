@@ -114,6 +114,13 @@ def test_check_finds_what_is_open_in_a_cluster_and_nothing_in_a_closed_one(
     assert run_here("security", "init", "--data-dir", str(data)).returncode == 0
     with EmbeddedBroker(load_config(flags=flags).config) as broker:
         assert f"{broker.address}  ok" in run(*check)
+        (backup := tmp_path / "backup").mkdir()
+        backup.chmod(0o755)
+        run("backup", "start", str(backup))
+        assert f"chmod o= {backup}" in run(*check, code=8)
+        backup.chmod(0o750)
+        assert f"{backup}  ok" in run(*check)
+        run("backup", "stop")
         run("grant", "bob", "write", "*")
         data.chmod(0o755)
         (data / "audit").chmod(0o755)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
-from streambus_broker.security.checking import Checked
+from streambus_broker.security.checking import Checked, check_backup
 from streambus_client import Admin
 from streambus_client.errors import ClientError
 
@@ -34,6 +36,11 @@ def check_cluster(servers: str, security: Security) -> Iterator[Checked]:
         brokers = admin.cluster().brokers
         grants = admin.alter_grants()
         components = [(each.node_id, one) for each in admin.health() for one in each.components]
+        backup_url = ""
+        with suppress(ClientError):  # only the controller tells; the rest is known without it
+            backup_url = admin.backup_status().url
+    if backup_url.startswith("file://"):
+        yield from check_backup(Path(backup_url.removeprefix("file://")))
     for broker in brokers:
         address = f"{broker.host}:{broker.port}"
         problem = "lets everybody do everything: restart it without --security-optional"

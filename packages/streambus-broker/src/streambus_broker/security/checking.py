@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import os
 import stat
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -58,6 +59,17 @@ def check_data(data_dir: Path) -> Iterator[Checked]:
         folder = data_dir / name
         if folder.exists():
             yield Checked(what, "", str(folder), _reading_problem(folder, data_dir))
+
+
+def check_backup(folder: Path) -> Iterator[Checked]:
+    """Check that a backup's folder, if this machine has it, is closed to other users.
+
+    Its group may read it: the brokers that share it may run as different users.
+    """
+    if os.path.isdir(folder):
+        problem = f"others on this machine may read it; chmod o= {folder}"
+        is_open = folder.stat().st_mode & (stat.S_IROTH | stat.S_IXOTH)
+        yield Checked("backup", "", str(folder), problem if is_open else "")
 
 
 def check_password(profile: Path) -> Iterator[Checked]:
