@@ -13,7 +13,13 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.requests.audit import note_head
 from streambus_broker.requests.rules import Callers, Operation
 from streambus_broker.security.audit import AuditLog
-from streambus_broker.security.tally import KINDS_MAX, QUIET_S, Happening, Tally
+from streambus_broker.security.tally import (
+    KINDS_MAX,
+    QUIET_S,
+    REFUSALS_PER_CALLER_MAX,
+    Happening,
+    Tally,
+)
 from streambus_broker.telemetry.logs import LogSink
 from streambus_client import Admin, Producer
 from streambus_client.errors import BrokerError, NotAllowedError
@@ -323,6 +329,19 @@ def test_a_caller_with_ever_new_names_does_not_fill_the_log() -> None:
     tally = Tally()
     told = [
         tally.is_new(Happening("refusal", "user bob", "10.0.0.1", f"topic {number}"), 0.0)
+        for number in range(10 * KINDS_MAX)
+    ]
+    assert sum(each is not None for each in told) == REFUSALS_PER_CALLER_MAX + 1
+    login = Happening("login", "user eve", "10.0.0.2", "certificate")
+    assert tally.is_new(login, 0.0) == login, "the events of others keep their names"
+    counted = 10 * KINDS_MAX - REFUSALS_PER_CALLER_MAX - 1
+    assert list(tally.ended(QUIET_S)) == [(("refusal", "user bob", "", "others"), counted)]
+
+
+def test_ever_new_addresses_do_not_fill_the_log() -> None:
+    tally = Tally()
+    told = [
+        tally.is_new(Happening("no_login", "", f"::{number}", "wrong"), 0.0)
         for number in range(10 * KINDS_MAX)
     ]
     assert sum(each is not None for each in told) == KINDS_MAX + 1

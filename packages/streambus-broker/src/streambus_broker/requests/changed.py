@@ -115,8 +115,11 @@ def _group_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
     """The offsets that a group is set to; the metadata does not have its former ones."""
     if request.validate_only:
         return None
-    offsets = {f"{each.topic}[{each.partition}]": each.offset for each in request.offsets}
-    return {"group": request.group} | ({"delete": True} if request.delete else {"to": offsets})
+    if request.delete:
+        return {"group": request.group, "delete": True}
+    listed = request.offsets[:_PARTITIONS_MAX]
+    offsets = {f"{each.topic}[{each.partition}]": each.offset for each in listed}
+    return {"group": request.group, "to": offsets, "partitions": len(request.offsets)}
 
 
 def _import_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:

@@ -6,6 +6,8 @@ Rules:
   written, nothing is changed; records flow on.
 - Logins and refusals that repeat are counted (`streambus_broker.security.tally`). Events that could
   not be written are counted, too, and the next entry says how many there were.
+- Callers choose names, so an entry holds only the beginning of a long one. Otherwise a few requests
+  could push all earlier entries out of the log.
 - Each file begins with a whole entry. The oldest files go when all together are too large, and an
   entry says so before they do.
 
@@ -34,6 +36,9 @@ TEND_S = 1.0
 _FILES = 16
 _SUFFIX = ".jsonl"
 _PIECE_BYTES = 4 * 1024 * 1024
+_CHARACTERS_MAX = 1_000
+_ABSENT_MAX = 100
+"""The most names in a state that stand for nothing."""
 
 
 class AuditLog:
@@ -95,7 +100,7 @@ class AuditLog:
             address: Where the caller is.
             what: How it logged in, or what it may not do.
         """
-        happening = Happening(event, "" if who is None else str(who), address, what)
+        happening = Happening(event, "" if who is None else str(who), address, _short(what))
         told = self._tally.is_new(happening, self._loop.time())
         if told is not None:
             self._try(event, _facts(told))
@@ -115,7 +120,7 @@ class AuditLog:
             RefusedError: It cannot be written down, and must not be made.
         """
         facts = _facts(Happening("change", "" if who is None else str(who), address, what))
-        if not self._try("change", facts | {"before": before}):
+        if not self._try("change", facts | {"before": _short(before)}):
             detail = f"nothing is changed while the audit log cannot be written: {self.problem}"
             raise RefusedError(ErrorCode.STORAGE_FULL, detail)
         return self.number
@@ -128,7 +133,7 @@ class AuditLog:
             result: ``ok``, or the error.
             after: The state of the change's subject after the change.
         """
-        self._try("outcome", {"of": number, "result": result, "after": after})
+        self._try("outcome", {"of": number, "result": _short(result), "after": _short(after)})
 
     async def sync(self) -> None:
         """Wait until everything that was written is on disk.
@@ -303,3 +308,13 @@ class AuditLog:
 def _facts(happening: Happening) -> dict[str, Any]:
     names = {"who": happening.who, "from": happening.address, "what": happening.what}
     return {name: value for name, value in names.items() if value}
+
+
+def _short(told: Any) -> Any:
+    """Cut long texts, also within a state; leave out most of its names that stand for nothing."""
+    if isinstance(told, str):
+        return told if len(told) <= _CHARACTERS_MAX else f"{told[:_CHARACTERS_MAX]}..."
+    if not isinstance(told, dict):
+        return told
+    left_out = set([name for name, value in told.items() if value is None][_ABSENT_MAX:])
+    return {_short(name): _short(value) for name, value in told.items() if name not in left_out}

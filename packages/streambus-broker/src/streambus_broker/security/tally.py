@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
@@ -9,6 +10,8 @@ if TYPE_CHECKING:
 
 QUIET_S = 60.0
 KINDS_MAX = 1_000
+REFUSALS_PER_CALLER_MAX = 100
+"""Callers choose what is refused. If one used up the room, all events would lose their names."""
 
 
 class Happening(NamedTuple):
@@ -32,6 +35,7 @@ class Tally:
 
     def __init__(self) -> None:
         self._known: dict[Happening, list[float]] = {}
+        self._kinds: Counter[tuple[str, str]] = Counter()  # by event and caller
 
     def is_new(self, happening: Happening, now_s: float) -> Happening | None:
         """Count an event; return the event to log at once, or None for a repetition.
@@ -40,6 +44,9 @@ class Tally:
             happening: The event.
             now_s: Monotonic time.
         """
+        has_many = self._kinds[happening[:2]] >= REFUSALS_PER_CALLER_MAX
+        if happening.event == "refusal" and has_many and happening not in self._known:
+            happening = happening._replace(address="", what="others")
         if len(self._known) >= KINDS_MAX and happening not in self._known:
             happening = Happening(happening.event, "others", "", "")
         known = self._known.get(happening)
@@ -47,6 +54,7 @@ class Tally:
             known[1] += 1
             return None
         self._known[happening] = [now_s, 0]
+        self._kinds[happening[:2]] += 1
         return happening
 
     def ended(self, now_s: float) -> Iterator[tuple[Happening, int]]:
@@ -54,5 +62,8 @@ class Tally:
         for happening, (began_s, count) in list(self._known.items()):
             if now_s - began_s >= QUIET_S:
                 del self._known[happening]
+                self._kinds[happening[:2]] -= 1
+                if not self._kinds[happening[:2]]:
+                    del self._kinds[happening[:2]]
                 if count:
                     yield happening, int(count)
