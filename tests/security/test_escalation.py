@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import TYPE_CHECKING
 
 import pytest
@@ -21,6 +22,7 @@ from streambus_protocol import (
     ErrorCode,
     FetchPartition,
     FetchRequest,
+    MetadataRequest,
     NewTopic,
     ProducePartition,
     ProduceRequest,
@@ -35,6 +37,7 @@ from streambus_protocol.kafka.messages.alter_user_scram_credentials import (
 from streambus_protocol.kafka.messages.elect_leaders import ElectLeadersRequest
 from streambus_protocol.kafka.messages.find_coordinator import FindCoordinatorRequest
 from streambus_protocol.kafka.messages.init_producer_id import InitProducerIdRequest
+from tests.broker.console.conftest import Site
 from tests.broker.raw import RawClient
 from tests.broker.test_kafka_logins import upsertion
 from tests.broker.test_security import BETWEEN_BROKERS
@@ -66,6 +69,26 @@ def test_settings_are_not_looked_at_before_the_grant(target: Target) -> None:
         assert getattr(client.call(request), "error", 0) == ErrorCode.NOT_ALLOWED
         target.grant("manage new")
         assert client.call(request).topics[0].error == ErrorCode.INVALID_CONFIG
+
+
+def test_a_refused_batch_of_kafka_leaves_nothing_behind(target: Target) -> None:
+    def batch(sequence: int) -> bytes:
+        stamp = ProducerStamp(0, 7, sequence)
+        return kafka.encode_record_batch([b"v"], base_timestamp_ms=1_000, producer=stamp)
+
+    target.grant()
+    with target.kafka() as bob, KafkaClient(target.kafka_address, target.root.context()) as owner:
+        assert bob.produce("secret", batch(0)).error_code
+        assert owner.produce("secret", batch(5)).error_code == 0
+
+
+def test_no_verdict_is_kept_for_a_name_of_megabytes(target: Target) -> None:
+    assert target.embedded.broker is not None
+    target.grant("read mine*")
+    with target.raw() as client:
+        client.call(MetadataRequest(("mine", "mine" + "x" * 1_000_000)))
+        connections = list(target.embedded.broker.node.server.connections)
+    assert max(len(on.name) for each in connections for _, on in each.allowed) < 1_000
 
 
 def test_a_user_with_a_brokers_name_is_no_broker(target: Target) -> None:
@@ -101,6 +124,15 @@ def test_a_forged_batch_neither_joins_nor_aborts_the_transaction_of_another(targ
         assert theirs.end(commit=True) == 0
         own = Transactor(bob).begin()
         assert (own.send("mine", b"own").error, own.end(commit=True)) == (0, 0)
+
+
+def test_a_user_without_grants_does_not_stop_an_idle_producer(target: Target) -> None:
+    target.grant()
+    with RawClient(target.address, tls=target.root.context()) as owner, target.raw() as bob:
+        theirs = Transactor(owner).begin()
+        later = Transaction(bob, theirs.id + 1_000 * COORDINATION_PARTITIONS)
+        assert later.end(commit=False, wrote=False) == ErrorCode.NOT_ALLOWED
+        assert (theirs.send("secret", b"theirs").error, theirs.end(commit=True)) == (0, 0)
 
 
 def test_a_batch_of_a_named_transaction_needs_the_grant_for_the_name(target: Target) -> None:
@@ -211,6 +243,33 @@ def test_a_refused_schema_does_not_name_its_topic(target: Target) -> None:
     with Admin(target.address, security=target.bob) as bob, pytest.raises(NotAllowedError) as error:
         bob.schema_registry("GET", f"/schemas/ids/{made['id']}")
     assert "secret" not in str(error.value)
+
+
+def test_the_owner_of_a_subject_does_not_use_up_the_ids_of_all(target: Target) -> None:
+    target.grant("manage subject:own", "write subject:own")
+    with Admin(target.address, security=target.bob) as bob:
+        bob.schema_registry("PUT", "/mode/own", {"mode": "IMPORT"})
+        with pytest.raises(NotAllowedError, match="grant bob operate"):
+            last = {"schema": '"float"', "id": 2**31 - 1, "version": 1}
+            bob.schema_registry("POST", "/subjects/own/versions", last)
+    assert target.admin.schema_registry("POST", "/subjects/other/versions", {"schema": '"long"'})
+
+
+def test_the_console_decodes_only_by_schemas_that_its_caller_may_read(target: Target) -> None:
+    salary = {"type": "record", "name": "S", "fields": [{"name": "hidden_field", "type": "int"}]}
+    sent = {"schema": json.dumps(salary)}
+    number = target.admin.schema_registry("POST", "/subjects/salary/versions", sent)["id"]
+    site = Site(str(target.embedded.http_address), target.bob.context())
+    target.admin.create_topic("bait", partitions=1)
+    target.grant("read bait", "write bait")
+    with target.raw() as client:
+        at = client.produce("bait", b"\0%b\0" % number.to_bytes(4), acks=-1).base_offset
+    asked: tuple[dict[str, str], ...] = ({}, {"at": f"0-{at}"}, {"q": "value.hidden_field = 0"})
+    for grants, is_shown in (((), False), (("read subject:salary",), True)):
+        target.grant("read bait", *grants)
+        listed, opened, searched = (site.get("topic", name="bait", **each) for each in asked)
+        assert ("hidden_field" in listed.text, "hidden_field" in opened.text) == (is_shown,) * 2
+        assert ("data-at=" in searched.source) is is_shown
 
 
 def test_a_refused_election_of_all_leaders_names_no_topic(target: Target) -> None:

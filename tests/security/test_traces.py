@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, get_args
 
 from streambus_broker.controller.commands import Command, SetPassword
@@ -11,6 +12,13 @@ from streambus_broker.controller.state import ClusterState
 from streambus_broker.kafka.group_requests import GroupRequest
 from streambus_broker.kafka.table import SERVED
 from streambus_client import Producer
+from streambus_protocol import (
+    AlterGroupRequest,
+    DeleteTopicsRequest,
+    ErrorCode,
+    GroupOffset,
+    MetadataRequest,
+)
 from streambus_protocol.kafka.messages import (
     create_acls,
     delete_acls,
@@ -25,9 +33,15 @@ from streambus_protocol.kafka.messages.describe_acls import DescribeAclsRequest
 from streambus_protocol.kafka.messages.describe_user_scram_credentials import (
     DescribeUserScramCredentialsRequest,
 )
+from streambus_protocol.kafka.messages.find_coordinator import FindCoordinatorRequest
+from streambus_protocol.kafka.messages.init_producer_id import InitProducerIdRequest
+from tests.broker.raw import RawClient
+from tests.broker.test_detours import commit
 from tests.broker.test_kafka_logins import upsertion
 from tests.broker.test_logins import keys_of
 from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
+from tests.transactions.raw import Transaction, Transactor
 
 if TYPE_CHECKING:
     from tests.security.conftest import Target
@@ -90,6 +104,52 @@ def test_a_login_over_http_is_audited(target: Target) -> None:
         assert connection.getresponse().read()
     found = [each for each in target.admin.audit_log(1000) if each.get("who") == "user eve"]
     assert (found[0]["event"], found[0]["what"]) == ("login", "http")
+
+
+def test_large_requests_do_not_push_entries_out_of_the_audit_log(target: Target) -> None:
+    assert target.embedded.broker is not None
+    folder = Path(target.embedded.broker.node.config.data_dir, "audit")
+    target.grant("manage mine*", "manage group:g")
+    before = sum(each.stat().st_size for each in folder.iterdir())
+    long, many = "x" * 1_000_000, [f"mine-{number:0100}" for number in range(5_000)]
+    with target.raw() as client:
+        assert client.call(MetadataRequest((long,))).error == ErrorCode.NOT_ALLOWED
+        client.call(DeleteTopicsRequest((f"mine{long}",), 1_000, False))
+        client.call(AlterGroupRequest("g", tuple(GroupOffset(e, 0, 0) for e in many), False, False))
+    assert sum(each.stat().st_size for each in folder.iterdir()) - before < 50_000
+
+
+def test_names_of_nothing_hide_no_deleted_topic(target: Target) -> None:
+    target.admin.create_topic("mine-too")
+    target.grant("manage mine*")
+    names = (*(f"mine-{number}" for number in range(200)), "mine-too")
+    with target.raw() as client:
+        client.call(DeleteTopicsRequest(names, 30_000, False))
+    change = [each for each in target.admin.audit_log(10) if each["event"] == "change"][-1]
+    assert change["before"]["mine-too"]
+    assert len(change["before"]) == 101
+
+
+def test_refusals_by_coordinators_are_audited(target: Target) -> None:
+    target.grant("write mine", "read mine", "read group:g")
+    with target.kafka() as client:
+        client.ask(FindCoordinatorRequest("g"), 3)
+        wait_until(lambda: commit(client, "mine") == 0)
+        assert commit(client, "secret")
+        assert client.ask(InitProducerIdRequest("pay", 60_000), 4).error_code
+    with RawClient(target.address, tls=target.root.context()) as owner, target.raw() as bob:
+        theirs = Transactor(owner).begin()
+        assert not theirs.send("secret", b"theirs").error
+        assert Transaction(bob, theirs.id).send("mine", b"forged").error
+        assert Transaction(bob, theirs.id).end(commit=False)
+        assert not theirs.end(commit=True)
+    refused = {e["what"] for e in target.admin.audit_log(1000) if e["event"] == "refusal"}
+    assert refused >= {
+        "commit_offsets topic secret",
+        "init_producer_id transaction pay",
+        f"produce transaction {theirs.id}",
+        f"end_transaction transaction {theirs.id}",
+    }
 
 
 def test_a_command_is_applied_whatever_grants_a_member_knows() -> None:

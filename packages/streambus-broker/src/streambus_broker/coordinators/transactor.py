@@ -11,7 +11,7 @@ import contextlib
 from functools import partial
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.grants import may
+from streambus_broker.controller.grants import SOME_TOPIC, may
 from streambus_broker.coordinators import claims, named_producers, transactions
 from streambus_broker.coordinators.entries import (
     Key,
@@ -75,7 +75,7 @@ class Transactor:
 
         A transaction with a name needs the grant for that name, any other the grants for its
         topics. Ids are no secret: readers see them in batches. A later transaction ends the one
-        before it, so both count.
+        before it, so both count. A user who may write nowhere has no transaction at all.
 
         Raises:
             RefusedError: The user may not.
@@ -83,7 +83,7 @@ class Transactor:
         if not user:
             return
         known, grants, caller = self.known, self._node.state.grants, Principal("", USER, user)
-        needed = set()
+        needed = {(SOME_TOPIC, "")}
         for each in (transaction_id, known.latest_of(transaction_id)):
             if each in known.names:
                 needed.add(("transaction", known.names[each]))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
 
@@ -14,6 +15,8 @@ from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.routing import Route
 
 from streambus_broker.http.sites import is_from_page
+from streambus_broker.http.visitor import Visitor
+from streambus_broker.requests.meters import BYTES_IN, BYTES_OUT, CHANGES
 from streambus_broker.schemas.paths import ROOTS, Ask, Text, answer
 
 if TYPE_CHECKING:
@@ -30,7 +33,7 @@ _PART_CHARACTERS = 64 * 1024
 _METHODS = ["GET", "POST", "PUT", "DELETE"]
 
 
-async def _in_parts(found: Sequence[Any]) -> AsyncIterator[str]:
+async def _in_parts(found: Sequence[Any], visitor: Visitor) -> AsyncIterator[str]:
     """Write a list as JSON while its reader takes it: all schemas together have up to 256 MiB."""
     parts, size = ["["], 0
     for number, each in enumerate(found):
@@ -38,9 +41,11 @@ async def _in_parts(found: Sequence[Any]) -> AsyncIterator[str]:
         parts.append("," * (number > 0) + text)
         size += len(text)
         if size > _PART_CHARACTERS:
+            await visitor.pay(BYTES_OUT, size)
             yield "".join(parts)
             parts, size = [], 0
             await asyncio.sleep(0)  # others run also where the reader is fast
+    await visitor.pay(BYTES_OUT, size)
     yield "".join((*parts, "]"))
 
 
@@ -58,6 +63,9 @@ def schema_routes(broker: BrokerView) -> Sequence[Route]:
                 detail = f"the request has more than {BODY_BYTES_MAX:,} bytes"
                 told = {"error_code": 413, "message": detail}
                 return JSONResponse(told, 413, {"Connection": "close"}, MEDIA_TYPE)
+        address = request.client.host if request.client else ""
+        visitor = Visitor(broker, getattr(request.state, "caller", None), address)
+        await visitor.pay(BYTES_IN, len(body))
         # A subject may have a slash in its name: only those of the path itself part it.
         path = request.scope["raw_path"].decode("latin-1").partition("?")[0]
         ask = Ask(
@@ -65,15 +73,17 @@ def schema_routes(broker: BrokerView) -> Sequence[Route]:
             tuple(unquote(part) for part in path.strip("/").split("/")),
             dict(request.query_params),
             bytes(body),
-            getattr(request.state, "caller", None),
-            request.client.host if request.client else "",
+            visitor.principal,
+            address,
+            partial(visitor.pay, CHANGES, 1),
         )
         status, told = await answer(broker.schemas, ask)
-        if isinstance(told, Text):
-            return Response(str(told), status, media_type=MEDIA_TYPE)
         if isinstance(told, list):
-            return StreamingResponse(_in_parts(told), status, media_type=MEDIA_TYPE)
-        return JSONResponse(told, status, media_type=MEDIA_TYPE)
+            return StreamingResponse(_in_parts(told, visitor), status, media_type=MEDIA_TYPE)
+        kind = Response if isinstance(told, Text) else JSONResponse
+        response = kind(told, status, media_type=MEDIA_TYPE)
+        await visitor.pay(BYTES_OUT, len(response.body))
+        return response
 
     return [
         Route(path, serve, methods=_METHODS)

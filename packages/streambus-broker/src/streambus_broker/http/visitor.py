@@ -11,8 +11,10 @@ import asyncio
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.network.calls import Call
+from streambus_broker.network.calls import REST_MS_MAX, Call
 from streambus_broker.network.connection import Connection
+from streambus_broker.requests.meters import CHANGES
+from streambus_broker.requests.pipeline import WRITER_REST_MS_MAX
 from streambus_protocol import (
     APIS,
     ApiKey,
@@ -31,7 +33,6 @@ if TYPE_CHECKING:
     from streambus_broker.http.view import BrokerView
     from streambus_broker.security.principal import Principal
 
-_PAUSE_S_MAX = 1.0
 _Answer = TypeVar("_Answer", bound=tuple[Any, ...])
 
 
@@ -85,6 +86,11 @@ class _Question(Call):
         """Wait for an answer that was promised for later."""
         await self._ready
 
+    async def pause(self) -> None:
+        """Hold the answer back for as long as the data port would not read from the caller."""
+        if self.throttle_ms:
+            await asyncio.sleep(min(self.throttle_ms, self.rest_ms_max) / 1000)
+
 
 def _sized(message: Any, call: Call) -> bytes:
     """Encode an answer, for its size alone."""
@@ -130,11 +136,10 @@ class Visitor(Connection):
             RefusedError: The caller may not do this, or the request was refused as a whole.
             ProtocolError: The request is malformed.
         """
-        question = _Question(self, request)
+        question = self._question(request)
         if self._pipeline.pass_on(question, request) is None:
             await question.wait()
-        if question.throttle_ms:
-            await asyncio.sleep(min(question.throttle_ms / 1000, _PAUSE_S_MAX))
+        await question.pause()
         if isinstance(question.found, RefusedError):
             raise question.found
         assert isinstance(question.found, answer)
@@ -151,11 +156,36 @@ class Visitor(Connection):
     async def delegate(
         self, request: tuple[Any, ...], ask: Callable[[], Awaitable[_Answer]]
     ) -> _Answer:
-        """Have another broker serve a request by ``ask``; a change is audited here.
+        """Have another broker serve a request by ``ask``; quota and audit log count it here.
 
         Raises:
             RefusedError: The caller may not do this. Or as ``ask``.
         """
-        self.admit(request)
-        answer: _Answer = await self._pipeline.carry_out(_Question(self, request), request, ask)
+        question = self._question(request)
+        self._pipeline.admit(question, request)
+        answer: _Answer = await self._pipeline.carry_out(question, request, ask)
+        if question.meter is not None:
+            Call.finish(question, answer)
+            await question.pause()
         return answer
+
+    async def pay(self, limit: str, amount: int) -> None:
+        """Count use outside the pipeline against the caller's quota, and wait as for a request."""
+        meter, now_s = self._pipeline.meter_of(self), self.server.loop.time()
+        if meter is not None:
+            meter.spend(limit, amount, now_s)
+            wait_ms_max = WRITER_REST_MS_MAX if limit == CHANGES else REST_MS_MAX
+            await asyncio.sleep(min(meter.wait_ms(now_s), wait_ms_max) / 1000)
+
+    def _question(self, request: tuple[Any, ...]) -> _Question:
+        """Begin a request.
+
+        Raises:
+            RefusedError: The caller's quota allows no records now. A page would look empty.
+        """
+        question = _Question(self, request)
+        question.meter = self._pipeline.meter_of(self)
+        if question.api is ApiKey.FETCH and question.withholds_records:
+            detail = "you have read more than your quota allows; try again later"
+            raise RefusedError(ErrorCode.TOO_BUSY, detail)
+        return question

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from functools import partial
-from time import perf_counter_ns
+from time import perf_counter, perf_counter_ns
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
@@ -245,7 +245,7 @@ class KafkaConnection(Connection):
         Raises:
             ProtocolError: It cannot be read, or is none that is served.
         """
-        key, version = header.api_key, header.api_version
+        key, version, began_s = header.api_key, header.api_version, perf_counter()
         served = SERVED.get(key)
         if served is None or not served.version_min <= version <= served.version_max:
             raise ProtocolError(f"API {key} of Kafka is not served in version {version}")
@@ -280,12 +280,14 @@ class KafkaConnection(Connection):
                 self._pipeline.admit(call, translation.native)
                 translation.groups, translation.pipeline = self._groups, self._pipeline
                 found = translation.serve(call)
+                self._pipeline.count_time(self, began_s)
                 if type(found) is CoroutineType:
                     self._pipeline.find(call, found)
                 elif found is not None:
                     call.frame = call.answered(found)
             else:
                 translation.check()
+                self._pipeline.count_time(self, began_s)
                 call.frame = self._pipeline.pass_on(call, translation.native, translation.named)
                 if call.frame is None:
                     translation.release()

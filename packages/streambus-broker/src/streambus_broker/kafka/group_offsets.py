@@ -107,6 +107,7 @@ class OffsetCommit(GroupRequest):
                 codes += [KafkaErrorCode.UNKNOWN_TOPIC_ID] * len(topic.partitions)
                 continue
             if not may_also(grants, caller, "read", "topic", topic.name):
+                call.note_refusal(f"topic {topic.name}")
                 codes += [KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED] * len(topic.partitions)
                 continue
             for one in topic.partitions:

@@ -55,7 +55,10 @@ class ProduceTranslation(Translation):
         self.is_silent = request.acks == ACKS_NONE
         self._refused: dict[tuple[int, int], tuple[KafkaErrorCode, str]] = {}
         self._firsts: dict[tuple[str, int], Stream] = {}
-        partitions = []
+
+    def check(self) -> None:
+        """Unpack and validate the batches, now that the caller may write to their topics."""
+        request, partitions = self.request, []
         for place, topic in enumerate(request.topic_data):
             for number, data in enumerate(topic.partition_data):
                 try:

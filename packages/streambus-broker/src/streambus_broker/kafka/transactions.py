@@ -93,6 +93,7 @@ def check_name(translation: GroupRequest, call: Any, name: str) -> None:
     """
     grants = translation.node.state.grants
     if not may_also(grants, call.connection.principal, "write", "transaction", name):
+        call.note_refusal(f"transaction {name}")
         detail = f"the caller needs the grant `write transaction:{name}`"
         raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
 

@@ -54,7 +54,7 @@ class Translation:
         return authorized_operations(self.node.state.grants, self.caller, kind, name)
 
     def check(self) -> None:
-        """Refuse features that this version lacks; most requests use none.
+        """Validate a request whose parts the caller may use; most requests need nothing.
 
         Raises:
             RefusedError: The request as a whole is refused.

@@ -86,7 +86,7 @@ class LinkService:
         """Answer any request about links."""
         match request:
             case LinkFetchRequest():
-                return await self._serving.fetch(request)
+                return await self._serving.fetch(call, request)
             case LinkTopicsRequest():
                 return await self._serving.topics(call, request)
             case LinkGroupsRequest():

@@ -154,8 +154,10 @@ class Serving:
 
     # --- records -------------------------------------------------------------------------------
 
-    async def fetch(self, request: LinkFetchRequest) -> LinkFetchResponse:
-        """LINK_FETCH."""
+    async def fetch(self, call: Call, request: LinkFetchRequest) -> LinkFetchResponse:
+        """LINK_FETCH; a link that is far over its quota learns only where the logs end."""
+        if call.withholds_records:
+            request = request._replace(bytes_max=0)
         found = await self._read_all(request)
         if request.wait_max_ms and all(
             not data.error and data.end.offset == asked.offset

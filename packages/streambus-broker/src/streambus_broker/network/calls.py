@@ -26,6 +26,12 @@ class Meter(Protocol):
     def answered(self, size_bytes: int, now_s: float) -> int:
         """Count an answer; give how long the client has to wait, in ms."""
 
+    def withholds_records(self, now_s: float) -> bool:
+        """Whether the user has read so far ahead of its quota that it gets no records."""
+
+    def wait_ms(self, now_s: float) -> int:
+        """How long the user has to wait until everything is paid for."""
+
 
 class Call:
     """One request in flight.
@@ -78,6 +84,12 @@ class Call:
         """Length of the request."""
         return len(self.body)
 
+    @property
+    def withholds_records(self) -> bool:
+        """Whether the answer has to do without records, because of the caller's quota."""
+        meter = self.meter
+        return meter is not None and meter.withholds_records(self.connection.server.loop.time())
+
     def finish(self, message: Any) -> bytes:
         """Build the answer's frame, and count it against the caller's quota.
 
@@ -97,6 +109,12 @@ class Call:
     def deliver(self, frame: bytes) -> None:
         """Send the answer that was promised for later."""
         self.connection.answer_later(frame)
+
+    def note_refusal(self, resource: str) -> None:
+        """Write to the audit log that the handler itself has refused the caller a resource."""
+        connection, what = self.connection, f"{self.api.name.lower()} {resource}"
+        if connection.server.audit is not None:
+            connection.server.audit.note("refusal", connection.principal, connection.address, what)
 
     def refusal(self, code: int, detail: str) -> bytes:
         """Build the answer that says why the request as a whole was not served."""
@@ -120,6 +138,11 @@ class Later:
     def is_gone(self) -> bool:
         """Whether the connection is closing; if so, `drop` the answer."""
         return self._call.connection.transport.is_closing()
+
+    @property
+    def withholds_records(self) -> bool:
+        """See `Call`."""
+        return self._call.withholds_records
 
     def answer(self, message: Any) -> None:
         """Send the answer."""

@@ -77,7 +77,7 @@ class FetchApi:
             log = self._node.logs.get((wanted.topic, wanted.partition))
             if log is not None:
                 remember_fetch(call, request, log)
-        results, size_bytes, final = self._read(request)
+        results, size_bytes, final = self._read(request, withheld=call.withholds_records)
         if size_bytes >= request.bytes_min or final or not request.wait_max_ms:
             self.record_bytes += size_bytes
             return results
@@ -119,7 +119,7 @@ class FetchApi:
             if later.is_gone:
                 later.drop()
                 continue
-            results, size_bytes, _ = self._read(request)
+            results, size_bytes, _ = self._read(request, withheld=later.withholds_records)
             self.record_bytes += size_bytes
             later.answer(results)
 
@@ -201,15 +201,17 @@ class FetchApi:
 
     # --- reading -------------------------------------------------------------------------------
 
-    def _read(self, request: FetchRequest) -> tuple[list[FetchResult], int, bool]:
+    def _read(
+        self, request: FetchRequest, *, withheld: bool
+    ) -> tuple[list[FetchResult], int, bool]:
         """Read available records; return results, their bytes, and whether waiting is pointless."""
         results: list[FetchResult] = []
         size_bytes = 0
         final = not request.partitions or self._node.closing
-        bytes_max = min(request.bytes_max, self._bytes_max)
+        bytes_max = 0 if withheld else min(request.bytes_max, self._bytes_max)
         for wanted in request.partitions:
-            room_bytes = bytes_max - size_bytes
-            result = self._read_one(wanted, room_bytes, request, first=not size_bytes)
+            room_bytes, first = bytes_max - size_bytes, not (size_bytes or withheld)
+            result = self._read_one(wanted, room_bytes, request, first=first)
             results.append(result)
             size_bytes += len(result[4])
             final = final or bool(result[0]) or result[5] != NO_REPLICA or result[6] >= 0

@@ -2,6 +2,9 @@
 
 For each limit a meter keeps the time at which the use so far is paid for. Use beyond the rate is a
 debt, and the client waits until it is paid. A short burst costs no wait.
+
+A reader that does not wait cannot be paused for long, or its group would take it for dead. It gets
+answers without records instead, once its debt is large.
 """
 
 from __future__ import annotations
@@ -22,6 +25,8 @@ HANDLER, CHANGES = "handler_percent", "changes_per_min"
 _PER_S = {BYTES_IN: 1.0, BYTES_OUT: 1.0, HANDLER: 0.01, CHANGES: 1 / 60}
 """The amount per second that a limit of 1 allows: bytes, seconds of a core, changes."""
 _AT_ONCE_S = {BYTES_IN: 1.0, BYTES_OUT: 1.0, HANDLER: 1.0, CHANGES: 60.0}
+_CREDIT_S = 10.0
+"""The debt of bytes out up to which a user still gets records."""
 
 
 class Meter:
@@ -31,9 +36,10 @@ class Meter:
         limits: The limits in force; others are not counted.
     """
 
-    __slots__ = ("_limits", "_paid_s")
+    __slots__ = ("_limits", "_paid_s", "limits")
 
     def __init__(self, limits: Mapping[str, int]) -> None:
+        self.limits = limits
         self._limits = {key: (each * _PER_S[key], _AT_ONCE_S[key]) for key, each in limits.items()}
         self._paid_s = dict.fromkeys(limits, float("-inf"))
 
@@ -54,6 +60,10 @@ class Meter:
         """Count an answer; give how long the client has to wait, in ms."""
         self.spend(BYTES_OUT, size_bytes, now_s)
         return self.wait_ms(now_s)
+
+    def withholds_records(self, now_s: float) -> bool:
+        """Whether the user has read so far ahead of its quota that it gets no records."""
+        return self._paid_s.get(BYTES_OUT, now_s) - now_s > _CREDIT_S
 
     def wait_ms(self, now_s: float) -> int:
         """How long the user has to wait until everything is paid for."""
@@ -79,9 +89,16 @@ class Meters:
         if not state.quotas or caller is None or caller.kind == BROKER:
             return None
         quotas, grants = self._made_with
-        if quotas is not state.quotas or grants is not state.grants:
+        if quotas is not state.quotas:
             self._meters.clear()
             self._made_with = (state.quotas, state.grants)
+        elif grants is not state.grants:  # debts stay: some users can cause such a change
+            self._meters = {
+                name: meter
+                for name, meter in self._meters.items()
+                if meter is not None and meter.limits == quota_of(quotas, state.grants, name)
+            }
+            self._made_with = (quotas, state.grants)
         if caller.name not in self._meters:
             limits = quota_of(state.quotas, state.grants, caller.name)
             self._meters[caller.name] = Meter(limits) if limits else None

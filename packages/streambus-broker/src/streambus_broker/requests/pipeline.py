@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 
+    from streambus_broker.network.calls import Meter
     from streambus_broker.network.connection import Connection
     from streambus_broker.network.server import DataServer
     from streambus_broker.requests.rules import Callers, Operation, Resource, Rules
@@ -47,7 +48,8 @@ if TYPE_CHECKING:
     Serve = Callable[[Connection, int, int, bytes], bytes | None]
     Tell = Callable[[], Mapping[str, Any] | None]
 
-_REST_MS_MAX = 10_000
+WRITER_REST_MS_MAX = 10_000
+"""The longest pause for a throttled client that writes or changes something."""
 _TASKS_MAX = 1_000
 """Requests whose answers are being found at the same time; more are refused as too many."""
 
@@ -314,6 +316,16 @@ class Pipeline:
                 audit.note("refusal", connection.principal, connection.address, asked)
             raise
 
+    def meter_of(self, connection: Connection) -> Meter | None:
+        """The meter of a connection's caller; None if it has no quota."""
+        return None if self._rules is None else self._rules.meter(connection)
+
+    def count_time(self, connection: Connection, began_s: float) -> None:
+        """Count a dialect's own work on a request, since a `perf_counter`, as a handler's time."""
+        meter = self.meter_of(connection)
+        if meter is not None:
+            meter.spend(HANDLER, perf_counter() - began_s, self._server.loop.time())
+
     def stats_of(self, name: str) -> ApiStats:
         """The counters of an API that another dialect has, by its name in metrics."""
         found = self.stats.get(name)
@@ -336,7 +348,7 @@ class Pipeline:
             if row.changes is not None:
                 meter.spend(CHANGES, sum(1 for _ in row.resources(message)), now_s)
             if row.changes is not None or row.api is ApiKey.PRODUCE:
-                call.rest_ms_max = _REST_MS_MAX  # members of groups do neither
+                call.rest_ms_max = WRITER_REST_MS_MAX  # members of groups do neither
 
     # --- answers that take their time ----------------------------------------------------------
 

@@ -273,6 +273,8 @@ class ProduceApi:
             one.leading.announced.answered(one.transaction_id, number, one.epoch, accepted=accepted)
             if not accepted:
                 pending.refused[one.place] = answer
+            if answer.error == ErrorCode.NOT_ALLOWED:
+                pending.call.note_refusal(f"transaction {one.transaction_id}")
         self._try_again(pending)
 
     # --- appending -----------------------------------------------------------------------------

@@ -72,6 +72,8 @@ WRITABLE = Resource(SOME_TOPIC, "")
 _COORDINATION = Resource("topic", COORDINATION_TOPIC)
 _ALLOWED_MAX = 10_000
 """Verdicts that are kept, of all callers."""
+_NAME_CHARACTERS_MAX = 249
+"""No verdict is kept for a longer name: a grant for a prefix allows names of megabytes."""
 
 
 class Rules(Protocol):
@@ -131,7 +133,8 @@ class GrantRules:
         if asked in connection.allowed and self._allowed_by is self._state.grants:
             return
         self._judge(connection, operation, resource)
-        if connection.principal is not None:  # an anonymous client may still log in
+        # An anonymous client may still log in.
+        if connection.principal is not None and len(resource.name) <= _NAME_CHARACTERS_MAX:
             self._remember(connection, connection.principal, asked)
 
     def _remember(

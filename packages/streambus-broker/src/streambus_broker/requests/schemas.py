@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl, unquote
 
 from streambus_broker.errors import RefusedError
+from streambus_broker.requests.meters import CHANGES
+from streambus_broker.requests.pipeline import WRITER_REST_MS_MAX
 from streambus_protocol import ErrorCode, SchemasResponse
 
 if TYPE_CHECKING:
@@ -35,6 +37,11 @@ class SchemasApi:
         """
         from streambus_broker.schemas.paths import Ask, answer  # most brokers are never asked
 
+        async def pay() -> None:
+            if call.meter is not None:  # the wait comes with the answer, as for every request
+                call.meter.spend(CHANGES, 1, call.connection.server.loop.time())
+                call.rest_ms_max = WRITER_REST_MS_MAX
+
         path, _, query = request.path.partition("?")
         connection = call.connection
         ask = Ask(
@@ -44,6 +51,7 @@ class SchemasApi:
             request.body,
             connection.principal,
             connection.address,
+            pay,
         )
         status, body = await answer(self._registry, ask)
         if status == _FORBIDDEN:

@@ -59,7 +59,12 @@ class TransactionsApi:
                 " coordinators",
             )
         coordinator = await self._coordinators.loaded(number)
-        coordinator.transactor.authorise(user_of(call.connection.principal), request.transaction_id)
+        user = user_of(call.connection.principal)
+        try:
+            coordinator.transactor.authorise(user, request.transaction_id)
+        except RefusedError:
+            call.note_refusal(f"transaction {request.transaction_id}")
+            raise
         coordinator.transactor.end(request)
         await coordinator.committed()
         return EndTransactionResponse(0, None)

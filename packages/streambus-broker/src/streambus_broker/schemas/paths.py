@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from streambus_broker.errors import SchemaError
 from streambus_broker.schemas import changing, contents
 from streambus_broker.schemas.contents import KINDS, LATEST, read_sent
-from streambus_broker.schemas.registry import Author, schema_id_of
+from streambus_broker.schemas.registry import Author
 from streambus_broker.schemas.rights import FORBIDDEN, Rights
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Awaitable, Callable, Mapping
 
     from streambus_broker.controller.commands import ChangeSchemas
     from streambus_broker.controller.schemas import SchemaRecord, Schemas, VersionRecord
@@ -41,14 +41,16 @@ class Ask(NamedTuple):
         body: As it was sent.
         caller: The caller; None on a broker without authentication.
         address: Where the caller is.
+        pay: Counts one change against the caller's quota, and may wait.
     """
 
     method: str
     path: tuple[str, ...]
-    query: Mapping[str, str] = {}
-    body: bytes = b""
-    caller: Principal | None = None
-    address: str = ""
+    query: Mapping[str, str]
+    body: bytes
+    caller: Principal | None
+    address: str
+    pay: Callable[[], Awaitable[None]]
 
 
 class Answer(NamedTuple):
@@ -260,12 +262,7 @@ class _Call:
             payloads = [None if each is None else base64.b64decode(each) for each in records]
         except (binascii.Error, TypeError, ValueError) as error:
             raise SchemaError(400, f"records: no base64: {error}") from error
-        schemas = self._registry.schemas
-        allowed = [
-            payload if self._rights.may_read(schemas, schema_id_of(payload) or 0) else None
-            for payload in payloads
-        ]
-        found = await self._registry.decode(allowed)
+        found = await self._registry.decode(payloads, self._rights)
         return [None if each is None else each._asdict() for each in found]
 
     # --- changing --------------------------------------------------------------------------------
@@ -273,6 +270,8 @@ class _Call:
     async def _register(self, subject: str) -> dict[str, int]:
         self._rights.check("write", subject)
         sent = self._sent()
+        if sent.schema_id:  # all subjects share the ids: the last one would leave none for others
+            self._rights.check_all("operate")
         author = self._author("register_schema", subject=subject, type=sent.kind)
         return {"id": await self._registry.register(author, subject, sent)}
 
@@ -319,7 +318,7 @@ class _Call:
         return before if method == "DELETE" else {key: wanted}
 
     def _author(self, what: str, **about: object) -> Author:
-        return Author(self._ask.caller, self._ask.address, what, about)
+        return Author(self._ask.caller, self._ask.address, what, about, self._ask.pay)
 
     def _said(self, key: str) -> str:
         found = self._body().get(key)

@@ -16,13 +16,14 @@ from streambus_broker.schemas.judge import Judge
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from streambus_broker.controller.commands import ChangeSchemas
     from streambus_broker.controller.schemas import SchemaRecord, Schemas
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.schemas.contents import Sent, Source
+    from streambus_broker.schemas.rights import Rights
     from streambus_broker.security.principal import Principal
 
     Decide = Callable[[Schemas], tuple[ChangeSchemas | None, "_T"]]
@@ -58,19 +59,21 @@ class Decoded(NamedTuple):
 
 
 class Author(NamedTuple):
-    """The author of a change, for the audit log.
+    """The author of a change, for the audit log and the quota.
 
     Attributes:
         caller: The authenticated caller; None if the broker does not authenticate.
         address: Where the caller is.
         what: The caller's action.
         about: The target of the action.
+        pay: Counts one change against the caller's quota, and may wait.
     """
 
     caller: Principal | None
     address: str
     what: str
     about: Mapping[str, object]
+    pay: Callable[[], Awaitable[None]]
 
 
 class Registry:
@@ -171,7 +174,9 @@ class Registry:
             for why in told
         ]
 
-    async def decode(self, payloads: Sequence[bytes | None]) -> list[Decoded | None]:
+    async def decode(
+        self, payloads: Sequence[bytes | None], rights: Rights
+    ) -> list[Decoded | None]:
         """Decode keys or values of records, as serializers for this registry write them.
 
         It never raises, and loads nothing before the first payload that names a schema. Give it a
@@ -179,9 +184,10 @@ class Registry:
 
         Args:
             payloads: Keys or values as they were read.
+            rights: The caller's. A record can name any schema, and decoding shows its fields.
 
         Returns:
-            One for each payload; None where it names no schema that is known here.
+            One for each payload; None where it names no schema that the caller may read.
         """
         found: list[Decoded | None] = [None] * len(payloads)
         chosen: dict[int, tuple[int, bytes]] = {}
@@ -193,6 +199,8 @@ class Registry:
                 continue
             record = self.schemas.records.get(schema_id)
             if record is None or not record.text:
+                continue
+            if schema_id not in sources and not rights.may_read(self.schemas, schema_id):
                 continue
             size += len(payload)
             found[place] = Decoded(schema_id, record.kind, "", "too much for one page")
@@ -223,6 +231,8 @@ class Registry:
         Raises:
             SchemaError: As ``decide`` does, or the metadata cannot change now.
         """
+        if decide(self.schemas)[0] is not None:
+            await author.pay()  # before the lock: other callers do not wait for this one's quota
         async with self._changing:
             change, answer = decide(self.schemas)
             if change is None:
@@ -232,7 +242,9 @@ class Registry:
                 return await self._make(decide)
             result = "it has failed"
             try:
-                number = audit.begin_change(*author)
+                number = audit.begin_change(
+                    author.caller, author.address, author.what, author.about
+                )
                 await audit.sync()
             except RefusedError as error:
                 raise SchemaError(50001, error.detail) from error

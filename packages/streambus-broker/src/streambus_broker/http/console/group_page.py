@@ -136,7 +136,7 @@ async def _held_up(visit: Visit, records: list[tuple[str, int, int]]) -> list[He
         }
         value = age_ms = None
         if subject is not None:
-            [known] = await visit.broker.schemas.decode([subject.value])
+            [known] = await visit.reader.decode([subject.value])
             value = preview(subject.value, (known and known.text) or None)
             age_ms = max(0, visit.now_ms - subject.timestamp_ms)
         found.append(HeldUp(f"{name}[{partition}]", offset, age_ms, value, urlencode(link)))

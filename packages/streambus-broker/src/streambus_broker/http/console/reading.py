@@ -6,10 +6,12 @@ The caller's rights are judged here in any case: grants are the same on every br
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, Self, TypeAlias, TypeVar
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerConnection, PeerError, connect
+from streambus_broker.schemas.rights import Rights
 from streambus_protocol import (
     EARLIEST,
     LATEST,
@@ -35,6 +37,7 @@ if TYPE_CHECKING:
     from streambus_broker.http.view import BrokerView
     from streambus_broker.http.visitor import Visitor
     from streambus_broker.log.partition import PartitionLog
+    from streambus_broker.schemas.registry import Decoded
     from streambus_protocol import Columns
 
 _TIMEOUT_S = 3.0
@@ -85,7 +88,6 @@ class Reader:
         self._visitor = visitor
         self._links: dict[int, asyncio.Task[PeerConnection]] = {}
         self._again_s: dict[int, float] = {}  # when to try again where it has failed
-        self._admitted: set[str] = set()
 
     async def __aenter__(self) -> Self:
         return self
@@ -114,6 +116,17 @@ class Reader:
         """
         link = await asyncio.shield(self._link(broker_id))
         return await link.request(request, answer, _TIMEOUT_S)
+
+    async def ask_for_caller(
+        self, broker_id: int, request: tuple[object, ...], answer: type[_Answer]
+    ) -> _Answer:
+        """Ask another broker, with the caller's rights and on the caller's quota.
+
+        Raises:
+            RefusedError: The caller may not do this.
+            PeerError: As for `ask`.
+        """
+        return await self._visitor.delegate(request, partial(self.ask, broker_id, request, answer))
 
     def _link(self, broker_id: int) -> asyncio.Task[PeerConnection]:
         """The connection to a broker; a page that follows a topic outlives many."""
@@ -247,10 +260,15 @@ class Reader:
                     found[each.partition] = each.stop if one.offset < 0 else one.offset
         return found
 
+    async def decode(self, payloads: Sequence[bytes | None]) -> list[Decoded | None]:
+        """Decode keys or values by the schemas that the caller may read."""
+        rights = Rights(self._node.state, self._visitor.principal)
+        return await self._schemas.decode(payloads, rights)
+
     async def meanings(self, columns: Columns) -> Meanings:
         """Decode a batch's values and keys with their schemas, as JSON text."""
         keys = columns.keys or [None] * len(columns.values)
-        found = await self._schemas.decode([*columns.values, *keys])
+        found = await self.decode([*columns.values, *keys])
         texts = [None if each is None else each.text or None for each in found]
         return texts[: len(keys)], texts[len(keys) :]
 
@@ -277,9 +295,8 @@ class Reader:
                     for each in part
                 )
                 request = FetchRequest(0, 0, size_bytes * len(part), wanted, committed=True)
-                self._visitor.admit(request)
                 try:
-                    answer = await self.ask(leader, request, FetchResponse)
+                    answer = await self.ask_for_caller(leader, request, FetchResponse)
                 except PeerError:
                     return  # a read of these partitions reports the error
                 for each, one in zip(part, answer.partitions, strict=True):
@@ -305,12 +322,9 @@ class Reader:
         if self._log_here(topic, extent.partition) is not None:
             answer = await self._visitor.ask(request, FetchResponse)
         else:
-            if topic not in self._admitted:
-                self._visitor.admit(request)
-                self._admitted.add(topic)
             try:
                 plain = request._replace(rack=None)
-                answer = await self.ask(extent.leader, plain, FetchResponse)
+                answer = await self.ask_for_caller(extent.leader, plain, FetchResponse)
             except PeerError as error:
                 raise RefusedError(ErrorCode.NOT_LEADER, str(error)) from error
         [found] = answer.partitions

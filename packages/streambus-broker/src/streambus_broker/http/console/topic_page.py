@@ -156,7 +156,7 @@ async def rows(
 ) -> list[dict[str, Any]]:
     """Build the rows of the list, decoding all their records in one go."""
     payloads = [each.value for each in subjects] + [each.key for each in subjects]
-    known = await visit.broker.schemas.decode(payloads)
+    known = await visit.reader.decode(payloads)
     for at, each in enumerate(subjects):
         value, key = known[at], known[at + len(subjects)]
         each.decoded = value.text or None if value else None
@@ -214,7 +214,7 @@ async def record_of(visit: Visit, topic: TopicRecord, extents: Sequence[Extent])
     if subject is None:
         problem = "This record is not there any more: compaction has removed it, or it was aborted."
         return {"at": at, "problem": problem}
-    key, value = await visit.broker.schemas.decode([subject.key, subject.value])
+    key, value = await visit.reader.decode([subject.key, subject.value])
     wanted = visit.text("as")
     form = Form(wanted) if wanted in set(Form) else None
     link = {"name": topic.name, "q": visit.text("q")}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.controller.grants import may_also
@@ -88,8 +87,7 @@ class Visit:
         """
         if broker_id == self.broker.node.config.node_id:
             return await self.visitor.ask(request, answer)
-        ask = partial(self.reader.ask, broker_id, request, answer)
-        return await self.visitor.delegate(request, ask)
+        return await self.reader.ask_for_caller(broker_id, request, answer)
 
     def topic(self) -> TopicRecord:
         """The topic that the address names.
