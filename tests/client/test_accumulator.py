@@ -125,8 +125,7 @@ def test_what_a_signal_handler_submits_meanwhile_is_counted() -> None:
                 start=batch.count,
                 until=1.0,
                 clock=lambda: 0.0,
-                item_bytes_max=100,
-                records_max=10,
+                bytes_max=1_000,
                 lock=nullcontext(),
             )
             assert batch.burst.add(b"the short way", None, None)

@@ -6,15 +6,18 @@ import signal
 import sys
 import threading
 import time
+from contextlib import nullcontext
 from itertools import count
 from random import Random
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from streambus_client import Consumer, Producer, Record
+from streambus_client import Consumer, Producer, Record, TopicPartition
 from streambus_client._arguments import header_bytes, headers_of
-from streambus_client._burst import _plain_headers
+from streambus_client._burst import Burst, _plain_headers
+from streambus_client._outcome import Outcome, Submitted
+from streambus_client._producing import take_record
 from tests.client.interrupting import interrupted
 
 if TYPE_CHECKING:
@@ -208,8 +211,7 @@ def test_a_record_after_the_close_is_refused(address: str, new_topic: Callable[.
 @pytest.mark.parametrize("headers", [[("a", b"1"), ("a", b"")], (("é", b"22"),), {"a": b"1"}])
 def test_usual_headers_are_those_of_the_general_way(headers: Any) -> None:
     flat = headers_of(headers)
-    assert _plain_headers(headers, header_bytes(flat)) == flat
-    assert _plain_headers(headers, header_bytes(flat) - 1) is None
+    assert _plain_headers(headers) == (flat, header_bytes(flat))
 
 
 @pytest.mark.parametrize(
@@ -217,4 +219,23 @@ def test_usual_headers_are_those_of_the_general_way(headers: Any) -> None:
     [[("a", "1")], [(b"a", b"1")], [("a",)], ["ab"], 7, iter([("a", b"1")]), [("a", b"")] * 1_001],
 )
 def test_unusual_headers_are_left_to_the_general_way(headers: Any) -> None:
-    assert _plain_headers(headers, 1 << 20) is None
+    assert _plain_headers(headers)[0] is None
+
+
+def test_a_burst_counts_bytes_as_the_general_way_and_stops_at_its_limit() -> None:
+    seed = Random().getrandbits(32)
+    print("seed", seed)
+    dice = Random(seed)
+    first = Submitted._at(0, (Outcome(), TopicPartition("t", 0), 5, None))
+    burst = Burst(first, start=1, until=1, clock=lambda: 0, bytes_max=20_000, lock=nullcontext())
+    taken_bytes = 0
+    for _ in range(400):
+        value = bytes(dice.choice((0, 1, 50, 3_000)))
+        key = dice.choice((None, b"", bytes(200)))
+        headers = dice.choice((None, [("name", bytes(dice.randrange(99)))]))
+        size_bytes, _ = take_record("t", value, key, headers)
+        fits = taken_bytes + size_bytes <= 20_000
+        assert (burst.add(value, key, headers) is not None) == fits
+        taken_bytes += size_bytes * fits
+    burst.close()
+    assert burst.columns().size_bytes == taken_bytes

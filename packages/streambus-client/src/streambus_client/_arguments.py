@@ -28,6 +28,8 @@ INT_64_MAX = 2**63 - 1
 _PAIR = '("orders", 0)'
 _BYTES_OR_NONE = frozenset({bytes, type(None)})
 
+RECORD_OVERHEAD_BYTES = 16
+"""A record's size beside its key and value: lengths, timestamp, its share of the header."""
 HEADER_ITEM_BYTES = 5
 """The most that the encoding adds to a header's name or value."""
 

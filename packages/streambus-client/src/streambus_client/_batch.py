@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from itertools import chain, groupby
+from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._arguments import header_bytes
+from streambus_client._arguments import RECORD_OVERHEAD_BYTES
 from streambus_client._outcome import Outcome, Part
 
 if TYPE_CHECKING:
@@ -14,9 +14,6 @@ if TYPE_CHECKING:
     from streambus_client._arguments import FlatHeaders
     from streambus_client._burst import Burst
     from streambus_protocol import ProducerStamp
-
-RECORD_OVERHEAD_BYTES = 16
-"""A record's size beside its key and value: lengths, timestamp, its share of the header."""
 
 _SLICE_RECORDS_MAX = 65536
 
@@ -199,16 +196,13 @@ class PendingBatch:
     def _settle(self, burst: Burst[Any]) -> None:
         """Settle a burst during ``adding``, while no other thread changes the batch."""
         burst.close()
-        futures, values, keys, headers = burst.columns()
+        futures, values, keys, headers, size_bytes = burst.columns()
         if values and self.count == burst.start:
             for column in (self.values, self.keys, self.headers, self.timestamps_ms):
                 if column is not None:
                     del column[self.count :]
             for index, future in enumerate(futures, burst.start):
                 future._index = index
-            size_bytes = columns_bytes(values, keys)
-            if headers is not None:
-                size_bytes += header_bytes([*chain.from_iterable(filter(None, headers))])
             self._extend(keys, values, burst.timestamp_ms, size_bytes, headers)
         self.burst = None
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
-from streambus_client._arguments import HEADER_ITEM_BYTES
+from streambus_client._arguments import HEADER_ITEM_BYTES, RECORD_OVERHEAD_BYTES
 from streambus_client._outcome import Submitted
 from streambus_protocol import HEADERS_MAX
 
@@ -31,6 +31,9 @@ if TYPE_CHECKING:
 Future = TypeVar("Future", bound=Submitted)
 _FIELDS = 4
 """The list items for each record: its future, value, key and headers."""
+_ITEMS_MAX = 500 * _FIELDS
+"""A burst keeps its futures alive, and 700 new objects start the garbage collector."""
+_UNUSUAL = None, 0
 
 
 class Burst(Generic[Future]):
@@ -41,9 +44,7 @@ class Burst(Generic[Future]):
         start: how many records the batch has.
         until: when the millisecond is over, in seconds of ``clock``.
         clock: monotonic, in seconds.
-        item_bytes_max: a record with a longer value or key, or more headers, takes the general
-            path.
-        records_max: as many records come in, and perhaps one more for each thread.
+        bytes_max: records of so many bytes come in, and perhaps one more for each thread.
         lock: the client's lock.
 
     Attributes:
@@ -52,14 +53,14 @@ class Burst(Generic[Future]):
     """
 
     __slots__ = (
+        "_bytes_max",
         "_clock",
         "_end",
-        "_item_bytes_max",
         "_kind",
-        "_length_max",
         "_lock",
         "_origin",
         "_records",
+        "_room_bytes",
         "_until",
         "start",
         "timestamp_ms",
@@ -72,8 +73,7 @@ class Burst(Generic[Future]):
         start: int,
         until: float,
         clock: Callable[[], float],
-        item_bytes_max: int,
-        records_max: int,
+        bytes_max: int,
         lock: AbstractContextManager[Any],
     ) -> None:
         self._kind = type(first)
@@ -82,25 +82,29 @@ class Burst(Generic[Future]):
         self.start = start
         self._until = until
         self._clock = clock
-        self._item_bytes_max = item_bytes_max
-        self._length_max = records_max * _FIELDS
+        self._bytes_max = self._room_bytes = bytes_max
         self._lock = lock
         self._records: list[Any] = []
         self._end: int | None = None
 
     def add(self, value: object, key: object, headers: Any) -> Future | None:
         """Take a record over; None if it has to take the general path."""
-        records, clock, kind = self._records, self._clock, self._kind
-        flat = None
-        if (
-            type(value) is not bytes
-            or len(value) > self._item_bytes_max
-            or (key is not None and (type(key) is not bytes or len(key) > self._item_bytes_max))
-            or (headers and (flat := _plain_headers(headers, self._item_bytes_max)) is None)
-            or len(records) >= self._length_max
-            or clock() >= self._until
-        ):
+        if type(value) is not bytes:
             return None
+        size_bytes, flat = RECORD_OVERHEAD_BYTES + len(value), None
+        if key is not None:
+            if type(key) is not bytes:
+                return None
+            size_bytes += len(key)
+        if headers:
+            flat, headers_bytes = _plain_headers(headers)
+            if flat is None:
+                return None
+            size_bytes += headers_bytes
+        records, clock, kind = self._records, self._clock, self._kind
+        if clock() >= self._until or len(records) >= _ITEMS_MAX or size_bytes > self._room_bytes:
+            return None
+        self._room_bytes -= size_bytes
         future = kind()
         future._origin = self._origin
         future._index = 0
@@ -124,6 +128,7 @@ class Burst(Generic[Future]):
             taken[1::_FIELDS],
             None if keys.count(None) == len(keys) else keys,
             None if headers.count(None) == len(headers) else headers,
+            self._bytes_max - self._room_bytes,
         )
 
     def _came_in_time(self, future: Future) -> bool:
@@ -132,32 +137,38 @@ class Burst(Generic[Future]):
             return any(each is future for each in self._records[: self._end])
 
 
-def _plain_headers(headers: Any, bytes_max: int) -> FlatHeaders | None:
+def _plain_headers(headers: Any) -> tuple[FlatHeaders | None, int]:
     """Check, flatten and measure usual headers in one pass; None leaves them to the general way."""
     if type(headers) is dict:
         headers = headers.items()
     elif type(headers) is not list and type(headers) is not tuple:
-        return None
+        return _UNUSUAL
     flat: FlatHeaders = []
+    size_bytes = 0
     for pair in headers:
         if type(pair) is not tuple or len(pair) != 2:
-            return None
+            return _UNUSUAL
         name, value = pair
         if type(name) is not str or type(value) is not bytes or not name.isprintable():
-            return None
-        bytes_max -= len(name) + len(value)
+            return _UNUSUAL
+        size_bytes += len(name) + len(value)
         flat += pair
-    fits = len(flat) * HEADER_ITEM_BYTES <= bytes_max and len(headers) <= HEADERS_MAX
-    return flat if fits else None
+    if len(headers) > HEADERS_MAX:
+        return _UNUSUAL
+    return flat, size_bytes + HEADER_ITEM_BYTES * len(flat)
 
 
 class BurstColumns(NamedTuple):
-    """The records of a burst, a column each; None where no record has anything."""
+    """The records of a burst, a column each; None where no record has anything.
+
+    ``size_bytes`` is their estimated size. It may include records that came too late.
+    """
 
     futures: list[Submitted]
     values: list[bytes | None]
     keys: list[bytes | None] | None
     headers: list[FlatHeaders | None] | None
+    size_bytes: int
 
 
 class Bursts(Generic[Future]):

@@ -9,8 +9,7 @@ from __future__ import annotations
 from itertools import repeat
 from typing import TYPE_CHECKING
 
-from streambus_client._arguments import header_bytes
-from streambus_client._batch import RECORD_OVERHEAD_BYTES
+from streambus_client._arguments import RECORD_OVERHEAD_BYTES, header_bytes
 from streambus_client._outcome import Outcome, Part
 from streambus_client._types import TopicPartition
 

@@ -10,13 +10,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_client._accumulator import Accumulator
 from streambus_client._arguments import (
+    RECORD_OVERHEAD_BYTES,
     check_bytes,
     check_topic,
     column_of,
     header_bytes,
     headers_of,
 )
-from streambus_client._batch import RECORD_OVERHEAD_BYTES, PendingBatch, slices
+from streambus_client._batch import PendingBatch, slices
 from streambus_client._burst import Burst, Bursts
 from streambus_client._idempotence import SEQUENCE_CODES, Sequencer, Verdict, judge
 from streambus_client._operations import (
@@ -61,7 +62,6 @@ if TYPE_CHECKING:
     from streambus_client._outcome import Submitted
 
 _UNSEEN_MAX = 100
-_SHORT_BYTES = 32
 RECORD_BYTES_MAX = FRAME_BYTES_MAX - REQUEST_OVERHEAD_BYTES
 
 
@@ -155,7 +155,6 @@ class ProducerCore:
         self,
         batch: PendingBatch,
         first: Submitted,
-        item_bytes: int,
         key: bytes | None,
         until: float,
         clock: Callable[[], float],
@@ -166,7 +165,6 @@ class ProducerCore:
         Args:
             batch: where it is.
             first: its future.
-            item_bytes: the size of its value, or its key if that is longer.
             key: its key.
             until: when its millisecond is over, in seconds of the clock.
             clock: monotonic, in seconds.
@@ -176,19 +174,11 @@ class ProducerCore:
         count = self.session.cluster.partition_count(topic) or 0
         if not batch.hurried or not chosen_alone(self.options.partitioner, key, count):
             return
-        item_bytes_max = 2 * max(item_bytes, _SHORT_BYTES)
-        record_bytes_max = RECORD_OVERHEAD_BYTES + 3 * item_bytes_max
-        records_max = self.accumulator.burst_room(batch) // record_bytes_max
-        if records_max <= 0:
+        bytes_max = self.accumulator.burst_room(batch)
+        if bytes_max <= 0:
             return
         burst = Burst(
-            first,
-            start=batch.count,
-            until=until,
-            clock=clock,
-            item_bytes_max=item_bytes_max,
-            records_max=records_max,
-            lock=lock,
+            first, start=batch.count, until=until, clock=clock, bytes_max=bytes_max, lock=lock
         )
         if batch.burst is not None or batch.count != burst.start or batch.closed or batch.adding:
             return  # a signal handler has submitted meanwhile

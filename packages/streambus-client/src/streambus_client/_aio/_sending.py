@@ -243,9 +243,7 @@ class AsyncSendingClient(AsyncClient):
             raise
         future = AsyncSendFuture._at(index, (batch.outcome, where, timestamp_ms, background.done))
         if until:
-            self._core.open_burst(
-                batch, future, size_bytes, key, until, time.monotonic, nullcontext()
-            )
+            self._core.open_burst(batch, future, key, until, time.monotonic, nullcontext())
         return future
 
     async def _submit_many(

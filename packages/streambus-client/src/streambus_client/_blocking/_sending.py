@@ -387,9 +387,7 @@ class SendingClient(Client):
                         origin = batch.outcome, where, timestamp_ms, background.ended
                         future = SendFuture._at(index, origin)
                         if until and partition is None and self._tracing is None:
-                            core.open_burst(
-                                batch, future, size_bytes, key, until, time.monotonic, self._lock
-                            )
+                            core.open_burst(batch, future, key, until, time.monotonic, self._lock)
                         break
                 self._wait_for_room(size_bytes)
             if index == 0 or batch.closed:
