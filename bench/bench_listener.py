@@ -33,7 +33,7 @@ from bench.report import (
     ratio_at_most,
 )
 from streambus_protocol import kafka
-from tests.support.kafka import jars, running_kafka
+from tests.support.kafka import SERVER_JVM, jars, running_kafka
 from tests.support.kafka_client import KafkaClient
 from tests.support.ports import free_ports
 
@@ -46,8 +46,6 @@ _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 _RECORDS_PER_ECHO = 100
 _FASTER, _HALF = ratio_at_least(1), ratio_at_most(0.5)
 _TOPICS = {"1": "records", "all": "synced"}
-_KAFKA_JVM = ("-Xmx1G", "-Xms1G", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20")
-"""Heap and collector of kafka-server-start.sh."""
 
 
 class Contender:
@@ -267,7 +265,7 @@ def main(arguments: list[str]) -> int:
         ours = _start_ours(stack)
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="streambus-bench-")))
         theirs = Contender(
-            stack.enter_context(running_kafka(folder, jvm=_KAFKA_JVM)), _child("kafka.Kafka")
+            stack.enter_context(running_kafka(folder, jvm=SERVER_JVM)), _child("kafka.Kafka")
         )
         contenders = {THEIRS: theirs, OURS: ours}
         for part in options.only:

@@ -29,7 +29,7 @@ from streambus_migrate.planning import make_plan
 from streambus_migrate.source.access import Access
 from streambus_migrate.source.cluster import KafkaCluster
 from streambus_migrate.target import create_copy
-from tests.support.kafka import KafkaMissingError, running_kafka
+from tests.support.kafka import SERVER_JVM, KafkaMissingError, running_kafka
 
 if TYPE_CHECKING:
     from streambus_migrate.plan import Plan
@@ -160,7 +160,7 @@ def main(arguments: list[str]) -> int:
         try:
             if find_spec("confluent_kafka") is None:
                 raise KafkaMissingError("confluent-kafka is not installed")
-            source = stack.enter_context(running_kafka(folder))
+            source = stack.enter_context(running_kafka(folder, jvm=SERVER_JVM))
         except KafkaMissingError as error:
             print(f"nothing to move: {error}", file=sys.stderr)
             return 0

@@ -22,12 +22,14 @@ from bench.groups.commits import RESULTS, ROUNDS, measurements, median_ms, recor
 from bench.report import Row, compare, interleave
 from streambus_broker.demo.server import ServerProcess
 from streambus_client import Admin
-from tests.support.kafka import running_kafka
+from tests.support.kafka import SERVER_JVM, running_kafka
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 _OURS, _KAFKA = "StreamBus", "Apache Kafka"
+_COUNT_MAX = 50
+"""Steps in a round. With 500, the transactions of confluent-kafka took several minutes."""
 _WORKER = f"""
 import sys
 from streambus_client import Consumer
@@ -58,9 +60,10 @@ while True:
 
 def rows(count: int) -> list[Row]:
     """Medians of five rounds in turns; one takeover on each side."""
+    count = min(count, _COUNT_MAX)
     with contextlib.ExitStack() as stack:
         directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="streambus-bench-"))
-        kafka = stack.enter_context(running_kafka(Path(directory)))
+        kafka = stack.enter_context(running_kafka(Path(directory), jvm=SERVER_JVM))
         server = ServerProcess(f"{directory}/ours")
         server.start()
         stack.callback(server.stop)

@@ -21,7 +21,7 @@ from bench.report import (
     ratio_at_least,
     ratio_at_most,
 )
-from tests.support.kafka import KafkaBroker, KafkaMissingError
+from tests.support.kafka import SERVER_JVM, KafkaBroker, KafkaMissingError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from bench.report import Target
 
 KAFKA, TUNED = "Kafka", "Kafka, tuned"
-_JAVA_FLAGS = ("-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20")
-"""Heap and collector as Kafka's start script sets them, and the optimising compiler."""
 _JOINING = """
 process.roles=broker
 node.id={node}
@@ -54,7 +52,7 @@ def _kafkas(count: int) -> Iterator[str]:
             settings = ""
             if brokers:
                 settings = _JOINING.format(node=node, controller=brokers[0].controller_port)
-            broker = KafkaBroker(folder, settings, jvm=_JAVA_FLAGS)
+            broker = KafkaBroker(folder, settings, jvm=SERVER_JVM)
             brokers.append(stack.enter_context(broker))
         yield ",".join(broker.address for broker in brokers)
 

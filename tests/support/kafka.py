@@ -65,6 +65,8 @@ _CLUSTER_ID = "c3RyZWFtYnVzLXRlc3RzMQ"
 _START_SECONDS = 180
 FRUGAL_JVM = ("-Xmx768m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
 """Options for tests: a quick start matters more than speed."""
+SERVER_JVM = ("-Xmx1G", "-Xms1G", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20")
+"""Options for benchmarks: the heap and collector of ``kafka-server-start.sh``."""
 
 
 class KafkaMissingError(Exception):
