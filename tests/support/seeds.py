@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import gc
+import logging
 import sys
 import time
 import traceback
@@ -41,6 +42,8 @@ def simulate(
     if options.seed is not None:
         return _one(scenario, options.seed, options.duration, trace=options.trace)
     tally = Tally()
+    # Clients warn of every fault that they meet, which would bury the names of failed seeds.
+    logging.getLogger("streambus_client").addHandler(logging.NullHandler())
     gc.disable()  # reference counting frees most garbage; the rest goes between seeds
     try:
         for seed in range(options.first, options.first + options.seeds):
