@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from streambus_broker.log.keys import partition_prefix
+import pytest
+
+from streambus_broker.log.keys import STAMP_BYTES, TOTALS_BYTES, batch_key, partition_prefix
 from streambus_broker.partitions.shortening import shorten
 from streambus_broker.scrubbing.mending import Mender
 from streambus_client import TopicPartition
 from streambus_storage import Damage
 from tests.cluster.test_backup_faults import create_on, roles
-from tests.links.sites import TOPIC, Site
+from tests.links.sites import COMPACTED, TOPIC, Site
 
 if TYPE_CHECKING:
     from streambus_broker.broker import Broker
@@ -70,3 +72,44 @@ def test_a_log_that_arrives_during_a_repair_is_kept() -> None:
             return stored_records(broker, "moves")
 
     assert site.run(program) == 1
+
+
+@pytest.mark.parametrize(
+    ("fault", "replicas", "compacted"),
+    [("hole", (1, 2), False), ("hole", (1, 2, 3), False), ("other", (1, 2, 3), False),
+     ("hole", (1, 2, 3), True)],
+)  # fmt: skip
+def test_a_leaders_fault_does_not_spread(
+    fault: str, replicas: tuple[int, ...], compacted: bool
+) -> None:
+    """`streambus storage repair` leaves a hole. The followers once erased their records for it."""
+    site = Site(0, scrub_interval_ms=1000)
+
+    async def program() -> None:
+        async with site.connected():
+            await create_on(site, TOPIC, *replicas)
+            if compacted:
+                await site.admin.alter_topic(TOPIC, config=COMPACTED)
+            for value in (b"a", b"b", b"c"):
+                await site.write(value, key=value)
+            brokers = [broker_of(site, each) for each in replicas]
+            tree, number = brokers[0].data_tree, brokers[0].node.logs[TOPIC, 0].partition_id
+            assert brokers[0].node.logs[TOPIC, 0].leads
+            key = batch_key(number, 1)
+            right, other = tree.get(key), tree.get(batch_key(number, 2))
+            assert right is not None
+            assert other is not None
+            if fault == "hole":
+                tree.delete(key)
+            else:
+                tree.put(
+                    key, right[: TOTALS_BYTES + STAMP_BYTES] + other[TOTALS_BYTES + STAMP_BYTES :]
+                )
+            brokers[0].node.store.tail.forget(number)
+            await asyncio.sleep(5)
+            for broker in brokers[1:] if compacted else reversed(brokers):
+                assert (broker.data_tree.get(key) or b"")[TOTALS_BYTES:] == right[TOTALS_BYTES:]
+                assert broker.scrubber is not None
+                assert not broker.scrubber.wounds
+
+    site.run(program)

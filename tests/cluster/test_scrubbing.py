@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_broker import BrokerConfig, EmbeddedBroker
-from streambus_broker.log.keys import batch_key
+from streambus_broker.log.keys import STAMP_BYTES, TOTALS_BYTES, batch_key
 from streambus_client import Admin, Consumer, Producer, TopicPartition
 from streambus_protocol import ErrorCode, ReplicaDigestRequest
 from tests.broker.raw import RawClient
@@ -84,7 +84,8 @@ def test_other_records_than_the_leaders_are_replaced(tmp_path: Path) -> None:
         right, other = (tree.get(batch_key(log.partition_id, each)) for each in (200, 201))
         assert right is not None
         assert other is not None
-        tree.put(batch_key(log.partition_id, 200), right[:32] + other[32:])
+        stamped = TOTALS_BYTES + STAMP_BYTES  # the checksum covers the rest
+        tree.put(batch_key(log.partition_id, 200), right[:stamped] + other[stamped:])
         wait_until(
             lambda: tree.get(batch_key(log.partition_id, 200)) == right, "the batch is as it was"
         )

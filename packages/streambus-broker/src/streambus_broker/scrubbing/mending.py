@@ -43,7 +43,7 @@ from streambus_protocol.errors import ProtocolError
 from streambus_storage import WriteBatch
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from streambus_broker.network.peers import PeerConnection
     from streambus_broker.partitions.node import Node
@@ -102,6 +102,14 @@ def _offset_at(key: bytes) -> int:
     return offset + (len(key) > KEY.size)
 
 
+def peers_of(replica: Replica, me: int) -> list[int]:
+    """Who else may have the same records: the leader first, then the in-sync followers."""
+    record = replica.record
+    return [
+        each for each in dict.fromkeys((record.leader, *record.in_sync)) if each not in (me, -1)
+    ]
+
+
 class Mender:
     """Repairs damaged data with copies from other brokers.
 
@@ -114,8 +122,12 @@ class Mender:
         self._node = node
         self._link = link
 
-    async def mend(self, damage: Damage) -> None:
+    async def mend(self, damage: Damage, source: int | None = None) -> None:
         """Make a damaged range of the data tree readable again.
+
+        Args:
+            damage: The range.
+            source: The broker to copy from while it holds a replica; None for any in-sync one.
 
         Raises:
             NotMendedError: Some data is still missing; the repaired batches stay.
@@ -131,7 +143,7 @@ class Mender:
             span = span_of(damage, partition_id)
             replica = node.replicas.get(partition_id)
             if span is not None and replica is not None:
-                await self.mend_span(replica, span)
+                await self.mend_span(replica, span, source)
 
     def _write_marks(self, damage: Damage) -> None:
         """Rewrite the marks beside the logs from memory."""
@@ -176,8 +188,8 @@ class Mender:
             batch.delete_range(start, damage.stop)
         self._node.store.tree.write(batch)
 
-    async def mend_span(self, replica: Replica, span: Span) -> None:
-        """Copy the records of one partition back; raises as `mend`."""
+    async def mend_span(self, replica: Replica, span: Span, source: int | None) -> None:
+        """Copy the records of one partition back; see `mend`."""
         node, log = self._node, replica.stored.log
         span = _with_cleaned(replica, span)
         position, start_key = max(span.first, log.log_start_offset), span.start_key
@@ -186,7 +198,7 @@ class Mender:
             end = min(span.end, log.next_offset)
             batches: list[tuple[BatchHeader, bytes]] = []
             if position < end:
-                batches = await self._copied(replica, max(position, log.earliest_offset))
+                batches = await self._copied(replica, max(position, log.earliest_offset), source)
             if node.replicas.get(replica.partition_id) is not replica:
                 return  # it has left this broker meanwhile, records and all
             if before != (replica.stored.written().cuts, log.log_start_offset):
@@ -252,14 +264,18 @@ class Mender:
 
     # --- the other replicas --------------------------------------------------------------------
 
-    async def _copied(self, replica: Replica, offset: int) -> list[tuple[BatchHeader, bytes]]:
-        """Fetch intact batches from any peer, starting with the batch that holds an offset.
+    async def _copied(
+        self, replica: Replica, offset: int, source: int | None
+    ) -> list[tuple[BatchHeader, bytes]]:
+        """Fetch intact batches from a peer, starting with the batch that holds an offset.
 
         Raises:
             NotMendedError: No peer has the batches.
         """
-        reasons = []
-        for broker_id in self._others(replica):
+        reasons, peers = [], peers_of(replica, self._node.config.node_id)
+        if source is not None and source in replica.record.replicas:
+            peers = [source]
+        for broker_id in peers:
             try:
                 return await self._ask(replica, broker_id, offset)
             except (NotMendedError, PeerError, ProtocolError) as error:
@@ -267,13 +283,6 @@ class Mender:
         why = "; ".join(reasons) or "no other broker has a replica that is in sync"
         where = f"{replica.topic}[{replica.partition}]"
         raise NotMendedError(f"{where} from offset {offset} on is on no other broker ({why})")
-
-    def _others(self, replica: Replica) -> Iterator[int]:
-        """Who may have the same records: the leader first, then the in-sync followers."""
-        record, mine = replica.record, self._node.config.node_id
-        for broker_id in dict.fromkeys((record.leader, *record.in_sync)):
-            if broker_id not in (mine, -1):
-                yield broker_id
 
     async def _ask(
         self, replica: Replica, broker_id: int, offset: int
@@ -290,7 +299,7 @@ class Mender:
         wanted = FetchPartition(topic, partition, offset, -1, PIECE_BYTES)
         request = FetchRequest(0, 0, PIECE_BYTES, (wanted,), rack)
         (found,) = (await link.request(request, FetchResponse, _ANSWER_S)).partitions
-        if found.error or found.high_watermark <= offset:
+        if found.error or not found.batches:  # an empty answer must not erase records
             raise NotMendedError(found.detail or "has nothing there yet")
         if known.log_start_offset > max(found.log_start_offset, offset):
             raise NotMendedError("has to clean its log there first")

@@ -1,9 +1,9 @@
 """Each broker reads all that it stores, slowly, compares it with its peers, and repairs it.
 
 A round has two parts. First every table is read from the disk and checked: that finds bit rot in
-data that nobody reads. Then each log is read through: a follower compares it with its leader, batch
-for batch. Differing batches are copied back in place (`mending`). Damage that a reader meets
-meanwhile is repaired at once.
+data that nobody reads. Then each log is read through, and compared with another replica, batch for
+batch. Where they differ, all replicas are asked (`voting`), and the wrong one copies the batches
+back in place (`mending`). Damage that a reader meets meanwhile is repaired at once.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.log.keys import batch_key
 from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.comparing import comparable_from, digest_of
-from streambus_broker.partitions.replica import NOBODY
 from streambus_broker.quorum.identity import last_scrub_ms, note_scrub, read_own
-from streambus_broker.scrubbing.mending import Mender, NotMendedError, span_of
+from streambus_broker.scrubbing.mending import Mender, NotMendedError, peers_of, span_of
+from streambus_broker.scrubbing.voting import source_of
 from streambus_protocol import ErrorCode, ReplicaDigestRequest, ReplicaDigestResponse
 from streambus_raft.errors import RaftError
 from streambus_storage import ClosedError, CorruptionError, Damage, StorageError
@@ -49,11 +49,13 @@ class Wound:
 
     Attributes:
         damage: The damaged file and key range.
+        source: The broker whose batches are right; None for any in-sync replica.
         reason: Why it is still there; None before the first try.
         due_s: When to try again.
     """
 
     damage: Damage
+    source: int | None = None
     reason: str | None = None
     due_s: float = 0.0
 
@@ -141,11 +143,11 @@ class Scrubber:
                 if self._node.steady_s() >= wound.due_s:
                     await self._try(place, wound)
 
-    def _note(self, damage: Damage) -> None:
+    def _note(self, damage: Damage, source: int | None = None) -> None:
         place = damage.path, damage.offset
         if place not in self.wounds:
             self.found += 1
-            self.wounds[place] = Wound(damage)
+            self.wounds[place] = Wound(damage, source)
             self._logger.warning(
                 "scrub", "damage found", category="storage", path=damage.path,
                 offset=damage.offset, reason=damage.reason,
@@ -159,7 +161,7 @@ class Scrubber:
             if os.path.dirname(damage.path) == self._meta.path:
                 await self._renew_metadata()
             else:
-                await self._mender.mend(damage)
+                await self._mender.mend(damage, wound.source)
                 await self._let_go(damage)
         except (NotMendedError, StorageError, RaftError) as error:
             if isinstance(error, ClosedError):
@@ -256,7 +258,7 @@ class Scrubber:
         await asyncio.sleep(size_bytes / self._node.config.scrub_bytes_per_s)
 
     async def _read_through(self, replica: Replica) -> None:
-        """Check each batch of a log; as a follower, compare them with the leader's."""
+        """Check each batch of a log, and compare it with another replica: the leader, if any."""
         node, log = self._node, replica.stored.log
         position = comparable_from(log)
         while position < log.high_watermark:
@@ -265,40 +267,58 @@ class Scrubber:
             request = ReplicaDigestRequest(
                 replica.topic, replica.partition, position, log.high_watermark, _PIECE_BYTES
             )
-            link = None if replica.follows == NOBODY else self._link(replica.follows)
-            theirs = None
-            if link is not None:
-                with contextlib.suppress(PeerError):
-                    theirs = await link.request(request, ReplicaDigestResponse, _ANSWER_S)
-            if theirs is not None and not theirs.error and theirs.next_offset > position:
+            peers = peers_of(replica, node.config.node_id)
+            theirs = await self._digest_at(peers[0], request) if peers else None
+            if theirs is not None:
                 request = request._replace(stop_offset=theirs.next_offset, bytes_max=2**32 - 1)
             mine = await digest_of(node, request)
             end = request.stop_offset if mine.error else mine.next_offset
-            if mine.error == ErrorCode.CORRUPT_BATCH or self._differ(mine, theirs, position):
-                self._note_batches(replica, position, end, mine.detail)
+            if mine.error == ErrorCode.CORRUPT_BATCH:
+                self._note(self._damage(replica, position, end, str(mine.detail)))
             elif mine.error:
                 return  # its head was deleted meanwhile: the next round begins after it
+            elif theirs is not None and mine.digest != theirs.digest:
+                await self._vote(replica, request)
             await self._pace(mine.size_bytes)
             position = max(end, position + 1)
 
-    @staticmethod
-    def _differ(
-        mine: ReplicaDigestResponse, theirs: ReplicaDigestResponse | None, position: int
-    ) -> bool:
-        """Whether the leader holds other batches; not where one of the two may clean them yet."""
-        if theirs is None or theirs.error or mine.error or theirs.log_start_offset > position:
-            return False
-        return (mine.next_offset, mine.digest) != (theirs.next_offset, theirs.digest)
+    async def _digest_at(
+        self, broker_id: int, request: ReplicaDigestRequest
+    ) -> ReplicaDigestResponse | None:
+        """Ask another replica; None if it lacks the piece, or may clean it yet."""
+        link = self._link(broker_id)
+        if link is not None:
+            with contextlib.suppress(PeerError):
+                found = await link.request(request, ReplicaDigestResponse, _ANSWER_S)
+                start = request.start_offset
+                if not found.error and found.log_start_offset <= start < found.next_offset:
+                    return found
+        return None
 
-    def _note_batches(self, replica: Replica, start: int, stop: int, why: str | None) -> None:
-        """Report batches that are readable, but corrupt or different from the leader's."""
-        where = f"{replica.topic}[{replica.partition}]"
-        self._note(
-            Damage(
-                f"{self._node.store.tree.path}, {where}", start,
-                batch_key(replica.partition_id, start), batch_key(replica.partition_id, stop),
-                why or "the leader holds other records",
+    async def _vote(self, replica: Replica, request: ReplicaDigestRequest) -> None:
+        """Ask all replicas about a piece in which two differ; note it as damage if it is here."""
+        node, log, me = self._node, replica.stored.log, self._node.config.node_id
+        digests = {me: await digest_of(node, request)}
+        for broker_id in peers_of(replica, me):
+            found = await self._digest_at(broker_id, request)
+            if found is not None and found.next_offset >= request.stop_offset:
+                digests[broker_id] = found
+        if digests[me].error:
+            return
+        compacted = log.settings.compacts or bool(log.compaction.marks)
+        source = source_of(digests, me, replica.record.leader, compacted=compacted)
+        if source is not None:
+            why = f"broker {source} holds other records"
+            self._note(
+                self._damage(replica, request.start_offset, request.stop_offset, why), source
             )
+
+    def _damage(self, replica: Replica, start: int, stop: int, why: str) -> Damage:
+        """Describe batches that are readable, but corrupt or different from the right ones."""
+        where = f"{replica.topic}[{replica.partition}]"
+        return Damage(
+            f"{self._node.store.tree.path}, {where}", start,
+            batch_key(replica.partition_id, start), batch_key(replica.partition_id, stop), why,
         )  # fmt: skip
 
 
