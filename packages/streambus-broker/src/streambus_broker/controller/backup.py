@@ -1,8 +1,8 @@
 """The backup setting of a cluster, and the restore of saved metadata into an empty one. Pure.
 
 Partitions keep their ids after a restore, because the coordination log speaks of them by id. So a
-cluster that has had partitions of its own cannot be restored into. Leader epochs and ids of
-producers begin above all that the saved cluster can have given out before it was lost.
+cluster that has had partitions of its own cannot be restored into. Leader epochs, and ids of
+producers and schemas, begin above all that the saved cluster can have given out before it was lost.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ EPOCHS_AHEAD = 100_000
 """Commands that the saved cluster can have carried out after the moment that is restored."""
 PRODUCERS_AHEAD = 1_000_000
 """Producer ids that the saved cluster can have given out since that moment."""
-
+SCHEMAS_AHEAD = 100_000
+"""Schema ids that it can have given out since then; serializers that still run have cached them."""
 
 _SOURCE = "backup "
 
@@ -89,8 +90,8 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
     """Take over saved metadata; topics take restored records alone, until they are opened.
 
     Raises:
-        RefusedError: This cluster has had topics of its own, a restore to another moment was begun,
-            or the metadata cannot be read.
+        RefusedError: This cluster has had topics or schemas of its own, a restore to another moment
+            was begun, or the metadata cannot be read.
     """
     if not command.metadata:
         return _open(state, command.topics)
@@ -101,11 +102,13 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
         raise RefusedError(ErrorCode.INVALID_REQUEST, f"the saved metadata: {exc}") from exc
     if _is_begun(state, saved):
         return Changes()  # begun before, and interrupted
-    if state.cluster.next_partition_id > 1:
+    has_schemas = state.schemas.records not in ({}, saved.schemas.records)
+    if state.cluster.next_partition_id > 1 or has_schemas:
         raise RefusedError(
             ErrorCode.INVALID_REQUEST,
-            "this cluster has had topics: a whole backup is restored into a new cluster, begun with"
-            " empty data directories; `--topic` restores single topics into any",
+            f"this cluster has had {'schemas' if has_schemas else 'topics'}: a whole backup is"
+            " restored into a new cluster, begun with empty data directories;"
+            " `--topic` restores single topics into any",
         )
     if saved.cluster.level > state.cluster.level:
         raise RefusedError(
@@ -127,6 +130,7 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
     saved.audited, saved.join_tokens, saved.backup = state.audited, state.join_tokens, state.backup
     saved.links = {}  # a link would write into logs that the restore still fills
     saved.next_producer_id = max(saved.next_producer_id + PRODUCERS_AHEAD, state.next_producer_id)
+    saved.schemas.next_id += SCHEMAS_AHEAD
     saved.settings = {**saved.settings, **state.settings}
     saved.grants = {**saved.grants, **state.grants}
     saved.quotas = {**saved.quotas, **state.quotas}
