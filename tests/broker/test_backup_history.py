@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from streambus_broker.backup.conducting import read_ledger
-from streambus_broker.backup.format import DATA, STANDING_EVERY
+from streambus_broker.backup.format import DATA, STANDING_EVERY, VOLUMES
 from streambus_broker.backup.ledger import Leader
 from streambus_broker.backup.place import Place
 from streambus_broker.backup.plan import NoMomentError, Planner
@@ -72,3 +72,20 @@ def test_what_a_moment_needs_is_never_deleted() -> None:
     with pytest.raises(NoMomentError, match="before the first"):
         asyncio.run(planned(STEP_MS))
     assert asyncio.run(verify(place, 1.0, Random(2), lambda _: None)).problems == []
+
+
+def test_a_missing_volume_before_the_horizon_is_found() -> None:
+    """A bucket's own expiry rule deletes the oldest objects, although the logs still have them."""
+    bucket = SimulatedBucket(Random(1))
+    bucket.answers_s = 0
+    place = Place("s3://b", bucket, None)
+
+    async def problems() -> list[str]:
+        await write_history(place, 2 * STANDING_EVERY)
+        await fold(place)
+        await let_go(place, 2 * STANDING_EVERY * STEP_MS + GRACE_MS)
+        del bucket.objects[min(name for name in bucket.objects if name.startswith(VOLUMES))]
+        return (await verify(place, 1.0, Random(2), lambda _: None)).problems
+
+    [problem] = asyncio.run(problems())
+    assert "the offsets 0 to 127 of t[0] are in no object" in problem

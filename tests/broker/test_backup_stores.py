@@ -12,7 +12,7 @@ import pytest
 
 from streambus_broker import EmbeddedBroker
 from streambus_broker.backup.place import Place
-from streambus_broker.backup.store import open_store
+from streambus_broker.backup.store import TIMEOUT_S, open_store
 from streambus_broker.errors import BackupError
 from streambus_client import Admin, Producer
 from tests.broker.conftest import config_for
@@ -57,6 +57,18 @@ def test_overwriting_stores_are_refused(proxy: Proxy) -> None:
     proxy.choose = lambda: "condition ignored"
     with pytest.raises(BackupError, match="conditional writes"):
         asyncio.run(Place(proxy.url, open_store(proxy.url), None).claim("cluster"))
+
+
+@pytest.mark.parametrize("proxy", ["s3"], indirect=True)
+def test_many_deletions_may_take_longer_than_one_request(proxy: Proxy) -> None:
+    """Tidying once timed out at the same volume in every round, and deleted nothing after it."""
+
+    class Loop(asyncio.SelectorEventLoop):
+        def time(self) -> float:
+            return super().time() + proxy.made.total() * TIMEOUT_S / 4
+
+    with asyncio.Runner(loop_factory=Loop) as runner:
+        runner.run(open_store(proxy.url).delete([f"m/{each}" for each in range(8)]))
 
 
 @pytest.mark.timeout(900)

@@ -92,6 +92,8 @@ def unseal(
     if digest and digest != told:
         raise DamagedObjectError(name, "is damaged: another object has taken its place")
     if kind == _PLAIN:
+        if key is not None:  # else the store's owner could forge objects, and with them grants
+            raise DamagedObjectError(name, "is not encrypted, although a key is given")
         return body
     if kind != _ENCRYPTED:
         raise DamagedObjectError(name, "is damaged, or of a later release")

@@ -80,7 +80,7 @@ class Place:
         except FileNotFoundError:
             return None
         except DamagedObjectError as exc:
-            remedy = "name the key that it was begun with, or another place"
+            remedy = "use the key that it was begun with, or none if it had none, or another place"
             raise BackupError(self.url, f"cannot be read: {exc}", remedy) from exc
         except (ValueError, KeyError, TypeError) as exc:
             remedy = "choose another place"

@@ -14,6 +14,7 @@ from streambus_broker.backup.format import (
     Mark,
     manifest_name,
 )
+from streambus_broker.backup.plan import NEWEST_MS, MissingRecordsError, Planner
 from streambus_broker.backup.tidying import is_needed
 from streambus_protocol import check_batch, iterate_batches
 from streambus_protocol.errors import ProtocolError
@@ -126,7 +127,7 @@ class Verified(NamedTuple):
 async def verify(
     place: Place, share: float, random: Random, told: Callable[[int], None]
 ) -> Verified:
-    """Read saved objects, and check every byte of them.
+    """Plan the oldest and the newest moment, read saved objects, and check every byte of them.
 
     Args:
         place: The backup.
@@ -137,12 +138,19 @@ async def verify(
     problems: list[str] = []
     needed: list[SavedObject] = []
     old: list[SavedObject] = []
+    planner, has_moment = Planner(NEWEST_MS), False
     try:
         async for manifest, counts in history(place):
+            planner.take(manifest, counts=counts)
+            if counts and manifest.moments and not has_moment:
+                has_moment = True
+                problems += _unplannable(planner)
             if counts and old and manifest.standing is not None:
                 needed += [each for each in old if is_needed(each, manifest.standing)]
                 old.clear()
             (needed if counts else old).extend(manifest.objects)
+        if has_moment and not problems:
+            problems += _unplannable(planner)
     except (DamagedObjectError, OSError) as error:
         problems.append(str(error))
     chosen = [each for each in needed if random.random() < share]
@@ -160,6 +168,15 @@ async def verify(
         for each in chosen:
             tasks.create_task(look(each))
     return Verified(len(chosen), sum(each.size_bytes for each in chosen), sorted(problems))
+
+
+def _unplannable(planner: Planner) -> list[str]:
+    """Name the records that the planner's moment lacks: only that shows a missing old volume."""
+    try:
+        planner.plan()
+    except MissingRecordsError as error:
+        return [str(error)]
+    return []
 
 
 def _check_pieces(saved: SavedObject, body: bytes | memoryview) -> None:

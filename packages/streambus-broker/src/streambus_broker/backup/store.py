@@ -8,6 +8,7 @@ import datetime as dt
 import os
 import posixpath
 import re
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import urlsplit
 
@@ -141,13 +142,9 @@ class _Store:
         """See `ObjectStore`."""
         import obstore
 
-        def delete() -> None:
-            for name in names:
-                with contextlib.suppress(FileNotFoundError):
-                    obstore.delete(self._store, name)
-
-        if names:
-            await self._answer(names[0], delete)
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):
+                await self._answer(name, partial(obstore.delete, self._store, name))
 
     async def _answer(self, name: str, ask: Callable[[], _AnswerT]) -> _AnswerT:
         """Run a request in a thread; raise the errors that `ObjectStore` documents.
