@@ -36,9 +36,9 @@ def records(transaction_id: int, offset: int) -> bytes:
 def test_what_no_coordinator_ends_is_ended_as_it_was() -> None:
     shard = Shard()
 
-    def note(transaction_id: int, state: State, *untold: int) -> None:
+    def note(transaction_id: int, state: State, *untold: int, reused: bool = False) -> None:
         participants = tuple(Participant(each, "t", each) for each in untold)
-        value = TransactionValue(state, 0, 1, 1, "", participants)
+        value = TransactionValue(state, 0, 1, 1, "", participants, reused)
         shard.apply(0, Entry(Key(Kind.TRANSACTION, "", transaction_id), value), 10)
 
     note(10, State.OPEN, HERE)  # will be ended by its coordinator
@@ -46,16 +46,17 @@ def test_what_no_coordinator_ends_is_ended_as_it_was() -> None:
     note(12, State.COMMITTED, ELSEWHERE)  # has told this partition
     note(13, State.ABORTED)
     note(14, State.OPEN, ELSEWHERE)  # has not heard of this partition
-    ids = [10, 11, 12, 13, 14, 15, 16]
+    note(17, State.COMMITTED, reused=True)  # the records are of its producer's next transaction
+    ids = [10, 11, 12, 13, 14, 15, 16, 17]
     log = b"".join(records(each, offset) for offset, each in enumerate(ids))
-    log += stamp_batch(encode_marker(16, 0, 1, commit=True, reused=False), 7, 3)
-    behind_the_end = stamp_batch(encode_marker(15, 0, 1, commit=True, reused=False), 8, 3)
+    log += stamp_batch(encode_marker(16, 0, 1, commit=True, reused=False), 8, 3)
+    behind_the_end = stamp_batch(encode_marker(15, 0, 1, commit=True, reused=False), 9, 3)
 
-    found = OpenTransactions({HERE: Part("t", 0, End(3, 0, 8))}, 1)
+    found = OpenTransactions({HERE: Part("t", 0, End(3, 0, 9))}, 1)
     found.play(HERE, log + behind_the_end)
     [(partition_id, batches, count)] = found.markers([shard])
     headers = [header for header, _ in iterate_batches(batches)]
-    assert (partition_id, count) == (HERE, 4)
-    assert [header.base_offset for header in headers] == [8, 9, 10, 11]
+    assert (partition_id, count) == (HERE, 5)
+    assert [header.base_offset for header in headers] == [9, 10, 11, 12, 13]
     outcomes = {header.producer_id: is_committed(header) for header in headers}
-    assert outcomes == {12: True, 13: False, 14: False, 15: False}
+    assert outcomes == {12: True, 13: False, 14: False, 15: False, 17: False}

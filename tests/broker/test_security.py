@@ -39,6 +39,7 @@ from streambus_client.errors import BrokerUnreachableError, CertificateRefusedEr
 from streambus_protocol import (
     BackupCheckRequest,
     BackupEndsRequest,
+    BackupPauseRequest,
     BackupSaveRequest,
     BrokerHeartbeatRequest,
     EnlistRequest,
@@ -72,6 +73,7 @@ BETWEEN_BROKERS: dict[str, Any] = {
     "progress of a link": lambda node: LinkProgressRequest(node, 0, "prod"),
     "offsets of a link": lambda node: LinkOffsetsRequest(node, 0, (), (), ()),
     "ends to save": lambda node: BackupEndsRequest(node, 0),
+    "pause commits": lambda node: BackupPauseRequest(node, 0),
     "save": lambda node: BackupSaveRequest(node, "/tmp/backup", (), 1),
     "check what is saved": lambda node: BackupCheckRequest(node, "/tmp/backup", NO_OBJECT),
 }

@@ -104,12 +104,12 @@ def live_and_die(seed: int, *, trouble: bool) -> Past:
     return Past(seed, bucket, sent, cluster.run(program))
 
 
-async def planned(place: Place, at_ms: int) -> Plan:
+async def planned(place: Place, at_ms: int, topics: list[str] | None = None) -> Plan:
     planner = Planner(at_ms)
     async for manifest, counts in history(place):
         if not planner.take(manifest, counts=counts):
             break
-    return planner.plan()
+    return planner.plan(topics)
 
 
 def restored(

@@ -17,7 +17,7 @@ from streambus_broker.testing import SimulatedBucket
 from streambus_client import TopicPartition
 from streambus_client.errors import BrokerError
 from tests.cluster.test_backup import URL, clock_ms, planned
-from tests.links.sites import LINK, TOPIC, Site, linked
+from tests.links.sites import COMPACTED, LINK, TOPIC, Site, linked
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -130,6 +130,53 @@ async def test_a_leader_falls_silent_while_it_saves(site: Site, *_: Site) -> Non
     await asyncio.sleep(2.5)
     site.pause(other)
     await site.write(b"later")
+
+
+@restores(b"later")
+async def test_another_partition_cannot_commit_after_a_restart(site: Site, *_: Site) -> None:
+    """The high watermark of a restarted leader lags, and stands still without its follower."""
+    controller, leader, third = await roles(site)
+    await create_on(site, TOPIC, controller)
+    await create_on(site, "strict", leader, third)
+    await site.admin.alter_topic("strict", config={"min_insync_replicas": 2})
+    site.bucket.answers_s = 2.0
+    while not (await site.admin.backup_status()).behind["strict"]:
+        await site.write(b"unsaved", topic="strict")
+        await asyncio.sleep(0.1)
+    site.kill(third)
+    site.kill(leader)
+    site.start(leader)
+    site.bucket.answers_s = 0.05
+    await asyncio.sleep(LOSS_S_MAX)
+    await site.write(b"later")
+
+
+@restores(b"a", brokers=1)
+async def test_a_promotion_has_closed_the_topic(east: Site, west: Site) -> None:
+    await linked(east, west, b"a")
+    await west.admin.promote_link(LINK)
+
+
+@restores(b"a", b"b", brokers=1)
+async def test_the_topic_was_opened_again_after_a_promotion(east: Site, west: Site) -> None:
+    await linked(east, west, b"a")
+    await west.admin.promote_link(LINK)
+    await east.admin.alter_topic(TOPIC, config={"importing": None})
+    await east.write(b"b")
+
+
+@restores(b"kept", brokers=1)
+async def test_a_key_is_deleted_and_forgotten_while_nothing_is_saved(site: Site, *_: Site) -> None:
+    config = {**COMPACTED, "delete_retention_ms": 1000}
+    await site.admin.create_topic(TOPIC, partitions=1, config=config)
+    await site.write(b"deleted")
+    await site.write(b"kept", key=b"other")
+    await asyncio.sleep(LOSS_S_MAX)
+    await site.admin.stop_backup()
+    await site.write(None)
+    while await site.values() != [b"kept"]:
+        await asyncio.sleep(LOSS_S_MAX)
+    await site.admin.start_backup(URL)
 
 
 def test_expired_records_stay_only_if_they_are_restored_without_retention() -> None:

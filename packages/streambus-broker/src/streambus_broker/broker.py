@@ -304,7 +304,9 @@ class Broker:
         self.ends = Ends(node, self.coordinators, quorum.transport)
         self.logins = Logins(node, self.logger("network"))
         self.schemas = Registry(node, quorum)
-        self.conductor = Conductor(node, quorum, self._doors.object_store)
+        self.conductor = Conductor(
+            node, quorum, self.coordinators.commits, self._doors.object_store
+        )
         self.links = LinksApi(node, quorum, self.coordinators, self._doors)
         table = make_table(
             self.handlers,

@@ -82,6 +82,7 @@ class ApiKey(IntEnum):
     BACKUP_ENDS = 120
     BACKUP_SAVE = 121
     BACKUP_CHECK = 122
+    BACKUP_PAUSE = 123
     LINK_PROGRESS = 130
     LINK_OFFSETS = 131
 
@@ -197,6 +198,7 @@ APIS: dict[int, Api] = {
         Api(ApiKey.BACKUP_ENDS, 0, 0, bm.BackupEndsRequest, bm.BackupEndsResponse),
         Api(ApiKey.BACKUP_SAVE, 0, 0, bm.BackupSaveRequest, bm.BackupSaveResponse),
         Api(ApiKey.BACKUP_CHECK, 0, 0, bm.BackupCheckRequest, bm.BackupCheckResponse),
+        Api(ApiKey.BACKUP_PAUSE, 0, 0, bm.BackupPauseRequest, bm.BackupPauseResponse),
         Api(ApiKey.LINK_PROGRESS, 0, 0, km.LinkProgressRequest, km.LinkProgressResponse),
         Api(ApiKey.LINK_OFFSETS, 0, 0, km.LinkOffsetsRequest, km.LinkResponse),
     )

@@ -1,7 +1,7 @@
 """The messages of backup and restore.
 
-The first four go between brokers: the controller asks every leader where its partitions end, and
-has it save the new records. Operators send the others.
+The controller asks every leader where its partitions end, and has it save the new records.
+Operators send `BackupRequest` and `RestoreRequest`.
 """
 
 from typing import NamedTuple
@@ -14,7 +14,8 @@ class PartitionEnds(NamedTuple):
     """Where a partition begins and ends at its leader.
 
     ``next_offset``: the end of the log, committed or not. ``epochs``: the log's leader epochs,
-    ascending; None if they are those of the answer with the request's token.
+    ascending; None if they are those of the answer with the request's token. ``forgetting_to``:
+    below this offset compaction may have removed tombstones and markers.
     """
 
     partition_id: Int64
@@ -23,6 +24,7 @@ class PartitionEnds(NamedTuple):
     high_watermark: Int64
     next_offset: Int64
     epochs: tuple[EpochStart, ...] | None
+    forgetting_to: Int64 = 0
 
 
 class BackupEndsRequest(NamedTuple):
@@ -45,6 +47,23 @@ class BackupEndsResponse(NamedTuple):
     detail: str | None
     token: Int64
     ends: tuple[PartitionEnds, ...]
+
+
+class BackupPauseRequest(NamedTuple):
+    """Ask a broker to decide no commit of a transaction for a while, and to finish earlier ones.
+
+    ``broker_id``: the sender. ``duration_ms``: the pause ends by itself after that; 0 ends it now.
+    """
+
+    broker_id: Int32
+    duration_ms: UInt32
+
+
+class BackupPauseResponse(NamedTuple):
+    """Without an error, the partitions have committed the markers of the earlier commits."""
+
+    error: UInt16
+    detail: str | None
 
 
 class BackupSpan(NamedTuple):

@@ -17,10 +17,13 @@ from streambus_broker.backup.tidying import fold, let_go
 from streambus_broker.errors import BackupError
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
+    COORDINATION_TOPIC,
     BackupCheckRequest,
     BackupCheckResponse,
     BackupEndsRequest,
     BackupEndsResponse,
+    BackupPauseRequest,
+    BackupPauseResponse,
     BackupSaveRequest,
     BackupSaveResponse,
     BackupSpan,
@@ -31,6 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from streambus_broker.backup.place import Place
+    from streambus_broker.coordinators.pausing import Commits
     from streambus_broker.doors import ObjectStore
     from streambus_broker.jobs import Jobs
     from streambus_broker.partitions.node import Node
@@ -42,6 +46,10 @@ CHECK_S = 60.0
 TIDY_S = 120.0
 OBJECT_BYTES_MAX = 8 * 1024 * 1024
 _ASK_S = 0.8
+_PAUSE_MS = 500
+"""Commits of transactions wait at most so long for a moment."""
+_EXACT_S = 3.0
+"""For so long a moment is skipped if its pause has failed. After that, a moment matters more."""
 _STORE_S = 60.0
 _FULL = 0
 """The token that asks for all partitions."""
@@ -55,6 +63,7 @@ class Conductor:
     Args:
         node: This broker.
         quorum: Tells who is the controller, and reaches the other brokers.
+        commits: This broker's commits of transactions.
         open_store: Opens a folder or bucket; None for the real ones.
 
     Attributes:
@@ -69,6 +78,7 @@ class Conductor:
         self,
         node: Node,
         quorum: MetadataQuorum,
+        commits: Commits,
         open_store: Callable[[str], ObjectStore] | None = None,
     ) -> None:
         self.ledger: Ledger | None = None
@@ -77,12 +87,13 @@ class Conductor:
         self._node = node
         self._quorum = quorum
         self.open_place = opener(node.config.backup_key, open_store)
-        self.saving = Saving(node, self.open_place)
+        self.saving = Saving(node, commits, self.open_place)
         self._place: Place | None = None
         self._tokens: dict[int, int] = {}
         self._leaders: dict[int, Leader] = {}
         self._state = b""
         self._index = -1
+        self._noted_s = node.loop.time()
         self._swept = 0
         self._url = ""
         self._unchecked: list[SavedObject] = []
@@ -122,10 +133,26 @@ class Conductor:
     # --- moments -------------------------------------------------------------------------------
 
     async def note(self) -> None:
-        """Each second: ask every leader where its partitions end, and note the moment."""
-        ledger = self.ledger
+        """Each second: pause commits, ask the leaders where partitions end, note the moment."""
+        ledger, loop = self.ledger, self._node.loop
         if not self._conducts() or ledger is None:
             return
+        # A leader that did not answer last time must not make commits wait again.
+        if not (self._see_leaders() <= self._tokens.keys() or await self._hear_all(ledger)):
+            return
+        paused, ends_s = self._coordinators(), loop.time() + _PAUSE_MS / 1000
+        is_exact = await self._pause(paused, _PAUSE_MS)
+        if await self._hear_all(ledger) and self.ledger is ledger:
+            is_exact = is_exact and loop.time() < ends_s and self._coordinators() <= paused
+            now_ms = self._node.retention_now_ms()
+            if now_ms is not None and (is_exact or loop.time() > self._noted_s + _EXACT_S):
+                self._noted_s = loop.time()
+                if not ledger.note(now_ms, self._state, self._leaders):
+                    self._tokens.clear()
+        await self._pause(paused, 0)
+
+    def _see_leaders(self) -> set[int]:
+        """Take in the present metadata; give the brokers that lead partitions."""
         state = self._node.state
         if state.index != self._index:
             self._index, self._state = state.index, state.encode()
@@ -134,14 +161,29 @@ class Conductor:
                 for topic in state.topics.values()
                 for record in topic.partitions
             }
-        encoded, leaders = self._state, self._leaders
-        brokers = {each.broker_id for each in leaders.values() if each.broker_id >= 0}
-        heard = await asyncio.gather(*(self._hear(ledger, each) for each in brokers))
-        now_ms = self._node.retention_now_ms()
-        if not all(heard) or now_ms is None or self.ledger is not ledger:
-            return
-        if not ledger.note(now_ms, encoded, leaders):
-            self._tokens.clear()
+        return {each.broker_id for each in self._leaders.values() if each.broker_id >= 0}
+
+    def _coordinators(self) -> set[int]:
+        """The brokers that may decide commits."""
+        topic = self._node.state.topics.get(COORDINATION_TOPIC)
+        return {each.leader for each in topic.partitions if each.leader >= 0} if topic else set()
+
+    async def _pause(self, brokers: set[int], duration_ms: int) -> bool:
+        """Begin or end the pause of commits; say whether all these brokers have done so."""
+        request = BackupPauseRequest(self._node.config.node_id, duration_ms)
+
+        async def ask(broker_id: int) -> bool:
+            try:
+                return not (await self._ask(broker_id, request, BackupPauseResponse, _ASK_S)).error
+            except (PeerError, TimeoutError):
+                return False
+
+        return all(await asyncio.gather(*map(ask, brokers)))
+
+    async def _hear_all(self, ledger: Ledger) -> bool:
+        """Ask every leader; say whether all have answered."""
+        brokers = self._see_leaders()
+        return all(await asyncio.gather(*(self._hear(ledger, each) for each in brokers)))
 
     async def _hear(self, ledger: Ledger, broker_id: int) -> bool:
         """Ask one leader; say whether it has answered."""
@@ -170,6 +212,8 @@ class Conductor:
         if broker_id == self._node.config.node_id:
             if isinstance(request, BackupEndsRequest):
                 return self.saving.ends(request)
+            if isinstance(request, BackupPauseRequest):
+                return await self.saving.pause(request)
             if isinstance(request, BackupSaveRequest):
                 return await self.saving.save(request)
             return await self.saving.check(request)

@@ -6,6 +6,7 @@ Rules:
     3. The backup follows each log as a replica does (KIP-101: truncate by epoch). Two logs agree up
        to an offset if the same leader epoch wrote the record before it. A partition whose log
        disagrees with the backup is saved again.
+    4. So is a partition whose compaction has removed unsaved tombstones: their keys would return.
 """
 
 from __future__ import annotations
@@ -119,6 +120,10 @@ class Ledger:
             elif partition_id not in self.ends:
                 continue  # `note` has the leader asked for everything
             start, end = self._restorable(partition_id)
+            # Before its first moment, a partition's saved records are as compacted as its log.
+            if partition_id in self._written and told.forgetting_to > end:
+                self._save_anew(partition_id)
+                start, end = self._restorable(partition_id)
             if told.log_start_offset > end:  # retention was faster than the backup
                 self._give_up(partition_id, told.log_start_offset)
             end = max(end, told.high_watermark, self.ends.get(partition_id, _EMPTY).end_offset)
@@ -139,10 +144,13 @@ class Ledger:
                 self._lose(partition_id)
         _, end, last_epoch = self.saved.get(partition_id, _UNSAVED)
         if lacks(end, last_epoch) or self._restorable(partition_id)[0] > told.next_offset:
-            self._anew.add(partition_id)
-            self._forget_saved(partition_id)
-            self._keep_pending(())
+            self._save_anew(partition_id)
         self._epochs[partition_id] = epochs
+
+    def _save_anew(self, partition_id: int) -> None:
+        self._anew.add(partition_id)
+        self._forget_saved(partition_id)
+        self._keep_pending(())
 
     def note(self, time_ms: int, state: bytes, leaders: Mapping[int, Leader]) -> bool:
         """Note a moment, if all leaders have told where their partitions end.

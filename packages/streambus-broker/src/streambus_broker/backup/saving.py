@@ -18,6 +18,8 @@ from streambus_protocol import (
     BackupCheckResponse,
     BackupEndsRequest,
     BackupEndsResponse,
+    BackupPauseRequest,
+    BackupPauseResponse,
     BackupSaveRequest,
     BackupSaveResponse,
     EpochStart,
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_broker.backup.place import Place
+    from streambus_broker.coordinators.pausing import Commits
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_protocol import BackupSpan
@@ -50,10 +53,12 @@ class _Reported(NamedTuple):
     Attributes:
         epochs: The leader epoch, and the epoch of the log's last record.
         offsets: The log's start, its high watermark, and its end.
+        forgetting_to: Below this offset compaction may have removed tombstones.
     """
 
     epochs: tuple[int, int]
     offsets: tuple[int, int, int]
+    forgetting_to: int
 
 
 class Saving:
@@ -61,15 +66,17 @@ class Saving:
 
     Args:
         node: This broker.
+        commits: Its commits of transactions.
         open_place: Opens the backup at a URL.
 
     Attributes:
         saved_bytes: Bytes stored since the start.
     """
 
-    def __init__(self, node: Node, open_place: Callable[[str], Place]) -> None:
+    def __init__(self, node: Node, commits: Commits, open_place: Callable[[str], Place]) -> None:
         self.saved_bytes = 0
         self._node = node
+        self._commits = commits
         self._open_place = open_place
         self._place: Place | None = None
         self._token = 0
@@ -90,13 +97,25 @@ class Saving:
                 continue
             log, epochs, before = replica.stored.log, replica.stored.epochs, known.get(partition_id)
             offsets = log.log_start_offset, log.high_watermark, log.next_offset
-            now = self._told[partition_id] = _Reported((log.leader_epoch, epochs.latest), offsets)
+            forgetting_to = log.compaction.forgetting_to
+            now = _Reported((log.leader_epoch, epochs.latest), offsets, forgetting_to)
+            self._told[partition_id] = now
             if now != before:
                 starts = None
                 if before is None or before.epochs != now.epochs:
                     starts = tuple(map(EpochStart, epochs.epochs, epochs.starts))
-                changed.append(PartitionEnds(partition_id, log.leader_epoch, *offsets, starts))
+                changed.append(
+                    PartitionEnds(partition_id, log.leader_epoch, *offsets, starts, forgetting_to)
+                )
         return BackupEndsResponse(0, None, self._token, tuple(changed))
+
+    async def pause(self, request: BackupPauseRequest) -> BackupPauseResponse:
+        """BACKUP_PAUSE."""
+        if not request.duration_ms:
+            self._commits.resume()
+        elif not await self._commits.pause(request.duration_ms / 1000):
+            return BackupPauseResponse(ErrorCode.TOO_BUSY, "markers are still on their way")
+        return BackupPauseResponse(0, None)
 
     # --- saving --------------------------------------------------------------------------------
 
@@ -152,7 +171,7 @@ class Saving:
             if (replica := node.replicas.get(span.partition_id)) and replica.leading is not None
         ]
         problems = await asyncio.gather(
-            *(committed(node, replica, span.stop_offset) for span, replica in led)
+            *(self._synced(replica, span.stop_offset) for span, replica in led)
         )
         pieces: list[SavedPiece] = []
         parts: list[bytes] = []
@@ -177,10 +196,20 @@ class Saving:
                 pieces.append(SavedPiece(*piece, replica.stored.epochs.epoch_before(offset)))
         return pieces, parts
 
+    async def _synced(self, replica: Replica, offset: int) -> str | None:
+        """Wait until records that a leader has reported as committed are synced; else say why not.
+
+        With followers they are synced already. A new leader's high watermark must not count: it may
+        stand still for lack of in-sync replicas, and would hold up the whole backup.
+        """
+        if replica.leading is not None and replica.leading.followers:
+            return None
+        return await committed(self._node, replica, offset)
+
     def _read(self, replica: Replica, offset: int, stop: int, bytes_max: int) -> bytes | None:
         """Read some batches; None where they were deleted, or the log was truncated meanwhile."""
         log = replica.stored.log
-        if replica.leading is None or log.high_watermark < stop or offset < log.log_start_offset:
+        if replica.leading is None or log.next_offset < stop or offset < log.log_start_offset:
             return None
         return self._node.store.read(log, offset, min(_READ_BYTES, bytes_max), stop_offset=stop)
 

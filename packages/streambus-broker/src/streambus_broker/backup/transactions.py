@@ -3,7 +3,8 @@
 A moment notes the ends of logs within some milliseconds. So a transaction's marker may lie beyond
 the partition's noted end, or the coordinator may have learned of a partition too late. Such a
 transaction would stay open there for good, and readers of committed records would stand still. The
-restore writes the outcome that the coordinator knows, and otherwise aborts the transaction.
+restore writes the outcome that the coordinator knows, and otherwise aborts the transaction. With a
+reused id, the known outcome is that of the producer's previous transaction.
 """
 
 from __future__ import annotations
@@ -68,12 +69,10 @@ class OpenTransactions:
                 value = known.get(transaction_id)
                 if value and any(each.partition_id == partition_id for each in value.partitions):
                     continue  # its coordinator will finish it
+                reused = value is not None and value.reused
+                commit = value is not None and value.state == State.COMMITTED and not reused
                 marker = encode_marker(
-                    transaction_id,
-                    epoch,
-                    self._time_ms,
-                    commit=value is not None and value.state == State.COMMITTED,
-                    reused=value is not None and value.reused,
+                    transaction_id, epoch, self._time_ms, commit=commit, reused=reused
                 )
                 batches.append(stamp_batch(marker, end + len(batches), 0))
             if batches:

@@ -10,6 +10,7 @@ from streambus_broker.coordinators.assignment import Placed
 from streambus_broker.coordinators.coordinator import Coordinator
 from streambus_broker.coordinators.entries import State
 from streambus_broker.coordinators.groups import Catalogue
+from streambus_broker.coordinators.pausing import Commits
 from streambus_broker.coordinators.playback import Playback
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode, coordination_partition
@@ -44,6 +45,7 @@ class Coordinators:
 
     Attributes:
         markers: Sends transaction markers for all coordinators.
+        commits: Has to allow each commit of a transaction.
         on_read: If set, called with each coordinator that has replayed its log.
     """
 
@@ -51,6 +53,7 @@ class Coordinators:
         self.on_read: Callable[[Coordinator], object] | None = None
         self._node = node
         self.markers = markers
+        self.commits = Commits(node, self._serving)
         self._by_partition: dict[int, Coordinator] = {}
         self._loading: dict[int, asyncio.Task[None]] = {}
         self._played: dict[int, Playback] = {}  # replays of the partitions that this broker follows
@@ -112,6 +115,9 @@ class Coordinators:
             self._begun(number)
         if self._loading:
             await asyncio.wait(list(self._loading.values()))
+        return self._serving()
+
+    def _serving(self) -> list[Coordinator]:
         return [each for each in self._by_partition.values() if each.loaded and each.in_office]
 
     def groups(self) -> Iterator[Group]:

@@ -317,6 +317,16 @@ class Transactor:
 
     # --- outcomes ------------------------------------------------------------------------------
 
+    def is_committing(self, since_ms: int) -> bool:
+        """Whether a partition lacks the marker of a commit that was decided since a time."""
+        return any(
+            each.partition_id not in self._told.get(transaction_id, ())
+            for transaction_id in self.known.unsettled
+            if (value := self.known.by_id[transaction_id]).state is State.COMMITTED
+            and value.ended_ms >= since_ms
+            for each in value.partitions
+        )
+
     def _store(self, entries: Sequence[Entry]) -> None:
         """Store a decision; once it is committed, the partitions are told."""
         ended = []

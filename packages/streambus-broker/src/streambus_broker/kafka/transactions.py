@@ -185,6 +185,7 @@ class EndTxn(TransactionRequest):
         claimed = (request.producer_id, request.producer_epoch)
         # Taking an id may need the controller, so an ordinary commit does without.
         spare_id = await self.spare_id() if request.producer_epoch + 1 >= EPOCHS_END else -1
+        await self.groups.coordinators.commits.allowed()
         following = await self.coordinator(call).transactor.end_named(
             self.name, claimed, spare_id, commit=request.committed, bump=self.version >= _BUMPS_FROM
         )

@@ -142,7 +142,8 @@ async def import_batches(node: Node, replica: Replica, request: ImportRequest) -
     stop_s = node.loop.time() + request.timeout_ms / 1000
     _, stored = leading_of(node, replica)
     log, start = stored.log, request.start_offset
-    if not log.settings.importing or log.settings.moved_to:
+    # A backup may hold a topic that a link had closed; its restore fills that topic all the same.
+    if not log.settings.importing or (log.settings.moved_to and not request.verbatim):
         raise RefusedError(
             ErrorCode.TOPIC_NOT_IMPORTING,
             f"topic {log.topic!r} takes no imported records: its import was ended, or never begun",

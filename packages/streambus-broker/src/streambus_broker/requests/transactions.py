@@ -58,7 +58,9 @@ class TransactionsApi:
                 f"transaction {request.transaction_id} and group {request.group!r} have different"
                 " coordinators",
             )
-        coordinator = await self._coordinators.loaded(number)
+        await self._coordinators.loaded(number)
+        await self._coordinators.commits.allowed()
+        coordinator = self._coordinators.at(number)
         user = user_of(call.connection.principal)
         try:
             coordinator.transactor.authorise(user, request.transaction_id)

@@ -1,0 +1,80 @@
+"""A short pause of all commits, in which a backup notes where the logs end.
+
+Leaders note their ends some milliseconds apart. A transaction that commits between two of these
+notes would count in one partition and not in another. So no coordinator decides a commit meanwhile,
+and the markers of earlier commits arrive first. Aborts go on: a restore aborts open transactions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from streambus_broker.errors import RefusedError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_broker.coordinators.coordinator import Coordinator
+    from streambus_broker.partitions.node import Node
+
+_TURN_S = 0.001
+
+
+class Commits:
+    """Lets this broker's coordinators decide commits, except during a pause.
+
+    Args:
+        node: This broker.
+        serving: Gives its coordinators.
+    """
+
+    def __init__(self, node: Node, serving: Callable[[], list[Coordinator]]) -> None:
+        self._node = node
+        self._serving = serving
+        self._allowed = asyncio.Event()
+        self._allowed.set()
+        self._timer: asyncio.TimerHandle | None = None
+
+    async def allowed(self) -> None:
+        """Wait until there is no pause. The caller decides before it awaits anything else."""
+        while not self._allowed.is_set():
+            await self._allowed.wait()
+
+    def resume(self) -> None:
+        """End the pause."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._allowed.set()
+
+    async def pause(self, duration_s: float) -> bool:
+        """Begin a pause; say whether the earlier commits were finished within half of it.
+
+        A commit that is older than the pause is long waits for an offline partition. It is left
+        out, or every pause would take that long.
+        """
+        self.resume()
+        self._allowed.clear()
+        self._timer = self._node.loop.call_later(duration_s, self.resume)
+        since_ms = self._node.own_time_ms() - int(duration_s * 1000)
+        try:
+            async with asyncio.timeout(duration_s / 2):
+                for coordinator in self._serving():
+                    await _finished(coordinator, since_ms)
+        except (TimeoutError, RefusedError):
+            return False
+        return True
+
+
+async def _finished(coordinator: Coordinator, since_ms: int) -> None:
+    """Wait until the partitions have the markers of a coordinator's recent commits.
+
+    Raises:
+        RefusedError: The coordinator's log cannot commit.
+    """
+    while coordinator.transactor.is_committing(since_ms):  # noqa: ASYNC110 - once a second, briefly
+        await asyncio.sleep(_TURN_S)
+    # Kafka's next transaction has the same id. A restored coordinator that still had markers to
+    # send would commit its records, too.
+    if coordinator.shard.transactions.producers:
+        await coordinator.committed()
