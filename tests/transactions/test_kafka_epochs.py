@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin
 from streambus_protocol import (
+    BackupPauseRequest,
     BatchFlags,
     ErrorCode,
     ProducerStamp,
@@ -98,6 +100,17 @@ def writer(broker: EmbeddedBroker, request: pytest.FixtureRequest) -> Iterator[W
 def test_feature_is_announced(writer: Writer) -> None:
     answer = writer.ask(api_versions.ApiVersionsRequest("a", "1"), 4)
     assert ("transaction.version", 2, 2) in answer.finalized_features
+
+
+def test_a_commit_waits_while_a_backup_notes_a_moment(
+    broker: EmbeddedBroker, writer: Writer
+) -> None:
+    assert writer.send(b"whole", 0) == 0
+    began_s = time.monotonic()
+    with RawClient(broker.address) as controller:
+        controller.call(BackupPauseRequest(1, 500))
+    assert writer.end(0, commit=True) == (0, 1)
+    assert time.monotonic() - began_s > 0.4
 
 
 def test_late_batch_does_not_join_the_next_transaction(writer: Writer) -> None:
