@@ -7,9 +7,11 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin
 from streambus_protocol import kafka
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages import (
+    alter_configs,
     alter_partition_reassignments,
     alter_replica_log_dirs,
     create_topics,
@@ -267,3 +269,18 @@ def test_replica_stays_in_the_only_directory(client: KafkaClient) -> None:
         target = alter_replica_log_dirs.AlterReplicaLogDir(path, topics)
         answer = client.ask(alter_replica_log_dirs.AlterReplicaLogDirsRequest((target,)), 2)
         assert answer.results[0].partitions == ((0, code),)
+
+
+def test_replacing_settings_keeps_those_that_kafka_lacks() -> None:
+    """A console that saves a topic's settings must not end the topic's import."""
+    rows = (alter_configs.AlterableConfig("max.message.bytes", "5000"),)
+    request = alter_configs.AlterConfigsRequest((alter_configs.AlterConfigsResource(2, "t", rows),))
+    with (
+        EmbeddedBroker(kafka=True) as broker,
+        Admin(broker.address) as admin,
+        KafkaClient(broker.kafka_address or "") as client,
+    ):
+        admin.create_topic("t", config={"importing": True, "retention_ms": 5})
+        assert client.ask(request, 2).responses[0].error_code == 0
+        config = admin.describe_topic("t").config
+    assert (config["importing"], config["retention_ms"]) == ("true", "604800000")

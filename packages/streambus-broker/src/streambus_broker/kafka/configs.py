@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.errors import RefusedError
-from streambus_broker.kafka.settings import ConfigType, KafkaSetting, to_kafka, to_native
+from streambus_broker.kafka.settings import SHARED, ConfigType, KafkaSetting, to_kafka, to_native
 from streambus_broker.kafka.translation import Translation, kafka_code
 from streambus_protocol import (
     AlterTopicsRequest,
@@ -199,12 +199,17 @@ class ChangeConfigsTranslation(Translation):
 
 
 class ReplaceConfigsTranslation(ChangeConfigsTranslation):
-    """Sets all settings of topics: a setting that is not named goes back to its default."""
+    """Sets all settings of topics: a setting that is not named goes back to its default.
+
+    Settings that Kafka lacks stay, such as ``importing``: its clients cannot name them.
+    """
 
     _messages = alter_configs
     _response = alter_configs.AlterConfigsResponse
 
     def _changed(self, one: Any) -> dict[str, str | None]:
         topic = self.node.state.topics.get(one.resource_name)
-        reset: dict[str, str | None] = dict.fromkeys(topic.overrides if topic else ())
+        shared = {each.name for each in SHARED.values()}
+        known = topic.overrides if topic else ()
+        reset: dict[str, str | None] = {name: None for name in known if name in shared}
         return reset | to_native((each.name, each.value) for each in one.configs)
