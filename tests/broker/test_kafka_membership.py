@@ -146,6 +146,20 @@ def test_member_with_a_fixed_name_returns_without_a_new_round() -> None:
     assert [group.is_replaced(each, "one") for each in ("id-0", "new")] == [True, False]
 
 
+@pytest.mark.parametrize(("topic", "state"), [(b"t", State.STABLE), (b"u", State.PREPARING)])
+def test_restarted_consumer_needs_a_round_only_for_other_topics(topic: bytes, state: State) -> None:
+    """Real consumers also send the partitions that they own, and own none after a restart."""
+
+    def consumer(name: str, topic: bytes, owned: bytes) -> Joining:
+        return said(name=name, protocols={"range": b"\0\3\0\0\0\1\0\1" + topic + owned})
+
+    group = ClassicGroup()
+    joined(group, 0, consumer("one", b"t", b"t[0]"), consumer("two", b"t", b"t[1]"))
+    group.sync("id-0", 1, {}, 2, lambda _: None)
+    group.join(consumer("two", topic, b""), 5, lambda _: None, new_id="new", asks_twice=True)
+    assert group.state is state
+
+
 def test_strangers_are_refused() -> None:
     group = ClassicGroup()
     joined(group, 0, said())

@@ -89,6 +89,31 @@ class Joining(NamedTuple):
     kind: str
     protocols: Mapping[str, bytes]
 
+    def topics(self) -> set[str] | None:
+        """The topics that the member reads; None where it is no ordinary consumer."""
+        if self.kind != "consumer":
+            return None
+        # Every version of a subscription begins with its number, and the topics.
+        metadata, at, topics = bytes(next(iter(self.protocols.values()))), 6, set()
+        try:
+            for _ in range(struct.unpack_from(">2xI", metadata)[0]):
+                (size,) = struct.unpack_from(">H", metadata, at)
+                at += 2 + size
+                topics.add(metadata[at - size : at].decode())
+        except (struct.error, UnicodeDecodeError):
+            return None
+        return topics
+
+    def wants_the_same(self, other: Joining) -> bool:
+        """Whether a restarted member can keep its predecessor's assignment.
+
+        A consumer's metadata also names the partitions that it owns, which a restart forgets.
+        """
+        topics = self.topics()
+        if topics is None:
+            return self.protocols == other.protocols
+        return list(self.protocols) == list(other.protocols) and topics == other.topics()
+
 
 class Member:
     """A member: its request to join, its last contact, and its pending requests."""
@@ -272,19 +297,11 @@ class ClassicGroup:
 
     def subscribed_topics(self) -> set[str] | None:
         """The topics that the members read; None where they are no ordinary consumers."""
-        if self.members and self.kind != "consumer":
-            return None
-        topics = set()
-        try:
-            for member in self.members.values():
-                # Every version of a subscription begins with its number, and the topics.
-                metadata, at = bytes(next(iter(member.said.protocols.values()))), 6
-                for _ in range(struct.unpack_from(">2xI", metadata)[0]):
-                    (size,) = struct.unpack_from(">H", metadata, at)
-                    at += 2 + size
-                    topics.add(metadata[at - size : at].decode())
-        except (struct.error, UnicodeDecodeError):
-            return None
+        topics: set[str] = set()
+        for member in self.members.values():
+            if (found := member.said.topics()) is None:
+                return None
+            topics |= found
         return topics
 
     def is_replaced(self, member_id: str, name: str | None) -> bool:
@@ -365,7 +382,7 @@ class ClassicGroup:
         member.assignment = old.assignment
         if self.leader == old_id:
             self.leader = new_id
-        if self.state is State.STABLE and old.said.protocols == said.protocols:
+        if self.state is State.STABLE and said.wants_the_same(old.said):
             self.has_news = True
             # No rebalance is needed. The answer names another leader, so that the member only
             # fetches its assignment.
