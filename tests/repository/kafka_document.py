@@ -50,7 +50,7 @@ _NOTES = {
     "CreateTopics": "The cluster places the replicas: assignments are refused.",
     "InitProducerId": "Each start of a transactional producer raises its epoch, which fences its"
     " predecessor.",
-    "AddPartitionsToTxn": "Only checks the epoch: a transaction begins with its first record.",
+    "AddPartitionsToTxn": "A late batch for a partition that was not added again is refused.",
     "EndTxn": "Version 5 raises the epoch (transactions v2, KIP-890). Answered when every partition"
     " has its marker.",
     "ListTransactions": "Producers with a `transactional.id`; `streambus transaction list` shows"
@@ -123,9 +123,8 @@ later parts fail too, because they use settings of brokers or groups.
 - There is no `__transaction_state`.
 - The broker leaves aborted records out for `read_committed`. Clients see markers as control
   records of an unknown type.
-- Without transactions v2, a batch that arrives after the end of its transaction begins the next
-  one. Kafka refuses it until the next transaction adds that partition.
-- Settings of brokers and groups, and quotas, cannot be changed through Kafka's APIs.
+- Settings of brokers and groups cannot be changed through Kafka's APIs. Quotas apply to Kafka's
+  clients, but only `streambus quota` shows and changes them.
 - Share groups (KIP-932), streams groups (KIP-1071), two-phase commit (KIP-939), client telemetry
   (KIP-714), delegation tokens and Kerberos are not served.
 """

@@ -1,4 +1,4 @@
-"""Transactions v2 (KIP-890) request by request: late, repeated and overtaking ones do no harm."""
+"""Kafka's transactions request by request: late, repeated and overtaking ones do no harm."""
 
 from __future__ import annotations
 
@@ -20,6 +20,8 @@ from streambus_protocol import (
 )
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages import (
+    add_offsets_to_txn,
+    add_partitions_to_txn,
     api_versions,
     describe_producers,
     describe_transactions,
@@ -65,12 +67,30 @@ class Writer:
     def initialize(self, *claimed: Any) -> Any:
         return self.ask(init_producer_id.InitProducerIdRequest(self.name, 600_000, *claimed), 5)
 
-    def send(self, value: bytes, epoch: int, sequence: int = 0) -> int:
+    def send(self, value: bytes, epoch: int, sequence: int = 0, version: int = 12) -> int:
         batch = kafka.encode_record_batch(
             [value], base_timestamp_ms=NOW_MS, flags=BatchFlags.TRANSACTIONAL,
             producer=ProducerStamp(self.id, epoch, sequence),
         )  # fmt: skip
-        return int(self.client.produce(self.name, batch, 12, name=self.name).error_code)
+        return int(self.client.produce(self.name, batch, version, name=self.name).error_code)
+
+    def add(self, topic: str, *partitions: int) -> list[int]:
+        """Add partitions in epoch 0, as a client without transactions v2 does."""
+        request = add_partitions_to_txn.AddPartitionsToTxnRequest(
+            v3_and_below_transactional_id=self.name,
+            v3_and_below_producer_id=self.id,
+            v3_and_below_topics=(add_partitions_to_txn.AddPartitionsToTxnTopic(topic, partitions),),
+        )
+        [(_, results)] = self.client.ask(request, 3).results_by_topic_v3_and_below
+        return [code for _, code in results]
+
+    def commit_offset(self, epoch: int, version: int = 5) -> int:
+        rows = (txn_offset_commit.TxnOffsetCommitRequestPartition(0, 7),)
+        topics = (txn_offset_commit.TxnOffsetCommitRequestTopic(self.name, partitions=rows),)
+        request = txn_offset_commit.TxnOffsetCommitRequest(
+            self.name, self.name, self.id, epoch, topics=topics
+        )
+        return int(self.client.ask(request, version).topics[0].partitions[0].error_code)
 
     def end(self, epoch: int, *, commit: bool, version: int = 5) -> tuple[int, int]:
         answer = self.ask(end_txn.EndTxnRequest(self.name, self.id, epoch, commit), version)
@@ -163,16 +183,41 @@ def test_late_marker_ends_nothing(broker: EmbeddedBroker, writer: Writer) -> Non
 
 
 def test_late_offsets_are_fenced(writer: Writer) -> None:
-    def commit(epoch: int) -> Any:
-        rows = (txn_offset_commit.TxnOffsetCommitRequestPartition(0, 7),)
-        topics = (txn_offset_commit.TxnOffsetCommitRequestTopic(writer.name, partitions=rows),)
-        request = txn_offset_commit.TxnOffsetCommitRequest(
-            writer.name, writer.name, writer.id, epoch, topics=topics
-        )
-        return writer.client.ask(request, 5).topics[0].partitions[0].error_code
-
     assert writer.end(0, commit=False) == (0, 1)
-    assert [commit(1), commit(0)] == [0, Code.INVALID_PRODUCER_EPOCH]
+    assert [writer.commit_offset(1), writer.commit_offset(0)] == [0, Code.INVALID_PRODUCER_EPOCH]
+
+
+def test_without_v2_a_late_batch_is_not_committed_by_the_next_transaction(writer: Writer) -> None:
+    writer.client.create("other")
+    assert writer.add(writer.name, 0) == [0]
+    assert writer.send(b"aborted", 0, 0, version=9) == 0
+    assert writer.end(0, commit=False, version=3)[0] == 0
+    assert writer.send(b"late", 0, 1, version=9) == Code.INVALID_TXN_STATE
+    assert writer.add("other", 0) == [0]
+    assert writer.send(b"late", 0, 1, version=9) == Code.INVALID_TXN_STATE
+    assert writer.end(0, commit=True, version=3)[0] == 0
+    assert writer.add(writer.name, 0) == [0]
+    assert writer.send(b"next", 0, 1, version=9) == 0
+    assert writer.end(0, commit=True, version=3)[0] == 0
+    assert writer.initialize().producer_epoch == 1
+    assert writer.send(b"of a successor with v2", 1) == 0
+    assert writer.end(1, commit=True) == (0, 2)
+    assert writer.committed() == [b"next", b"of a successor with v2"]
+
+
+def test_without_v2_late_offsets_are_refused(writer: Writer) -> None:
+    add = add_offsets_to_txn.AddOffsetsToTxnRequest(writer.name, writer.id, 0, writer.name)
+    assert writer.ask(add, 3).error_code == 0
+    assert writer.end(0, commit=False, version=3)[0] == 0
+    assert writer.commit_offset(0, version=3) == Code.INVALID_TXN_STATE
+    assert writer.ask(add, 3).error_code == 0
+    assert writer.commit_offset(0, version=3) == 0
+
+
+def test_partitions_are_added_all_or_none(writer: Writer) -> None:
+    assert writer.add(writer.name, 0, 1) == [
+        Code.OPERATION_NOT_ATTEMPTED, Code.UNKNOWN_TOPIC_OR_PARTITION
+    ]  # fmt: skip
 
 
 def test_only_a_producer_without_a_successor_recovers(

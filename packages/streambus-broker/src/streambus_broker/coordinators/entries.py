@@ -196,6 +196,8 @@ class ProducerValue(NamedTuple):
         used_ms: When it was last seen in use.
         previous: Id and epoch that the same producer had before; None after a takeover.
         committed: Whether the previous epoch ended with a commit.
+        repeats_epoch: Whether a transaction has ended in this epoch, as before transactions v2. A
+            late batch then looks like one of the next transaction.
     """
 
     transaction_id: int
@@ -204,12 +206,13 @@ class ProducerValue(NamedTuple):
     used_ms: int
     previous: tuple[int, int] | None = None
     committed: bool = False
+    repeats_epoch: bool = False
 
     def bumped(self, now_ms: int, *, committed: bool) -> ProducerValue:
         """The producer in its next epoch, after a transaction with this outcome."""
         previous = (self.transaction_id, self.epoch)
-        return self._replace(
-            epoch=self.epoch + 1, used_ms=now_ms, previous=previous, committed=committed
+        return ProducerValue(
+            self.transaction_id, self.epoch + 1, self.timeout_ms, now_ms, previous, committed
         )
 
 

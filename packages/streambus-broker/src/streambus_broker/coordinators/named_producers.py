@@ -5,9 +5,11 @@ Rules:
     2. The epoch rises when a producer initializes, and when the coordinator aborts a transaction.
     3. With transactions v2 it also rises at the end of each transaction. A late batch or marker
        therefore cannot join the next transaction.
-    4. A producer that missed the last rise may repeat its request, and learns the new identity. A
+    4. Without v2 the epoch stays. From the first end on, only the producer itself adds partitions
+       to a transaction. A late batch therefore cannot add its own partition.
+    5. A producer that missed the last rise may repeat its request, and learns the new identity. A
        producer that was replaced may not.
-    5. A name whose epochs are used up gets a new id.
+    6. A name whose epochs are used up gets a new id.
 
 The functions return the entries to be stored, and leave the state unchanged.
 
@@ -20,8 +22,13 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators import transactions
 from streambus_broker.coordinators.entries import Entry, Key, Kind, ProducerValue, State
+from streambus_broker.errors import RefusedError
+from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_broker.coordinators.entries import Participant
     from streambus_broker.coordinators.transactions import Transactions
 
 EPOCHS_END = 2**15 - 1
@@ -96,7 +103,26 @@ def end(
     entries = _end_open(known, producer, now_ms, commit=commit)
     if bump:
         entries.append(_entry(name, producer.bumped(now_ms, committed=commit), spare_id))
+    elif not producer.repeats_epoch:
+        entries.append(_entry(name, producer._replace(repeats_epoch=True), spare_id))
     return entries
+
+
+def check_added(
+    known: Transactions, transaction_id: int, epoch: int, partitions: Iterable[Participant]
+) -> None:
+    """See that leaders may announce these partitions in the place of a producer (rule 4).
+
+    Raises:
+        RefusedError: The producer is fenced, or has not added them to its open transaction.
+    """
+    transactions.check_producer(known, transaction_id, epoch)
+    if not known.producers[known.names[transaction_id]].repeats_epoch:
+        return
+    value = known.by_id.get(transaction_id)
+    if value is None or value.state is not State.OPEN or set(partitions) - set(value.partitions):
+        detail = f"producer {transaction_id} has not added this partition to an open transaction"
+        raise RefusedError(ErrorCode.TRANSACTION_ENDED, detail)
 
 
 def _end_open(

@@ -105,6 +105,8 @@ class Transactor:
             first = several[0]
             try:
                 self.authorise(first.user, transaction_id)
+                if first.reused:
+                    named_producers.check_added(self.known, transaction_id, epoch, partitions)
                 entries = transactions.enlist(
                     self.known, transaction_id, epoch, partitions, first.client, now_ms,
                     reused=first.reused,
@@ -165,6 +167,25 @@ class Transactor:
             self.known, name, claimed, spare_id, timeout_ms, now_ms
         )
         return await self._settle(name, entries)
+
+    async def add(
+        self, name: str, claimed: tuple[int, int], partitions: Sequence[Participant], client: str
+    ) -> None:
+        """Add partitions to the transaction of a name, at the request of its producer.
+
+        Raises:
+            RefusedError: The producer is fenced, its last transaction still lacks markers, or the
+                change was not committed in time.
+        """
+        transaction_id, epoch = claimed
+        transactions.check_producer(self.known, transaction_id, epoch, name)
+        now_ms = self._node.own_time_ms()
+        self._store(
+            transactions.enlist(
+                self.known, transaction_id, epoch, partitions, client, now_ms, reused=True
+            )
+        )
+        await self._coordinator.committed()
 
     async def end_named(
         self, name: str, claimed: tuple[int, int], spare_id: int, *, commit: bool, bump: bool

@@ -1,8 +1,8 @@
 """Transactions of Kafka's clients: a ``transactional.id``, its producer, and what it writes.
 
 The leader of a partition announces a transaction by itself, for clients of both kinds. Clients of
-transactions v2 (KIP-890) rely on that. Older clients announce partitions beforehand, and the
-coordinator only checks their epoch. `coordinators.named_producers` has the rules for epochs.
+transactions v2 (KIP-890) rely on that. Older clients add their partitions beforehand, so that a
+late batch can be refused. `coordinators.named_producers` has the rules.
 """
 
 from __future__ import annotations
@@ -11,15 +11,21 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.config.table import DAY_MS
 from streambus_broker.controller.grants import may_also
+from streambus_broker.coordinators.entries import Participant
 from streambus_broker.coordinators.named_producers import EPOCHS_END
-from streambus_broker.coordinators.transactions import check_producer
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group_offsets import OffsetCommit
 from streambus_broker.kafka.group_requests import GroupRequest
 from streambus_broker.kafka.groups import group_code
 from streambus_broker.requests.producer_ids import ProducerIdentity
 from streambus_broker.security.principal import user_of
-from streambus_protocol import ApiKey, ErrorCode, coordination_partition, transaction_id
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    ApiKey,
+    ErrorCode,
+    coordination_partition,
+    transaction_id,
+)
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import (
     add_offsets_to_txn,
@@ -30,7 +36,7 @@ from streambus_protocol.kafka.messages import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
     from streambus_broker.coordinators.coordinator import Coordinator
 
@@ -76,6 +82,13 @@ class TransactionRequest(GroupRequest):
         """Take an unused id that belongs to the coordinator of this name."""
         identity = await self.groups.producer_ids.take()
         return transaction_id(identity.producer_id, 0, coordination_partition(self.name))
+
+    def participant(self, topic: str, partition: int) -> Participant | None:
+        """Find a partition for the transaction; None if there is no such partition."""
+        known = self.node.state.topics.get(topic)
+        if known is None or not 0 <= partition < len(known.partitions):
+            return None
+        return Participant(known.partitions[partition].partition_id, topic, partition)
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
         """Say the error of the request as a whole."""
@@ -125,17 +138,25 @@ class InitProducerId(TransactionRequest):
 
 
 class AddPartitionsToTxn(TransactionRequest):
-    """A producer announces the partitions that it will write; their leaders do so, too."""
+    """A producer names the partitions that it is about to write to."""
 
-    def serve(self, call: Any) -> Any:
-        """Report whether the producer counts."""
-        request = self.request
-        check_producer(
-            self.coordinator(call).shard.transactions,
-            request.v3_and_below_producer_id,
-            request.v3_and_below_producer_epoch,
-            self.name,
-        )
+    async def serve(self, call: Any) -> Any:
+        """Add all of them to its transaction, or none."""
+        request, transactor = self.request, self.coordinator(call).transactor
+        grants, caller = self.node.state.grants, call.connection.principal
+        partitions, problems = {}, {}
+        for topic, numbers in request.v3_and_below_topics:
+            for number in numbers:
+                if not may_also(grants, caller, "write", "topic", topic):
+                    problems[topic, number] = KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED
+                elif found := self.participant(topic, number):
+                    partitions[topic, number] = found
+                else:
+                    problems[topic, number] = KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        if problems:
+            return self._response(KafkaErrorCode.OPERATION_NOT_ATTEMPTED, problems)
+        claimed = (request.v3_and_below_producer_id, request.v3_and_below_producer_epoch)
+        await transactor.add(self.name, claimed, list(partitions.values()), call.connection.address)
         return self.failed(KafkaErrorCode.NONE)
 
     @property
@@ -146,11 +167,16 @@ class AddPartitionsToTxn(TransactionRequest):
 
     def failed(self, code: KafkaErrorCode) -> Any:
         """Say the same of every partition."""
+        return self._response(code, {})
+
+    def _response(self, code: int, others: Mapping[tuple[str, int], int]) -> Any:
         results = tuple(
             add_partitions_to_txn.AddPartitionsToTxnTopicResult(
                 topic.name,
                 tuple(
-                    add_partitions_to_txn.AddPartitionsToTxnPartitionResult(one, code)
+                    add_partitions_to_txn.AddPartitionsToTxnPartitionResult(
+                        one, others.get((topic.name, one), code)
+                    )
                     for one in topic.partitions
                 ),
             )
@@ -164,11 +190,13 @@ class AddPartitionsToTxn(TransactionRequest):
 class AddOffsetsToTxn(TransactionRequest):
     """A producer says of which group it is about to commit offsets."""
 
-    def serve(self, call: Any) -> Any:
-        """Report whether the producer counts."""
-        request = self.request
-        known = self.coordinator(call).shard.transactions
-        check_producer(known, request.producer_id, request.producer_epoch, request.transactional_id)
+    async def serve(self, call: Any) -> Any:
+        """Add the partition of the group's coordinator to its transaction."""
+        request, transactor = self.request, self.coordinator(call).transactor
+        found = self.participant(COORDINATION_TOPIC, coordination_partition(request.group_id))
+        assert found is not None, "this broker coordinates, so the topic exists"
+        claimed = (request.producer_id, request.producer_epoch)
+        await transactor.add(self.name, claimed, [found], call.connection.address)
         return self.failed(KafkaErrorCode.NONE)
 
     def failed(self, code: KafkaErrorCode) -> Any:
