@@ -10,9 +10,17 @@ from streambus_broker.controller.grants import parse_grant
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.kafka.acls import Acl, acls_of, fits, wanted
 from streambus_protocol.kafka import KafkaErrorCode as Code
-from streambus_protocol.kafka.messages import create_acls, delete_acls, describe_acls
+from streambus_protocol.kafka.messages import (
+    add_partitions_to_txn,
+    create_acls,
+    delete_acls,
+    describe_acls,
+    find_coordinator,
+    init_producer_id,
+)
 from tests.broker.test_grants import secured  # noqa: F401 - a fixture
 from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from tests.broker.test_grants import Secured
@@ -53,9 +61,10 @@ def test_what_allows_too_much_is_refused() -> None:
         acl(READ)._replace(principal="User:*"),
         acl(ALL, "kafka-cluster", kind=CLUSTER),
         acl(DESCRIBE, "alone"),
+        acl(READ, "orders*"),  # no pattern in Kafka
     )
     grants, refused = wanted(others)
-    assert (grants, list(refused)) == ({}, [0, 1, 2, 3, 4])
+    assert (grants, sorted(refused)) == ({}, [0, 1, 2, 3, 4, 5])
 
 
 def test_filters() -> None:
@@ -108,6 +117,21 @@ def test_only_a_rule_for_the_offsets_topic_opens_it(secured: Secured) -> None:  
         granted = set(secured.admin.alter_grants()["bob"])
         assert granted == {"read __coordination", f"read group:{name}"}
         assert bob.fetch(name).error_code != Code.TOPIC_AUTHORIZATION_FAILED
+
+
+def test_a_transaction_adds_only_topics_that_its_user_may_write(secured: Secured) -> None:  # noqa: F811 - the fixture
+    secured.grant("write transaction:x", "write other")
+    with KafkaClient(secured.kafka_address, secured.bob.context()) as bob:
+        bob.ask(find_coordinator.FindCoordinatorRequest("x", 1), 3)
+        initialize = init_producer_id.InitProducerIdRequest("x", 60_000)
+        wait_until(lambda: not bob.ask(initialize, 4).error_code)
+        given = bob.ask(initialize, 4)
+        topics = (add_partitions_to_txn.AddPartitionsToTxnTopic("t", (0,)),)
+        request = add_partitions_to_txn.AddPartitionsToTxnRequest(
+            (), "x", given.producer_id, given.producer_epoch, topics
+        )
+        answer = bob.ask(request, 3).results_by_topic_v3_and_below
+    assert answer == (("t", ((0, Code.TOPIC_AUTHORIZATION_FAILED),)),)
 
 
 def test_broker_without_certificates_has_no_rules() -> None:

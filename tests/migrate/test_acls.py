@@ -24,7 +24,7 @@ from streambus_migrate.rights.acls import (
     user_of,
 )
 
-ALLOW, LITERAL, IDEMPOTENT_WRITE = 3, 3, 12
+ALLOW, LITERAL, ALTER_CONFIGS, IDEMPOTENT_WRITE = 3, 3, 11, 12
 
 
 def rule(
@@ -67,8 +67,11 @@ def test_rules_with_a_counterpart_are_granted() -> None:
         (rule(DESCRIBE), "only to describe"),
         (rule(ALTER, "kafka-cluster", CLUSTER), "allow more"),
         (rule(READ, "__consumer_offsets"), "read __coordination"),
+        (rule(READ, "orders*"), "literally"),
+        (rule(READ, "group:billing"), "no grant has this name"),
+        (rule(READ, "two words", GROUP), "no grant has this name"),
     ],
-    ids=["host", "everybody", "part", "describe", "cluster", "offsets"],
+    ids=["host", "everybody", "part", "describe", "cluster", "offsets", "star", "colon", "space"],
 )
 def test_rules_without_a_counterpart_are_left_to_a_person(given: Rule, said: str) -> None:
     rights = grants_of([given])
@@ -85,6 +88,19 @@ def test_what_another_rule_denies_is_not_granted() -> None:
     assert rights.grants == {"alice": ("write orders.secret", "read others")}
     assert [each for each, _ in rights.undecided] == [denied, whole]
     assert "denies User:* to read topic orders.secret" in str(denied)
+
+
+def test_a_grant_does_not_bring_along_what_is_denied() -> None:
+    assert not grants_of([rule(READ), rule(DESCRIBE, permission=DENY)]).grants
+    managing = [rule(each) for each in (CREATE, DELETE, ALTER)]
+    assert not grants_of([*managing, rule(ALTER_CONFIGS, permission=DENY)]).grants
+
+
+def test_two_principals_do_not_become_one_user() -> None:
+    rules = [rule(READ, "test", user="CN=app,OU=test"), rule(READ, user="CN=app,OU=production")]
+    rights = grants_of(rules)
+    assert not rights.grants
+    assert [each for each, _ in rights.undecided] == rules
 
 
 def test_names_that_no_user_can_have() -> None:

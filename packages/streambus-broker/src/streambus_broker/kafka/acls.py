@@ -148,6 +148,8 @@ def wanted(acls: Iterable[Acl]) -> Wanted:
                 refused[place] = "see `streambus grant` for monitor, operate and admin"
         elif acl.resource_type not in _TYPES or acl.pattern_type not in (_LITERAL, _PREFIXED):
             refused[place] = "rules are for topics, groups and transactions, literal or prefixed"
+        elif "*" in acl.resource_name and (acl.resource_name, acl.pattern_type) != ("*", _LITERAL):
+            refused[place] = "Kafka takes a * within a name literally: use a prefixed rule"
         else:
             name = acl.resource_name + "*" * (acl.pattern_type == _PREFIXED)
             alike.setdefault((user, acl.resource_type, name), {})[place] = acl.operation

@@ -5,6 +5,8 @@ StreamBus only knows grants, so some rules have no counterpart:
 - Rules that deny. Rights that overlap them are not granted either.
 - Rules for one host, or for everybody.
 - Rules that allow a part of what a grant allows, such as to alter a topic and not to delete it.
+- Rules for a name that a grant would read otherwise, such as a literal ``orders*``.
+- Rules of several principals that would become one user.
 - Rules for ``__consumer_offsets``, which is a view of a topic that holds more.
 
 These are listed for a person to decide.
@@ -13,7 +15,7 @@ These are listed for a person to decide.
 from __future__ import annotations
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
@@ -34,6 +36,7 @@ _NOT_NEEDED = {_CLUSTER_ACTION, _IDEMPOTENT_WRITE}
 idempotent."""
 _IMPLIED = {DESCRIBE, _DESCRIBE_CONFIGS}
 _MANAGING = {CREATE, DELETE, ALTER}
+_NAME = re.compile(r"[^\s*]{1,249}")
 _COMMON_NAME = re.compile(r"(?:^|,)\s*CN=([^,]+)", re.IGNORECASE)
 
 
@@ -87,6 +90,7 @@ def grants_of(rules: Iterable[Rule]) -> Rights:
     denying = [rule for rule in rules if rule.permission == DENY]
     undecided = [(rule, "a grant cannot deny: decide yourself") for rule in denying]
     allowed: dict[tuple[str, int, str], list[Rule]] = defaultdict(list)
+    principals = Counter(map(user_of, {rule.principal for rule in rules}))
     for rule in rules:
         if rule.permission == DENY:
             continue
@@ -94,6 +98,10 @@ def grants_of(rules: Iterable[Rule]) -> Rights:
         reason = ""
         if not user:
             reason = "it is for everybody: grant it to a role, and that to users"
+        elif principals[user] > 1:
+            reason = f"another principal would become the user {user}, too"
+        elif not _can_be_named(rule):
+            reason = "no grant has this name; Kafka takes a * within a name literally"
         elif rule.host != "*":
             reason = "grants do not look at hosts"
         elif any(_overlaps(rule, each) for each in denying):
@@ -122,6 +130,13 @@ def user_of(principal: str) -> str:
     found = _COMMON_NAME.search(name)
     name = found[1] if found else name
     return name if kind == "User" and re.fullmatch(r"[A-Za-z0-9._-]{1,100}", name) else ""
+
+
+def _can_be_named(rule: Rule) -> bool:
+    """Whether a grant with the rule's name means the same resources."""
+    if rule.name == "*":
+        return rule.pattern != PREFIXED
+    return bool(_NAME.fullmatch(rule.name)) and not (rule.resource == TOPIC and ":" in rule.name)
 
 
 def _rights(resource: int, operations: set[int]) -> tuple[list[str], dict[int, str]]:
@@ -155,7 +170,10 @@ def _overlaps(rule: Rule, denying: Rule) -> bool:
         return False
     if denying.principal not in {rule.principal, "User:*"}:
         return False
-    if denying.operation != ALL and rule.operation not in {ALL, denying.operation}:
+    granted = {ALL, rule.operation, *_IMPLIED}  # a grant allows more than its one operation
+    if rule.operation in _MANAGING:
+        granted.add(_ALTER_CONFIGS)
+    if rule.operation != ALL and denying.operation not in granted:
         return False
     if "*" in {rule.name, denying.name}:
         return True
