@@ -117,6 +117,29 @@ def test_a_rollback_names_what_the_target_has_deleted(
     assert values_of(source) == [b"0", b"1", b"4"]
 
 
+def test_a_rollback_names_a_deletion_within_a_batch(
+    source: EmbeddedBroker, target: EmbeddedBroker, copied: Move
+) -> None:
+    copied.run(*CUTOVER)
+    with KafkaClient(target.kafka_address or "") as client:
+        fill(client, "t", 0, b"2", b"3", b"4")
+        delete_before(client, 4)
+    assert "has deleted offsets 2 to 3" in copied.run("rollback", code=7)
+    copied.run("rollback", "--accept-loss")
+    assert values_of(source) == [b"0", b"1", b"4"]
+
+
+@pytest.mark.parametrize("left", [[b"2", b"3"], [b"3"], []], ids=["batch", "record", "nothing"])
+def test_records_that_the_source_has_deleted_do_not_come_back_with_the_cutover(
+    target: EmbeddedBroker, client: KafkaClient, copied: Move, left: list[bytes]
+) -> None:
+    fill(client, "t", 0, b"2", b"3")
+    copied.run("copy", "--until-caught-up")
+    delete_before(client, 4 - len(left))
+    copied.run(*CUTOVER)
+    assert values_of(target) == left
+
+
 def test_a_rollback_knows_partitions_without_a_checkpoint(
     source: EmbeddedBroker, target: EmbeddedBroker, copied: Move
 ) -> None:

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from streambus_broker.errors import RefusedError
 from streambus_broker.partitions.appending import check_living, leading_of
 from streambus_broker.partitions.committing import appended, call_when_committed
+from streambus_broker.partitions.shortening import shorten
 from streambus_protocol import (
     BatchFlags,
     BatchHeader,
@@ -155,8 +156,8 @@ async def import_batches(node: Node, replica: Replica, request: ImportRequest) -
     end = LogEnd(request.end_offset, request.source_epoch)
     await append_imported(node, replica, left, end, stop_s, verbatim=request.verbatim)
     await _committed(node, replica, request.end_offset, stop_s)
-    if request.log_start_offset > log.log_start_offset:
-        stored.store.cut_head(log, min(request.log_start_offset, log.high_watermark))
+    if request.log_start_offset > log.earliest_offset:
+        shorten(node, log, min(request.log_start_offset, log.high_watermark))
 
 
 async def append_imported(

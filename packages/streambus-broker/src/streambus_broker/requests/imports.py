@@ -83,5 +83,5 @@ class ImportsApi:
             return ImportResponse(code, detail, *_UNKNOWN)
         epoch = -1 if last is None else last.source_epoch
         return ImportResponse(
-            code, detail, topic.topic_id, log.log_start_offset, log.next_offset, epoch
+            code, detail, topic.topic_id, log.earliest_offset, log.next_offset, epoch
         )

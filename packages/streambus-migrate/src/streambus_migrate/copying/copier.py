@@ -434,7 +434,7 @@ class Copier:
     def _wrote(self, one: PartitionCopy, chunk: Chunk, reached: ImportPosition) -> None:
         one.chunks.popleft()
         one.waiting_bytes -= len(chunk.batches)
-        one.written = reached.next_offset
+        one.copy_start, one.written = reached.log_start_offset, reached.next_offset
         self.copied_bytes += len(chunk.batches)
         self.copied_records += chunk.record_count
         self._progressed()

@@ -55,9 +55,10 @@ class PartitionCopy:
         epoch: The leader epoch of the last record read; -1 before the first.
         source_start: The first offset that the source has now.
         source_end: Where the source's committed records end.
-        goal: Where they ended at the start.
+        goal: The offsets that the source had at the start.
         served: The number of the last fetch that brought records; 0 for none.
         is_checked: Whether the source has confirmed that its log continues where the copy ends.
+        copy_start: The first offset that the copy has.
         written: The end of the copy.
         chunks: The chunks that are read and not yet written.
         waiting_bytes: The bytes of that.
@@ -66,6 +67,7 @@ class PartitionCopy:
     __slots__ = (
         "_read_to",
         "chunks",
+        "copy_start",
         "epoch",
         "goal",
         "is_checked",
@@ -85,7 +87,8 @@ class PartitionCopy:
         self.where = where
         self.topic_id = begun.topic_id
         self.source_start = source_start
-        self.source_end = self.goal = source_end
+        self.source_end = source_end
+        self.goal = range(source_start, source_end)
         self.served = 0
         self.is_checked = False
         self.chunks: deque[Chunk] = deque()
@@ -98,6 +101,7 @@ class PartitionCopy:
         self.chunks.clear()
         self.waiting_bytes = 0
         self.position = self.written = self._read_to = reached.next_offset
+        self.copy_start = reached.log_start_offset
         self.epoch = reached.source_epoch
 
     @property
@@ -107,8 +111,9 @@ class PartitionCopy:
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether the copy has everything that the source had at the start."""
-        return self.is_checked and self.goal <= self.written
+        """Whether the copy has all that the source had at the start, and nothing older."""
+        goal = self.goal
+        return self.is_checked and goal.start <= self.copy_start and goal.stop <= self.written
 
     def received(self, data: PartitionData) -> int:
         """Accept fetched batches; return how many bytes there are to write.
@@ -135,7 +140,10 @@ class PartitionCopy:
         return added
 
     def _chunks(self, batches: list[bytes | memoryview], end: int, epoch: int) -> Iterator[Chunk]:
-        """Divide batches into requests; the last one reaches to where the source was read."""
+        """Divide batches into requests; the last one reaches to where the source was read.
+
+        A request without batches passes on a deletion in a source that gets no new records.
+        """
         pieces: list[bytes] = []
         size_bytes = count = 0
         for batch in batches:
@@ -151,7 +159,8 @@ class PartitionCopy:
             pieces.append(kafka.detach_record_batch(batch))
             size_bytes += header.size
             count += header.record_count
-        if pieces or end > self._read_to:
+        shortens = self.copy_start < self.source_start and not self.chunks
+        if pieces or end > self._read_to or shortens:
             yield self._chunk(end, epoch, pieces, count)
 
     def _chunk(self, end: int, epoch: int, pieces: list[bytes], record_count: int) -> Chunk:
