@@ -119,7 +119,9 @@ class Router:
                 continue
             throttle_ms = max(throttle_ms, answer.throttle_time_ms)
             moved = False
-            for name, topic in zip(parts, answer.responses, strict=True):
+            names = {cluster.topic_ids[name]: name for name in parts}
+            for topic in answer.responses:  # Kafka answers in an order of its own
+                name = topic.name or names[topic.topic_id]
                 for one in topic.partition_responses:
                     answers[name, one.partition_index] = one
                     moved |= one.error_code in MOVED
