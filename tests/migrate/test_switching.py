@@ -8,7 +8,10 @@ import pytest
 
 from streambus_client import Admin, Consumer, Producer, TopicPartition
 from streambus_client.errors import TopicIsImportingError
+from streambus_migrate.plan import read_plan
+from streambus_protocol.kafka.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
 from tests.migrate.cluster import fill
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from streambus_broker.embedded import EmbeddedBroker
@@ -96,3 +99,18 @@ def test_what_stands_in_the_way_of_a_cutover_leaves_a_copy(
     with Admin(target.address) as admin:
         assert admin.offsets("t")[0].latest == 3
         assert admin.describe_group("readers").partitions[0].topic == TopicPartition("t", 0).topic
+
+
+def test_a_plan_takes_the_groups_of_streams_and_leaves_those_of_connect(
+    source: EmbeddedBroker, client: KafkaClient, move: Move
+) -> None:
+    """Kafka lists a program with ``group.protocol=streams`` (KIP-1071) under a type of its own."""
+    with Admin(source.address) as admin:
+        admin.create_topic("t", partitions=1)
+        admin.reset_group("readers", {TopicPartition("t", 0): 0})
+    protocols = (JoinGroupRequestProtocol("any", b""),)
+    for kind in ("streams", "connect"):
+        request = JoinGroupRequest(kind, 600_000, 1000, "", None, kind, protocols)
+        wait_until(lambda: not client.ask(request, 3).error_code)  # noqa: B023 - called in this round
+    move.make_plan()
+    assert read_plan(str(move.plan)).groups == ("readers", "streams")

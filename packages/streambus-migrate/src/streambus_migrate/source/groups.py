@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 
 _ATTEMPTS, _PAUSE_S = 100, 0.1
 _LOST_ATTEMPTS, _LOST_PAUSE_S = 30, 1.0
-_COMMITS = {"consumer", ""}
-"""The protocol of groups that commit offsets of topics; Kafka Connect's workers have another."""
+_COMMITS = {"consumer", "streams", ""}
+"""The protocols of groups that commit offsets of topics; Kafka Connect's workers have another."""
 _PASSING = {
     KafkaErrorCode.COORDINATOR_NOT_AVAILABLE,
     KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS,

@@ -24,7 +24,9 @@ if TYPE_CHECKING:
     from streambus_migrate.clusters import Clusters
     from streambus_migrate.plan import Plan, PlannedTopic
 
-_READING = {"Stable", "PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling"}
+_READING = {
+    "Stable", "PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling", "NotReady",
+}  # fmt: skip
 
 
 class Cutover:
