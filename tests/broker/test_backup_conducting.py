@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from streambus_broker.backup.conducting import CHECK_S, SAVE_S
+from streambus_broker.backup.format import MANIFESTS, OWNER
 from streambus_broker.backup.plan import NEWEST_MS
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer
@@ -67,6 +68,29 @@ def test_damage_is_reported_until_the_object_is_whole_again() -> None:
             status = await admin.backup_status()
             assert status.problem is None
             assert status.verified_ms is not None
+
+    cluster.run(program)
+
+
+@pytest.mark.parametrize("folder", [OWNER, MANIFESTS])
+def test_the_brokers_check_notices_a_bucket_that_loses_objects(folder: str) -> None:
+    """An expiry rule deletes the oldest object first; saving goes on all the same."""
+    cluster = SimulatedCluster(1, brokers=1)
+    objects = cluster.bucket.objects
+
+    async def program() -> None:
+        async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
+            await admin.start_backup(URL)
+            await asyncio.sleep(CHECK_S / 2)
+            ends_s, lost = cluster.now_s + CHECK_S, {}
+            while cluster.now_s < ends_s:
+                for name in [each for each in objects if each.startswith(folder)]:
+                    lost[name] = objects.pop(name)
+                await asyncio.sleep(0.1)
+            assert folder in str((await admin.backup_status()).problem)
+            objects.update(lost)
+            await asyncio.sleep(CHECK_S)
+            assert (await admin.backup_status()).problem is None
 
     cluster.run(program)
 

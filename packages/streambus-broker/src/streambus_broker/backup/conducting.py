@@ -9,7 +9,13 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.backup.format import HORIZONS, STANDING_EVERY, VOLUMES, DamagedObjectError
+from streambus_broker.backup.format import (
+    HORIZONS,
+    OWNER,
+    STANDING_EVERY,
+    VOLUMES,
+    DamagedObjectError,
+)
 from streambus_broker.backup.ledger import Leader, Ledger
 from streambus_broker.backup.place import opener
 from streambus_broker.backup.saving import Saving
@@ -53,6 +59,7 @@ _EXACT_S = 3.0
 _STORE_S = 60.0
 _FULL = 0
 """The token that asks for all partitions."""
+_VERIFY = "`streambus backup verify` names all that is damaged"
 _SAMPLE = 2
 """How many of the newest objects are read back in each round."""
 
@@ -98,11 +105,12 @@ class Conductor:
         self._url = ""
         self._unchecked: list[SavedObject] = []
         self._failed: dict[SavedObject, str] = {}  # checked again until they pass
+        self._unreadable: str | None = None
 
     @property
     def problem(self) -> str | None:
         """Why the backup is blocked, or why its last check failed; None if all is well."""
-        return self._problem or next(iter(self._failed.values()), None)
+        return self._problem or self._unreadable or next(iter(self._failed.values()), None)
 
     def _conducts(self) -> bool:
         """Whether this broker is the controller of a cluster with a backup."""
@@ -113,7 +121,7 @@ class Conductor:
             return False
         if self._url != backup.url:
             self._forget()
-            self._url, self._unchecked, self._failed = backup.url, [], {}
+            self._url, self._unchecked, self._failed, self._unreadable = backup.url, [], {}, None
             self.last_ms = self.verified_ms = -1
         return True
 
@@ -328,11 +336,13 @@ class Conductor:
         """Now and then: have leaders read some of the newest objects back, and compare them.
 
         Raises:
-            BackupError: A saved object differs from the log.
+            BackupError: A saved object is missing, or differs from the log.
         """
-        ledger = self.ledger
-        backup = self._node.state.backup
-        if not self._conducts() or ledger is None or backup is None or not self._unchecked:
+        ledger, place, backup = self.ledger, self._place, self._node.state.backup
+        if not self._conducts() or ledger is None or place is None or backup is None:
+            return
+        await self._check_ends(place, ledger)
+        if not self._unchecked:
             return
         last_ms, failed = ledger.last_ms, self._failed
         for saved in (*failed, *self._unchecked):
@@ -348,10 +358,25 @@ class Conductor:
                     return  # the next round will do
                 if answer.error:
                     failed[saved] = str(answer.detail)
-                    remedy = "`streambus backup verify` names all that is damaged"
-                    raise BackupError(backup.url, failed[saved], remedy)
+                    raise BackupError(backup.url, failed[saved], _VERIFY)
             failed.pop(saved, None)
         self.verified_ms = last_ms
+
+    async def _check_ends(self, place: Place, ledger: Ledger) -> None:
+        """Read the newest manifest back, and the oldest object: an expiry rule takes that first.
+
+        Raises:
+            BackupError: One of them cannot be read.
+        """
+        try:
+            await place.read(OWNER)
+            if ledger.number:
+                await place.read_manifest(ledger.number - 1)
+        except (DamagedObjectError, OSError) as error:
+            is_gone = isinstance(error, FileNotFoundError)
+            self._unreadable = f"{error}{': does the store expire objects?' if is_gone else ''}"
+            raise BackupError(place.url, self._unreadable, _VERIFY) from error
+        self._unreadable = None
 
 
 async def read_ledger(place: Place) -> Ledger:
