@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import tracemalloc
 from random import Random
 
 import pytest
 
 from streambus_broker.backup.conducting import read_ledger
-from streambus_broker.backup.format import DATA, STANDING_EVERY, VOLUMES
+from streambus_broker.backup.format import DATA, STANDING_EVERY, VOLUMES, End, Manifest, Moment
 from streambus_broker.backup.ledger import Leader
 from streambus_broker.backup.place import Place
-from streambus_broker.backup.plan import NoMomentError, Planner
+from streambus_broker.backup.plan import NEWEST_MS, NoMomentError, Planner
 from streambus_broker.backup.reading import history, verify
 from streambus_broker.backup.tidying import GRACE_MS, fold, let_go
 from streambus_broker.controller.records import PartitionRecord, TopicRecord
@@ -89,3 +90,27 @@ def test_a_missing_volume_before_the_horizon_is_found() -> None:
 
     [problem] = asyncio.run(problems())
     assert "the offsets 0 to 127 of t[0] are in no object" in problem
+
+
+def test_a_plan_takes_little_memory_for_each_piece() -> None:
+    """A hundred busy partitions leave three million pieces a day."""
+    keys, count, step = range(1, 101), 100, 100_000
+    records = tuple(PartitionRecord(key, (1,), 1, 0, (1,)) for key in keys)
+    state = ClusterState(topics={"t": TopicRecord("t", bytes(16), records)}).encode()
+    tracemalloc.start()
+    try:
+        planner = Planner(NEWEST_MS)
+        for number in range(count):
+            pieces = tuple(
+                SavedPiece(key, number * step, (number + 1) * step, key * step, step, 0)
+                for key in keys
+            )
+            moment = Moment(number, dict.fromkeys(keys, End(0, 0, (number + 1) * step)), state)
+            saved = SavedObject(f"{DATA}/{number}", step * len(keys), bytes(16), pieces)
+            planner.take(Manifest(number, b"", (), (saved,), (moment,), None))
+        plan = planner.plan()
+        held_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert plan.size_bytes == count * len(keys) * step
+    assert held_bytes / (count * len(keys)) < 100

@@ -17,7 +17,7 @@ from streambus_broker.errors import BrokerError
 from streambus_protocol import SavedObject, SavedPiece
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
 FORMAT_VERSION = 1
 OWNER = "owner"
@@ -179,6 +179,23 @@ class Manifest(NamedTuple):
     objects: tuple[SavedObject, ...]
     moments: tuple[Moment, ...]
     standing: Standing | None
+
+
+class PackedObjects:
+    """A list of objects that keeps them encoded: a month of a busy cluster has 10⁸ pieces."""
+
+    def __init__(self) -> None:
+        self._rows: list[bytes] = []
+
+    def append(self, saved: SavedObject) -> None:
+        """Add an object at the end."""
+        self._rows.append(msgpack.packb(saved))
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def __iter__(self) -> Iterator[SavedObject]:
+        return (_saved_object(*msgpack.unpackb(row)) for row in self._rows)
 
 
 STANDING_EVERY = 128

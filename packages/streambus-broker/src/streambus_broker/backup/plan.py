@@ -5,8 +5,10 @@ Manifests are taken in one after the other, up to the first moment that is too l
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
+from streambus_broker.backup.format import PackedObjects
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.errors import BrokerError
 
@@ -15,7 +17,6 @@ if TYPE_CHECKING:
 
     from streambus_broker.backup.format import End, Manifest
     from streambus_broker.controller.records import TopicRecord
-    from streambus_protocol import SavedObject
 
 NEWEST_MS = 1 << 62
 """The time that selects the newest moment."""
@@ -63,7 +64,7 @@ class Plan(NamedTuple):
     metadata: bytes
     topics: tuple[TopicRecord, ...]
     parts: dict[int, Part]
-    objects: tuple[SavedObject, ...]
+    objects: PackedObjects
     size_bytes: int
 
 
@@ -76,8 +77,8 @@ class Planner:
 
     def __init__(self, at_ms: int) -> None:
         self._at_ms = at_ms
-        self._objects: list[tuple[int, SavedObject]] = []
-        self._void_before: dict[int, int] = {}
+        self._objects = PackedObjects()
+        self._void_before: dict[int, int] = {}  # by partition: how many objects are void
         self._ends: dict[int, End] = {}
         self._metadata = b""
         self._first_ms = self._last_ms = -1
@@ -97,8 +98,9 @@ class Planner:
             self._ends = dict(standing.ends)
             self._metadata = standing.state
         for partition_id in manifest.anew:
-            self._void_before[partition_id] = manifest.number
-        self._objects += [(manifest.number, each) for each in manifest.objects]
+            self._void_before[partition_id] = len(self._objects)
+        for saved in manifest.objects:
+            self._objects.append(saved)
         for moment in manifest.moments if counts else ():
             if self._first_ms < 0:
                 self._first_ms = moment.time_ms
@@ -153,15 +155,14 @@ class Planner:
             for number, record in enumerate(topic.partitions)
             if record.partition_id in self._ends
         }
-        objects = self._needed(parts)
-        size_bytes = sum(piece.length for each in objects for piece in each.pieces)
+        objects, size_bytes = self._needed(parts)
         return Plan(self._last_ms, self._metadata, topics, parts, objects, size_bytes)
 
-    def _needed(self, parts: dict[int, Part]) -> tuple[SavedObject, ...]:
-        """The pieces of these partitions, without a gap."""
+    def _needed(self, parts: dict[int, Part]) -> tuple[PackedObjects, int]:
+        """The pieces of these partitions, without a gap, and their total size."""
         reached = {partition_id: part.end.start_offset for partition_id, part in parts.items()}
-        objects = []
-        for number, each in self._objects[: self._count]:
+        objects, size_bytes = PackedObjects(), 0
+        for number, each in enumerate(islice(self._objects, self._count)):
             pieces = []
             for piece in each.pieces:
                 part = parts.get(piece.partition_id)
@@ -174,12 +175,13 @@ class Planner:
                     raise _missing(part, position, piece.base_offset)
                 reached[piece.partition_id] = piece.next_offset
                 pieces.append(piece)
+                size_bytes += piece.length
             if pieces:
                 objects.append(each._replace(pieces=tuple(pieces)))
         for partition_id, part in parts.items():
             if reached[partition_id] < part.end.end_offset:
                 raise _missing(part, reached[partition_id], part.end.end_offset)
-        return tuple(objects)
+        return objects, size_bytes
 
 
 def _missing(part: Part, start: int, stop: int) -> MissingRecordsError:

@@ -12,6 +12,7 @@ from streambus_broker.backup.format import (
     DamagedObjectError,
     Manifest,
     Mark,
+    PackedObjects,
     manifest_name,
 )
 from streambus_broker.backup.plan import NEWEST_MS, MissingRecordsError, Planner
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from streambus_protocol import SavedObject
 
 _AT_ONCE = 32
+_VERIFIED_AT_ONCE = 4
 STRETCH_MS = 30_000
 """Two moments that are further apart have a gap between them."""
 
@@ -136,9 +138,8 @@ async def verify(
         told: Called with the bytes of each object that was read.
     """
     problems: list[str] = []
-    needed: list[SavedObject] = []
-    old: list[SavedObject] = []
-    planner, has_moment = Planner(NEWEST_MS), False
+    chosen, old = PackedObjects(), PackedObjects()
+    planner, has_moment, size_bytes = Planner(NEWEST_MS), False, 0
     try:
         async for manifest, counts in history(place):
             planner.take(manifest, counts=counts)
@@ -146,28 +147,35 @@ async def verify(
                 has_moment = True
                 problems += _unplannable(planner)
             if counts and old and manifest.standing is not None:
-                needed += [each for each in old if is_needed(each, manifest.standing)]
-                old.clear()
-            (needed if counts else old).extend(manifest.objects)
+                for each in old:
+                    if is_needed(each, manifest.standing) and random.random() < share:
+                        chosen.append(each)
+                old = PackedObjects()
+            for each in manifest.objects:
+                if not counts:
+                    old.append(each)
+                elif random.random() < share:
+                    chosen.append(each)
         if has_moment and not problems:
             problems += _unplannable(planner)
     except (DamagedObjectError, OSError) as error:
         problems.append(str(error))
-    chosen = [each for each in needed if random.random() < share]
-    limit = asyncio.Semaphore(4)
+    waiting = iter(chosen)
 
-    async def look(saved: SavedObject) -> None:
-        async with limit:
+    async def look() -> None:
+        nonlocal size_bytes
+        for saved in waiting:
             try:
                 _check_pieces(saved, await place.read(saved.name, saved.digest))
             except (DamagedObjectError, OSError) as error:
                 problems.append(str(error))
+            size_bytes += saved.size_bytes
             told(saved.size_bytes)
 
     async with asyncio.TaskGroup() as tasks:
-        for each in chosen:
-            tasks.create_task(look(each))
-    return Verified(len(chosen), sum(each.size_bytes for each in chosen), sorted(problems))
+        for _ in range(_VERIFIED_AT_ONCE):
+            tasks.create_task(look())
+    return Verified(len(chosen), size_bytes, sorted(problems))
 
 
 def _unplannable(planner: Planner) -> list[str]:

@@ -209,14 +209,17 @@ async def _bodies(
     place: Place, objects: Iterable[SavedObject]
 ) -> AsyncGenerator[tuple[SavedObject, bytes | memoryview], None]:
     """Read objects in order, some ahead."""
-    waiting, size_bytes = deque(objects), 0
+    waiting, size_bytes = iter(objects), 0
     reading: deque[tuple[SavedObject, asyncio.Task[bytes | memoryview]]] = deque()
     try:
-        while waiting or reading:
-            while waiting and len(reading) < _READS_MAX and size_bytes < _READ_BYTES_MAX:
-                saved = waiting.popleft()
+        while True:
+            for saved in waiting if size_bytes < _READ_BYTES_MAX else ():
                 size_bytes += saved.size_bytes
                 reading.append((saved, asyncio.create_task(place.read(saved.name, saved.digest))))
+                if len(reading) >= _READS_MAX or size_bytes >= _READ_BYTES_MAX:
+                    break
+            if not reading:
+                return
             saved, task = reading.popleft()
             size_bytes -= saved.size_bytes
             yield saved, await task
