@@ -15,6 +15,7 @@ import pytest
 from streambus_client import Admin
 from streambus_client.errors import BrokerUnreachableError, ClientError, TopicExistsError
 from tests.client.both import Shell, ready, run_on
+from tests.client.test_transactions import block
 from tests.support.ports import free_ports
 
 if TYPE_CHECKING:
@@ -94,6 +95,30 @@ def test_health_shows_circuits_and_waits_and_their_end(
             await until(lambda: producer.health().ok)
             health = consumer.health()
             assert (health.state, health.brokers, health.waiting) == ("reading", (), ())
+
+    run_on(name, scenario)
+
+
+@pytest.mark.parametrize("name", ["blocking", "asyncio"])
+def test_health_of_a_producer_includes_its_transactions(
+    name: str, broker_process: BrokerProcess
+) -> None:
+    broker = broker_process
+    topic = broker.new_topic()
+
+    async def scenario(shell: Shell) -> None:
+        async with (
+            shell.producer(broker.address, batch_bytes_max=1_000, **FAST) as producer,
+            block(producer.transaction()) as transaction,
+        ):
+            await ready(transaction.send(topic, bytes(600)))
+            assert producer.health().buffered_bytes > 0
+            broker.kill()
+            await ready(transaction.send(topic, bytes(600)))  # the first batch is full, and leaves
+            with anyio.fail_after(60):
+                while not producer.health().brokers:
+                    await anyio.sleep(0.02)
+            broker.start()
 
     run_on(name, scenario)
 

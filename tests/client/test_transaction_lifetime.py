@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 import sys
 from typing import TYPE_CHECKING
@@ -10,7 +11,13 @@ import anyio
 import pytest
 
 from streambus_client import Admin, AsyncConsumer, AsyncProducer, Consumer, Producer
-from streambus_client.errors import ClientError, RecordTooLargeError, TransactionAbortedError
+from streambus_client.errors import (
+    ClientError,
+    InvalidArgumentError,
+    RecordTooLargeError,
+    TransactionAbortedError,
+    TransactionStateError,
+)
 from tests.client.both import Shell, ready, run_on
 from tests.client.interrupting import interrupted
 from tests.client.test_groups import PATIENCE_S, fill
@@ -120,6 +127,36 @@ def test_the_input_of_a_cancelled_commit_comes_again(
             assert await anext(consumer) == first
 
     anyio.run(scenario)
+
+
+@pytest.mark.parametrize("end", ["abort", "commit"])
+def test_a_send_that_outlives_its_transaction_joins_no_other(
+    end: str, address: str, new_topic: Callable[..., str]
+) -> None:
+    """As with ``asyncio.gather``, which leaves the other sends running when one fails."""
+    known, topic = new_topic(), new_topic()
+
+    async def scenario() -> None:
+        async with AsyncProducer(address) as producer:
+            with pytest.raises(ClientError) as raised:
+                async with producer.transaction() as transaction:
+                    await transaction.send(known, b"a part")
+                    late = asyncio.create_task(transaction.send(topic, b"late"))
+                    await asyncio.sleep(0)  # now it waits for the topic's metadata
+                    if end == "abort":
+                        await transaction.send("", b"")
+            assert raised.type is (
+                InvalidArgumentError if end == "abort" else TransactionStateError
+            )
+            assert transaction.committed is False
+            async with producer.transaction() as transaction:
+                await asyncio.wait([late])
+                for each in (known, topic):
+                    await transaction.send(each, b"next")
+            assert isinstance(late.exception(), TransactionStateError)
+
+    asyncio.run(scenario())
+    wait_until(lambda: values(address, known) == values(address, topic) == [b"next"])
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")

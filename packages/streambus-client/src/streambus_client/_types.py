@@ -182,6 +182,14 @@ class ClientHealth:
         return not self.brokers and not self.waiting
 
 
+def joined_health(one: ClientHealth, other: ClientHealth) -> ClientHealth:
+    """The health of a client that has two sets of connections, as a producer with transactions."""
+    brokers = {each.address: each for each in (*other.brokers, *one.brokers)}
+    waiting = sorted((*one.waiting, *other.waiting), key=lambda each: -each.since_s)
+    buffered_bytes = one.buffered_bytes + other.buffered_bytes
+    return ClientHealth(tuple(brokers.values()), tuple(waiting), buffered_bytes)
+
+
 @dataclass(frozen=True, slots=True)
 class ClusterInfo:
     """The cluster as one broker sees it.

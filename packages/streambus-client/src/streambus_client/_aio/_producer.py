@@ -271,7 +271,7 @@ class AsyncProducer(AsyncSendingClient):
 
     def health(self) -> ClientHealth:
         """Report this producer's broker problems and long waits, without sending a request."""
-        return self._session.health(self._core.accumulator.buffered_bytes)
+        return self._health()
 
     async def close(self, timeout: float | None = None) -> None:
         """Flush, end the background, and close the connections; any number of times.

@@ -31,7 +31,7 @@ from streambus_client._producing import (
     too_large,
 )
 from streambus_client._tracing import Tracing
-from streambus_client._types import RecordMetadata, TopicPartition
+from streambus_client._types import RecordMetadata, TopicPartition, joined_health
 from streambus_client.errors import ClientClosedError, ClientError, PartitionNotFoundError
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from streambus_client._idempotence import Sequencer
     from streambus_client._options import ClientOptions, ProducerOptions
     from streambus_client._outcome import Outcome
-    from streambus_client._types import Headers
+    from streambus_client._types import ClientHealth, Headers
     from streambus_protocol import ProducerStamp
 
 _SENDS_AT_ONCE_MAX = 64
@@ -188,6 +188,7 @@ class AsyncSendingClient(AsyncClient):
         partition: int | None,
         headers: Headers | None,
         timestamp_ms: int | None,
+        check: Callable[[], None] | None = None,
     ) -> AsyncSendFuture:
         if self._tracing is not None:
             headers = self._tracing.carrying(headers)
@@ -206,7 +207,7 @@ class AsyncSendingClient(AsyncClient):
             until = 0.0
         pinned = partition is not None
         return await self._take_over(
-            where, value, key, flat, timestamp_ms, size_bytes, pinned=pinned, until=until
+            where, value, key, flat, timestamp_ms, size_bytes, check, pinned=pinned, until=until
         )
 
     async def _take_over(
@@ -217,13 +218,15 @@ class AsyncSendingClient(AsyncClient):
         headers: FlatHeaders | None,
         timestamp_ms: int,
         size_bytes: int,
+        check: Callable[[], None] | None = None,
         *,
         pinned: bool,
         until: float = 0.0,
     ) -> AsyncSendFuture:
         """Put a checked record into its batch; waits while there is no room.
 
-        Records that come before ``until`` may follow it the short way.
+        Records that come before ``until`` may follow it the short way. ``check`` is called after
+        the last wait, and refuses the record by raising.
         """
         background = self._background
         if (
@@ -232,6 +235,8 @@ class AsyncSendingClient(AsyncClient):
             or self._session.clock() >= self._pause_at
         ):
             await self._wait_for_room(size_bytes)
+        if check is not None:
+            check()
         try:
             batch, index = self._core.append(
                 where, key, value, headers, timestamp_ms, size_bytes, pinned=pinned
@@ -317,6 +322,11 @@ class AsyncSendingClient(AsyncClient):
             deadline = self._deadline(self._options.delivery_timeout_s)
             await self._run(refresh(self._session, [topic], deadline))
         return await self._partition_count(topic)
+
+    def _health(self) -> ClientHealth:
+        own = self._session.health(self._core.accumulator.buffered_bytes)
+        transacting = self._transacting
+        return own if transacting is None else joined_health(own, transacting._health())
 
     # --- The end ----------------------------------------------------------------------------------
 

@@ -127,6 +127,7 @@ class AsyncTransaction:
         self._consume = consume
         self._consumption: Consumption | None = None
         self._state = _NOT_BEGUN
+        self._sending = 0  # calls of `send` that have not returned
 
     async def __aenter__(self) -> Self:
         client, consumer = self._client, self._consumer
@@ -161,13 +162,23 @@ class AsyncTransaction:
         Waits while the producer's buffer is full. The arguments are those of ``Producer.send``.
 
         Raises:
-            TransactionStateError: the transaction has ended.
+            TransactionStateError: the transaction has ended, also while this call waited.
             InvalidArgumentError, TopicNotFoundError, PartitionNotFoundError,
                 RecordTooLargeError: the record was not added.
         """
+        self._check()
+        self._sending += 1
+        try:
+            # Checked again after every wait: a late record would join the next transaction.
+            await self._client._submit(
+                topic, value, key, partition, headers, timestamp_ms, self._check
+            )
+        finally:
+            self._sending -= 1
+
+    def _check(self) -> None:
         if self._state:
             raise TransactionStateError(f"this transaction {self._state}")
-        await self._client._submit(topic, value, key, partition, headers, timestamp_ms)
 
     async def __aexit__(
         self,
@@ -180,6 +191,12 @@ class AsyncTransaction:
             if exc_type is not None:
                 await self._abort()
                 return
+            if self._sending:
+                await self._abort()
+                raise TransactionStateError(
+                    "the transaction is aborted, because another task was still sending: "
+                    "await each send within the block"
+                )
             try:
                 await self._client.commit(self._consumer, self._consumption)
             except BaseException as error:

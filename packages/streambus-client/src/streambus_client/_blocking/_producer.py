@@ -277,7 +277,7 @@ class Producer(SendingClient):
 
     def health(self) -> ClientHealth:
         """Report this producer's broker problems and long waits, without sending a request."""
-        return self._session.health(self._core.accumulator.buffered_bytes)
+        return self._health()
 
     def close(self, timeout: float | None = None) -> None:
         """Flush, end the background, and close the connections; any number of times.

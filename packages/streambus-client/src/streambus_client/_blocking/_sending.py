@@ -33,7 +33,7 @@ from streambus_client._producing import (
     too_large,
 )
 from streambus_client._tracing import Tracing, frame_context
-from streambus_client._types import RecordMetadata, TopicPartition
+from streambus_client._types import RecordMetadata, TopicPartition, joined_health
 from streambus_client.errors import (
     BrokerError,
     ClientError,
@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from streambus_client._idempotence import Sequencer
     from streambus_client._options import ClientOptions, ProducerOptions
     from streambus_client._outcome import Outcome
-    from streambus_client._types import Headers
+    from streambus_client._types import ClientHealth, Headers
     from streambus_protocol import ProducerStamp
 
 _new_tuple = tuple.__new__
@@ -454,6 +454,11 @@ class SendingClient(Client):
     def _partition_count(self, topic: str) -> int:
         deadline = self._deadline(self._options.delivery_timeout_s)
         return self._run(partition_count(self._session, topic, deadline))
+
+    def _health(self) -> ClientHealth:
+        own = self._session.health(self._core.accumulator.buffered_bytes)
+        transacting = self._transacting
+        return own if transacting is None else joined_health(own, transacting._health())
 
     # --- The end ----------------------------------------------------------------------------------
 
