@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any
 import anyio
 import pytest
 
-from streambus_client import AsyncConsumer, AsyncProducer, Producer
+from streambus_broker import EmbeddedBroker
+from streambus_client import AsyncConsumer, AsyncProducer, Consumer, Producer
 from streambus_client.errors import ClientClosedError
 from tests.client.slow_link import slow_link
 
@@ -157,6 +158,30 @@ def test_waits_shorter_than_a_round_trip_get_there(
 
     with slow_link(address, 0.02) as link:
         anyio.run(main, link, backend=backend)
+
+
+def test_a_member_resumes_by_waits_shorter_than_a_round_trip() -> None:
+    """It has to ask for the leader, and whether the log still has what the group had read."""
+
+    async def main(link: str) -> None:
+        async with AsyncConsumer(link, "t", group="g") as consumer:
+            records = []
+            with anyio.fail_after(30):
+                while not records:
+                    with anyio.move_on_after(0.03):
+                        records = await consumer.poll()
+            assert [record.value for record in records] == [b"1"]
+
+    with EmbeddedBroker(auto_create_topics=True) as broker:
+        with Producer(broker.address) as producer:
+            for value in (b"0", b"1"):
+                producer.send("t", value)
+        with Consumer(broker.address, "t", group="g", start="earliest") as first:
+            assert first.poll(1, timeout=30)
+            first.commit()
+        broker.restart()  # a new leader epoch
+        with slow_link(broker.address, 0.02) as link:
+            anyio.run(main, link)
 
 
 def test_an_event_loop_that_ends_tells_what_was_lost(

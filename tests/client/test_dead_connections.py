@@ -9,9 +9,10 @@ import time
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any
 
+import anyio
 import pytest
 
-from streambus_client import Admin
+from streambus_client import Admin, AsyncConsumer, Producer
 from tests.client.both import Shell, ready, run_on
 from tests.client.test_idempotence import SwallowingProxy, proxied, values_of
 
@@ -75,3 +76,26 @@ def test_readers_and_admins_go_on_by_another_connection(
                 proxy.age += 1
 
     run_on(shell, scenario)
+
+
+def test_a_reader_that_is_cancelled_again_and_again_gives_up_a_dead_connection(
+    proxied: tuple[SwallowingProxy, str],
+) -> None:
+    proxy, address = proxied
+    with Admin(address) as admin:
+        admin.create_topic("t")
+
+    async def scenario() -> None:
+        async with AsyncConsumer(address, "t", start="earliest") as consumer:
+            for value in (b"0", b"1"):
+                with Producer(address) as producer:
+                    producer.send("t", value)
+                records = []
+                with anyio.fail_after(2 * ATTEMPT_S_MAX):
+                    while not records:
+                        with anyio.move_on_after(0.05):
+                            records = await consumer.poll()
+                assert [record.value for record in records] == [value]
+                proxy.age += 1
+
+    anyio.run(scenario)

@@ -69,6 +69,7 @@ class GroupCore:
         delivers: true from taking records until the shell reports that the program has them.
         revoked: revoked partitions not yet reported to the program.
         assigned: assigned partitions not yet reported to the program.
+        unchecked: assigned partitions that `check_begun` has not looked at.
     """
 
     def __init__(
@@ -90,6 +91,7 @@ class GroupCore:
         self.consumption: Consumption | None = None
         self.revoked: list[TopicPartition] = []
         self.assigned: list[TopicPartition] = []
+        self.unchecked: list[TopicPartition] = []
         self.membership = Membership(
             options.group,
             name=options.member_name,
@@ -203,6 +205,7 @@ class GroupCore:
                 reader.paused = True  # until the program chooses a position
                 self.failure = _expired(self.options.group, claim.where)
             _note(self.assigned, [claim.where])
+            _note(self.unchecked, [claim.where])
             claim.stage = Stage.READ
         del membership.lost[: len(lost)]
         self._seen_changes = changes
@@ -227,7 +230,7 @@ class GroupCore:
         The wait for a leaderless partition is short, so that the other partitions are read.
         """
         claims = self.membership.claims
-        gained = [claims[where] for where in self.assigned if where in claims]
+        gained = [claims[where] for where in self.unchecked if where in claims]
         cut: dict[Claim, int] = {}
         with contextlib.suppress(ClientError):
             yield from cut_below(self.session, gained, self.session.clock() + FAILOVER_S, cut)
@@ -246,6 +249,9 @@ class GroupCore:
                 f"the group had read to offset {claim.begins}, and the log has lost what came after"
                 f" {end}: seek there to read what is there now",
             )
+        self.unchecked = [
+            where for where in self.unchecked if where in claims and claims[where] not in gained
+        ]
 
     def begin_known(self) -> None:
         """Note where partitions begin whose start was looked up: that is committed, too.

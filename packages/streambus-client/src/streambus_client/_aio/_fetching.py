@@ -314,15 +314,17 @@ class AsyncFetchingClient(AsyncClient):
 
     async def _look_after_overdue(self) -> None:
         """Abandon overdue fetches whose partitions have moved to another broker."""
-        now, fetcher = self._session.clock(), self._core.fetcher
+        now = self._session.clock()
         overdue = [
             each for each in self._flights.values()
             if not each.reply.done and each.looks.at <= now
         ]  # fmt: skip
-        if not overdue:
-            return
+        if overdue:
+            await self._share("who leads", partial(self._look_around, overdue))
+
+    async def _look_around(self, overdue: list[Flight]) -> None:
         await self._run(self._core.look_around([flight.call for flight in overdue]))
-        now = self._session.clock()
+        now, fetcher = self._session.clock(), self._core.fetcher
         for flight in overdue:
             flight.looks.done(now)
             if not flight.reply.done and fetcher.has_moved(flight.call, now):

@@ -170,7 +170,8 @@ class AsyncHeartbeats:
             group.follow()
             await _tell(group.options.on_revoked, group.revoked)
             await self._run(group.give_back())
-            await self._run(group.check_begun())
+            while group.unchecked:  # in the client's task: the caller may be cancelled each time
+                await self._client._share("the offsets", lambda: self._run(group.check_begun()))
             await _tell(group.options.on_assigned, group.assigned)
 
     # --- Workers ----------------------------------------------------------------------------------
