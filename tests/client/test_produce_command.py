@@ -109,6 +109,21 @@ def test_a_line_that_is_no_record_ends_it_with_its_number(
     assert [each.value for each in records(address, topic)] == [b"a"]
 
 
+@pytest.mark.parametrize("field", [b'"partition":9', b'"timestamp_ms":-5'])
+def test_a_line_that_is_refused_at_once_is_named_and_the_earlier_ones_counted(
+    field: bytes, address: str, new_topic: NewTopic
+) -> None:
+    topic = new_topic()
+    data = b'{"value":"a"}\n{"value":"b",%s}\n{"value":"c"}\n' % field
+    done = streambus(
+        "produce", topic, "-i", "jsonl", "--keep-partitions", address=address, data=data
+    )
+    assert done.returncode == 7
+    assert b"line 2: " in done.stderr
+    assert b"1 record(s) sent" in done.stderr
+    assert [each.value for each in records(address, topic)] == [b"a"]
+
+
 @pytest.mark.parametrize(
     "arguments",
     [

@@ -25,7 +25,7 @@ _FAILURES_SHOWN_MAX = 10
 
 
 class BadLineError(ValueError):
-    """A line is not in the form that was announced; nothing after it is sent."""
+    """A line is not in the announced form, or was refused at once; nothing after it is sent."""
 
 
 class _Sent(NamedTuple):
@@ -250,6 +250,8 @@ class Sender:
             )
         except RecordTooLargeError as error:
             self._tally.fail(source, (number,), size_bytes, error)
+        except ClientError as error:
+            raise BadLineError(f"{source}line {number}: {error}") from error
         else:
             self._tally.add(_Sent(future, source, (number,), size_bytes))
 

@@ -27,7 +27,7 @@ from streambus_client._cli._options import (
 from streambus_client._cli._profile import profile
 from streambus_client._cli._running import ExitCode, exit_code_for, say
 from streambus_client._cli._sending import BadLineError, Sender, Tally
-from streambus_client.errors import BrokerError
+from streambus_client.errors import BrokerError, ClientError
 
 if TYPE_CHECKING:
     from streambus_client._options import Acks, Compression
@@ -160,7 +160,7 @@ def produce(
     limit_bytes = _limit_bytes(brokers, topic, timeout_s)
     batch_bytes_max = min(_BATCH_BYTES_MAX, limit_bytes - _BATCH_OVERHEAD_BYTES)
     tally = Tally(limit_bytes)
-    bad_line: BadLineError | None = None
+    stop: BadLineError | ClientError | None = None
     with Producer(
         brokers,
         acks=wanted_acks,
@@ -188,10 +188,10 @@ def produce(
         try:
             for path in sources:
                 _pump(sender, path, form, ending, keep_partitions=keep_partitions)
-        except BadLineError as error:
-            bad_line = error
+        except (BadLineError, ClientError) as error:  # the lines before it are still counted
+            stop = error
         tally.reap(under_way_max=0)
-    _conclude(topic, tally, bad_line, quiet=quiet)
+    _conclude(topic, tally, stop, quiet=quiet)
 
 
 def _check(
@@ -276,7 +276,7 @@ def _chunks(path: str) -> Iterator[bytes]:
             yield chunk
 
 
-def _conclude(topic: str, tally: Tally, bad_line: BadLineError | None, *, quiet: bool) -> None:
+def _conclude(topic: str, tally: Tally, stop: Exception | None, *, quiet: bool) -> None:
     """Report the outcome of the lines.
 
     Raises:
@@ -284,10 +284,12 @@ def _conclude(topic: str, tally: Tally, bad_line: BadLineError | None, *, quiet:
     """
     for said in tally.said:
         say(said)
-    if bad_line is not None:
-        say(f"{bad_line}; nothing after it is sent")
-    if not quiet or tally.failed or bad_line:
+    if stop is not None:
+        say(f"{stop}; nothing after it is sent")
+    if not quiet or tally.failed or stop:
         say(f"{tally.sent} record(s) sent to {topic}, {tally.failed} failed")
-    if tally.first_error is not None or bad_line is not None:
-        code = ExitCode.USAGE if tally.first_error is None else exit_code_for(tally.first_error)
+    if tally.first_error is not None or stop is not None:
+        reasons = (tally.first_error, stop, stop and stop.__cause__)
+        codes = (exit_code_for(each) for each in reasons if isinstance(each, ClientError))
+        code = next(codes, ExitCode.USAGE)
         raise typer.Exit(int(ExitCode.PARTLY_DONE if tally.sent else code))
