@@ -1,6 +1,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 import threading
 from typing import TYPE_CHECKING
 
@@ -9,7 +11,7 @@ import pytest
 from streambus_broker import Broker, BrokerConfig, ConfigError
 from streambus_broker.config.broker import LeftOpen
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_client import Producer
+from streambus_client import Admin, Producer, TopicPartition
 from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 
@@ -27,6 +29,24 @@ def test_each_test_has_an_empty_broker(streambus_broker: EmbeddedBroker) -> None
     with RawClient(streambus_broker.address) as client:
         assert client.create_topic("t").error == 0, "the test before has used the name"
         assert client.produce("t", b"v").base_offset == 0
+
+
+@pytest.mark.parametrize("made", ["group", "schema", "setting", "nothing"])
+def test_a_test_meets_nothing_of_the_one_before(
+    made: str, streambus_broker: EmbeddedBroker
+) -> None:
+    with Admin(streambus_broker.address) as admin:
+        assert admin.schema_registry("GET", "/subjects") == []
+        admin.create_topic("t")
+        assert len(admin.describe_topic("t").partitions) == 1
+        if made == "schema":
+            admin.schema_registry("POST", "/subjects/t-value/versions", {"schema": '"int"'})
+        elif made == "setting":
+            admin.alter_cluster({"default_partitions": 2})
+        else:
+            assert admin.list_groups() == []
+        if made == "group":
+            admin.reset_group("g", {TopicPartition("t", 0): 0})
 
 
 @pytest.mark.streambus(default_partitions=3)
@@ -68,6 +88,38 @@ def test_an_embedded_broker_leaves_nothing_behind() -> None:
         assert broker.address == ""
         broker.stop()
     assert threading.active_count() == threads
+
+
+def test_a_restarted_broker_that_is_started_twice_leaves_nothing_behind(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    broker = EmbeddedBroker()
+    with broker:
+        broker.restart()
+    broker.start()
+    address = broker.address
+    with broker:
+        assert broker.address == address
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_forked_child_that_leaves_the_block_leaves_the_data_to_its_parent() -> None:
+    program = """
+import os, sys
+from streambus_broker import EmbeddedBroker
+from streambus_client import Producer
+
+with EmbeddedBroker(auto_create_topics=True) as broker, Producer(broker.address) as producer:
+    producer.send("t", b"before")
+    if not os.fork():
+        sys.exit()
+    os.wait()
+    broker.restart()
+    print(producer.send("t", b"after").offset)
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
+    assert done.stdout == b"1\n"
 
 
 def test_a_broker_runs_on_an_event_loop(tmp_path: Path) -> None:

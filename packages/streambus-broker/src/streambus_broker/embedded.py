@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import os
 import shutil
 import tempfile
 import threading
@@ -73,6 +74,7 @@ class EmbeddedBroker:
         self._log_stream = log_stream
         self._temporary: str | None = None
         self._thread: threading.Thread | None = None
+        self._process = 0  # the id of the process that has started it
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stop: asyncio.Event | None = None
         self._error: BaseException | None = None
@@ -90,7 +92,9 @@ class EmbeddedBroker:
         self.stop()
 
     def start(self) -> None:
-        """Start; returns when clients can connect."""
+        """Start; returns when clients can connect. A second call does nothing."""
+        if self._thread is not None:
+            return
         config = self._config or BrokerConfig(**self._settings)
         places: dict[str, Any] = {}
         if isinstance(config.listen, LeftOpen):
@@ -99,7 +103,10 @@ class EmbeddedBroker:
             places["http"] = OFF
         if isinstance(config.data_dir, LeftOpen):
             places["data_dir"] = self._temporary = tempfile.mkdtemp(prefix="streambus-")
-        self._running = config = dataclasses.replace(config, **places)
+        self._begin(dataclasses.replace(config, **places))
+
+    def _begin(self, config: BrokerConfig) -> None:
+        self._running, self._process = config, os.getpid()
         started = threading.Event()
         self._error = None
         self._thread = threading.Thread(
@@ -113,7 +120,13 @@ class EmbeddedBroker:
             raise self._error
 
     def stop(self) -> None:
-        """Stop as on SIGTERM: accepted requests are finished. A second call does nothing."""
+        """Stop as on SIGTERM: accepted requests are finished.
+
+        A second call does nothing. Nor does a call in a forked child: the broker and its data
+        belong to the parent.
+        """
+        if self._process != os.getpid():
+            return
         thread, self._thread = self._thread, None
         if thread is not None:
             if self._loop is not None and self._stop is not None and thread.is_alive():
@@ -138,9 +151,8 @@ class EmbeddedBroker:
         )
         temporary, self._temporary = self._temporary, None
         self.stop()
-        self._config = config
-        self.start()
         self._temporary = temporary
+        self._begin(config)
 
     def clear(self) -> None:
         """Delete every topic. Between tests, this is much faster than starting a new broker.

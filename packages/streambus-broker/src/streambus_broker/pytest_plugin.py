@@ -1,8 +1,9 @@
 """Pytest fixtures for users' own tests: ``def test_x(streambus_broker): ...``.
 
 All tests share one broker, which is emptied after each: the first one waits for its start, the
-others for some milliseconds. A test gets a broker of its own, with the settings that
-it names, by ``@pytest.mark.streambus(auto_create_topics=True)``.
+others for some milliseconds. After a test that made more than topics, such as groups or schemas,
+the broker is replaced. A test gets a broker of its own, with the settings that it names, by
+``@pytest.mark.streambus(auto_create_topics=True)``.
 
 Registered under ``pytest11``; nothing of the broker is imported until a test asks for it.
 """
@@ -28,7 +29,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture
 def streambus_broker(request: pytest.FixtureRequest) -> Iterator[EmbeddedBroker]:
-    """A running broker without topics; ``streambus_broker.address`` is what clients need."""
+    """A running, empty broker; ``streambus_broker.address`` is what clients need."""
     yield from _broker_for(request, "_streambus_shared", kafka=False)
 
 
@@ -68,8 +69,9 @@ def _broker_for(
             yield own
         return
     broker: EmbeddedBroker = request.getfixturevalue(shared)
-    if not broker.address:  # a test has stopped it
-        broker.start()
+    broker.start()  # if it was stopped
     yield broker
-    if broker.address:
+    if broker.broker is not None and broker.broker.node.state.has_only_topics:
         broker.clear()
+    else:
+        broker.stop()

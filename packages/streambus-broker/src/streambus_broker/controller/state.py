@@ -115,6 +115,13 @@ class ClusterState:
         )
 
     @property
+    def has_only_topics(self) -> bool:
+        """Whether clients have made nothing but topics; groups live in an internal topic."""
+        made = (self.settings, self.grants, self.quotas, self.users.passwords, self.links)
+        internal = any(name.startswith("__") for name in self.topics)
+        return not (any(made) or internal or self.schemas.revision or self.backup)
+
+    @property
     def registrations(self) -> dict[int, int]:
         """The epoch of each registered broker that is not fenced."""
         return {each.broker_id: each.epoch for each in self.brokers.values() if not each.fenced}
