@@ -52,7 +52,7 @@ _DURABILITY = [
         "TreeLogStorage.sync_soon",
         "self._tree.on_durable(self._tree.last_sequence, synced)",
         "synced(None)",
-        "votes and entries of the metadata group count as durable when they are written",
+        "votes and entries of the metadata quorum count as durable when they are written",
     ),
     Mutant(
         "durability-survives-truncation",

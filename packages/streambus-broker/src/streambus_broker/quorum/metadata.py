@@ -265,7 +265,7 @@ class MetadataQuorum:
             if each in voters or not voters
         }
         if not missing:
-            return "no leader of the metadata group is known"
+            return "no leader of the metadata quorum is known"
         reasons = "; ".join(f"broker {each}: {problem}" for each, problem in missing.items())
         return f"no majority of the voters can be reached: {reasons}"
 
@@ -442,7 +442,7 @@ class MetadataQuorum:
                 code, detail, answer, warnings = await proposed
         except (ProposalUnknownError, TimeoutError) as exc:
             problem = str(exc) or f"nothing within {_ANSWER_S:g} s"
-            raise UncertainError(f"the metadata group has not answered: {problem}") from exc
+            raise UncertainError(f"the metadata quorum has not answered: {problem}") from exc
         except RaftError as exc:
             raise RefusedError(
                 ErrorCode.NO_QUORUM, f"the metadata cannot change now: {exc}"

@@ -25,7 +25,7 @@ NO_SHARE_GROUPS = "this version has no share groups"
 NO_TRANSACTIONS = "this version has no transactions"
 NO_ZOOKEEPER = "there is no ZooKeeper"
 REPLICATION = "followers fetch by long poll, within fixed bounds"
-CONTROLLER = "every broker takes part in the metadata group; there are no controllers of their own"
+CONTROLLER = "every broker takes part in the metadata quorum; there are no controllers of their own"
 
 
 def internal_rows() -> Rows:
@@ -164,7 +164,7 @@ def _controllers() -> Rows:
         zookeeper.metadata.migration.min.batch.size""",
     )
     yield from not_supported(
-        "every broker serves clients and takes part in the metadata group",
+        "every broker serves clients and takes part in the metadata quorum",
         "process.roles",
         harmless=["broker,controller", "controller,broker", ""],
     )
