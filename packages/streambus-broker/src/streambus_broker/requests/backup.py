@@ -106,7 +106,9 @@ class BackupApi:
         del call
         try:
             if request.action == "begin":
-                await self._quorum.propose(Restore(request.metadata))
+                command = Restore(request.metadata)
+                _rehearse(self._node.state, command)
+                await self._quorum.propose(command)
             elif request.action == "end":
                 await self._quorum.propose(Restore(b"", _opened(request.metadata)))
             else:
@@ -115,6 +117,24 @@ class BackupApi:
         except RefusedError as error:
             return RestoreResponse(error.code, error.detail)
         return RestoreResponse(0, None)
+
+
+def _rehearse(state: ClusterState, command: Restore) -> None:
+    """Apply a restore to a copy of the metadata. A command that fails in the log ends every broker.
+
+    Raises:
+        RefusedError: The restore is refused, or its metadata cannot be applied.
+    """
+    trial = ClusterState()
+    trial.load(state.encode())
+    try:
+        trial.adopt(trial.judge(state.index + 1, command))
+        trial.load(trial.encode())
+    except RefusedError:
+        raise
+    except Exception as exc:  # the caller has chosen these bytes, so any error is possible
+        detail = f"the saved metadata cannot be applied: {exc!r}"
+        raise RefusedError(ErrorCode.INVALID_REQUEST, detail) from exc
 
 
 def _opened(metadata: bytes) -> tuple[str, ...]:
