@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from streambus_client import Admin, AsyncProducer, Consumer, Producer, Security, Timestamp
+from streambus_client import Admin, AsyncProducer, Consumer, Importer, Producer, Security, Timestamp
 from streambus_client.errors import InvalidArgumentError
 from tests.client.both import SHELLS, Shell, ready, run_on
 
@@ -206,6 +206,10 @@ def test_wrong_calls_of_an_admin_send_nothing(address: str) -> None:
             lambda: admin.describe_topic(b"x"),  # type: ignore[arg-type]  # wrong
             lambda: admin.offsets("x", time=5),  # type: ignore[arg-type]  # wrong
             lambda: admin.offsets("x", time=Timestamp(-5)),
+            lambda: admin.offsets("x", time=Timestamp(2**70)),
+            lambda: admin.offsets("x", time=Timestamp(1.5e12)),  # type: ignore[arg-type]  # wrong
+            lambda: admin.reassign({("t", 0): 1}),  # type: ignore[dict-item]  # wrong
+            lambda: admin.create_link("l", "\ud800"),
             lambda: admin.alter_member(1, "promoted"),  # type: ignore[arg-type]  # wrong
             lambda: admin.alter_member("1", "promote"),  # type: ignore[arg-type]  # wrong
             lambda: admin.reassign([("t", 0)]),  # type: ignore[arg-type]  # wrong
@@ -223,7 +227,17 @@ def test_wrong_calls_of_an_admin_send_nothing(address: str) -> None:
         assert admin.list_topics() is not None
 
 
+def test_a_request_timeout_without_an_end_works(
+    address: str, new_topic: Callable[..., str]
+) -> None:
+    with Producer(address, request_timeout_ms=float("inf")) as producer:
+        assert producer.send(new_topic(), b"").offset == 0
+
+
 USABLE: dict[str, Any] = {
+    "end": 0,
+    "offset": 0,
+    "start": 0,
     "url": "/nowhere",
     "metadata": b"",
     "action": "promote",
@@ -262,10 +276,12 @@ def calls_with(nonsense: object, method: Callable[..., Any]) -> Iterator[Callabl
             continue
         needed = [each for each in parameters if parameters[each].default is Parameter.empty]
         usable = {each: USABLE[each] for each in needed if each != name and each in USABLE}
+        if "partition" in usable and parameters["partition"].annotation == "TopicPartition":
+            usable["partition"] = ("any", 0)
         yield partial(method, **usable, **{name: nonsense})
 
 
-@pytest.mark.parametrize("kind", ["producer", "consumer", "member", "admin"])
+@pytest.mark.parametrize("kind", ["producer", "consumer", "member", "admin", "importer"])
 def test_every_argument_of_every_method_is_checked(
     kind: str, address: str, new_topic: Callable[..., str]
 ) -> None:
@@ -276,6 +292,7 @@ def test_every_argument_of_every_method_is_checked(
         "consumer": partial(Consumer, address, topic),
         "member": partial(Consumer, address, topic, group="checked"),
         "admin": partial(Admin, address),
+        "importer": partial(Importer, address),
     }
     nonsense, checked = object(), 0
     for name in signature(makers[kind]).parameters:

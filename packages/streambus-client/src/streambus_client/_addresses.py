@@ -69,7 +69,8 @@ def _parse_one(text: str) -> Address:
         port_text = rest[1:] if rest else str(DEFAULT_PORT)
     elif not separator or text.count(":") > 1:
         host, port_text = text, str(DEFAULT_PORT)
-    if not host or set(host) & _NEVER_IN_HOST or not re.fullmatch("[0-9]{1,9}", port_text):
+    is_host = host and host.isprintable() and not set(host) & _NEVER_IN_HOST
+    if not is_host or not re.fullmatch("[0-9]{1,9}", port_text):
         raise InvalidArgumentError("brokers", f"{text!r} is not HOST:PORT")
     port = int(port_text)
     if not 1 <= port <= 65535:

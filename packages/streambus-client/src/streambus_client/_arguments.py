@@ -242,6 +242,17 @@ def node_of(value: Any) -> int:
     return whole_number("node_id", value, 0, INT_32_MAX)
 
 
+def nodes_of(values: Any) -> tuple[int, ...]:
+    """Take the node ids of replicas over.
+
+    Raises:
+        InvalidArgumentError: they are no collection of numbers from 0.
+    """
+    if not isinstance(values, Iterable):
+        raise InvalidArgumentError("replicas", f"is {values!r}; use node ids, as [1, 2, 3]")
+    return tuple(map(node_of, values))
+
+
 def partitions_of(partitions: Any) -> tuple[TopicPartition, ...]:
     """Take partitions over: pairs of a topic and a number.
 

@@ -12,6 +12,7 @@ from streambus_client._arguments import (
     check_topic,
     flag_of,
     node_of,
+    nodes_of,
     partitions_of,
     whole_number,
 )
@@ -171,7 +172,7 @@ def reassign(
     if not isinstance(moves, Mapping):
         raise InvalidArgumentError("moves", f"is {moves!r}; use a dict of partitions to node ids")
     named = partitions_of(moves)
-    replicas = [None if to is None else tuple(map(node_of, to)) for to in moves.values()]
+    replicas = [None if to is None else nodes_of(to) for to in moves.values()]
     request = ReassignRequest(
         tuple(PartitionMove(*where, to) for where, to in zip(named, replicas, strict=True))
     )

@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._arguments import node_of, partitions_of
+from streambus_client._arguments import nodes_of, partitions_of
 from streambus_client._operations import Call
 from streambus_client.errors import ClientError
 from streambus_protocol import ReplicaDigestRequest
@@ -54,7 +54,7 @@ def compare_replicas(
     A replica that cannot be asked, or that is damaged, is a difference too.
     """
     [partition] = partitions_of([partition])
-    replicas = [node_of(replica) for replica in replicas]
+    replicas = nodes_of(replicas)
     found: list[ReplicaDifference] = []
 
     def ask(node_id: int, start: int, stop: int, bytes_max: int) -> Operation[Any]:

@@ -304,7 +304,7 @@ def query_for(start: Start | None) -> int | None:
     if isinstance(start, dt.datetime):
         return max(int(start.timestamp() * 1000), 0)
     if isinstance(start, Timestamp):
-        return start.ms
+        return int(start.ms)
     return None
 
 

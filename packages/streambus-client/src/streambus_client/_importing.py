@@ -5,8 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._arguments import INT_64_MAX, partitions_of, whole_number
+from streambus_client._arguments import INT_32_MAX, INT_64_MAX, flag_of, partitions_of, whole_number
 from streambus_client._operations import at_leader
+from streambus_client.errors import InvalidArgumentError
 from streambus_protocol import FetchPartition, FetchRequest, ImportRequest, iterate_batches
 
 if TYPE_CHECKING:
@@ -54,6 +55,7 @@ def read_slice(
     """Read whole batches, as they are."""
     [partition] = partitions_of([partition])
     offset = whole_number("offset", offset, 0, INT_64_MAX)
+    bytes_max = whole_number("bytes_max", bytes_max, 0, INT_32_MAX)
     place = FetchPartition(*partition, offset, -1, bytes_max)
     request = FetchRequest(0, 0, bytes_max, (place,), None, committed=True)
     answer = yield from at_leader(
@@ -94,16 +96,23 @@ def import_batches(
         yield from _ask(
             session,
             partition,
-            topic_id,
+            _bytes_of("topic_id", topic_id),
             start,
             end,
-            batches,
-            log_start,
-            source_epoch,
-            verbatim,
+            _bytes_of("batches", batches),
+            whole_number("log_start", log_start, -1, INT_64_MAX),
+            whole_number("source_epoch", source_epoch, -1, INT_32_MAX),
+            flag_of("verbatim", verbatim),
             deadline,
         )
     )
+
+
+def _bytes_of(argument: str, value: Any) -> bytes:
+    """Take bytes over; a buffer is copied, because a retry sends it again."""
+    if not isinstance(value, bytes | bytearray | memoryview):
+        raise InvalidArgumentError(argument, f"is {type(value).__name__}, not bytes")
+    return bytes(value)
 
 
 def _ask(

@@ -93,7 +93,8 @@ class ClientOptions:
             InvalidArgumentError: a value cannot be used.
         """
         connect_timeout_ms = duration("connect_timeout_ms", connect_timeout_ms)
-        request_timeout_ms = duration("request_timeout_ms", request_timeout_ms)
+        # Requests carry it in 32 bits; a longer time, such as math.inf, means 24 days.
+        request_timeout_ms = min(duration("request_timeout_ms", request_timeout_ms), INT_32_MAX)
         retry_backoff_ms = duration("retry_backoff_ms", retry_backoff_ms)
         retry_backoff_ms_max = duration("retry_backoff_ms_max", retry_backoff_ms_max)
         metadata_age_ms_max = duration("metadata_age_ms_max", metadata_age_ms_max)
@@ -326,11 +327,11 @@ def check_start(start: Start) -> None:
         if start.tzinfo is None:
             raise InvalidArgumentError("start", f"{start!r} has no time zone; give it one")
     elif isinstance(start, Timestamp):
-        if start.ms < 0:
-            raise InvalidArgumentError("start", f"is {start.ms} ms; times are 0 or more")
+        whole_number("start", start.ms, 0, INT_64_MAX, "use int(time.time() * 1000), for example")
     elif isinstance(start, int) and not isinstance(start, bool):
         if start < 0:
             raise InvalidArgumentError("start", f"is offset {start}; offsets are 0 or more")
+        whole_number("start", start, 0, INT_64_MAX)
     elif start not in ("earliest", "latest"):
         raise InvalidArgumentError(
             "start",
