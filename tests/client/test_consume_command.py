@@ -15,6 +15,7 @@ import pytest
 from streambus_broker import BrokerConfig, EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer
 from streambus_client._cli._reading import batches_until
+from streambus_client.errors import TopicNotFoundError
 from tests.client.test_command_line import TIMEOUT_S, Done, end, start, streambus
 
 if TYPE_CHECKING:
@@ -263,3 +264,19 @@ def test_a_group_goes_on_where_it_stopped(address: str, new_topic: NewTopic) -> 
     assert f"{topic}-readers" in {each["group"] for each in json.loads(described.stdout)}
     assert streambus(*command, "--tail", "3", address=address).returncode == 2
     assert streambus("consume", "nowhere", "-G", "readers", address=address).returncode == 5
+
+
+@pytest.mark.parametrize("new_records", [0, 5])
+def test_reading_to_the_end_fails_when_the_topic_is_purged_meanwhile(
+    new_records: int, address: str, new_topic: NewTopic
+) -> None:
+    topic = new_topic()
+    streambus("produce", topic, address=address, data=b"old\n" * 3)
+    with Consumer(address, topic, start="earliest", prefetch_bytes_max=0) as consumer:
+        looks = iter(range(60))  # one each half second; after the last it has hung
+        batches = batches_until(consumer, dict.fromkeys(consumer.latest(), 4), looks.__next__)
+        assert list(next(batches).values) == [b"old"] * 3
+        assert streambus("topic", "purge", topic, "-y", address=address).returncode == 0
+        streambus("produce", topic, address=address, data=b"new\n" * new_records)
+        with pytest.raises(TopicNotFoundError, match="before it was read to its end"):
+            list(batches)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -65,10 +66,13 @@ def test_every_option_says_in_plain_words_what_it_takes(name: str) -> None:
         ("serve --datadir z", "unknown option --datadir, did you mean --data-dir?"),
         ("topic create", "missing argument 'TOPIC'"),
         ("topic creat t", "create"),
+        ("backup status -o yaml", "--output: 'yaml' is not one of"),
+        ("security check -o yaml", "--output: 'yaml' is not one of"),
+        ("schema check s {python} --type avro", "is not text in UTF-8"),
     ],
 )
 def test_a_wrong_line_gets_one_line_that_helps(line: str, said: str) -> None:
-    done = streambus(*line.split())
+    done = streambus(*(word.format(python=sys.executable) for word in line.split()))
     assert done.returncode == 2
     text = done.stderr.decode()
     assert said in text

@@ -36,6 +36,7 @@ def shell(line: str, address: str) -> subprocess.CompletedProcess[str]:
         ("streambus --help > /dev/full", 1, "standard output: No space left on device"),
         ("streambus consume {topic} -e >&-", 1, "standard output is closed"),
         ("streambus produce {topic} <&-", 1, "standard input is closed"),
+        ("streambus schema check s - --type avro <&-", 1, "standard input is closed"),
         ("streambus topic create {topic}-new <&- >&- 2>&-", 0, ""),
     ],
 )

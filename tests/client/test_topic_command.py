@@ -5,7 +5,10 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 
+from streambus_broker import EmbeddedBroker
+from streambus_client import Admin
 from tests.client.test_command_line import Done, streambus
+from tests.support.waiting import wait_until
 
 NewTopic = Callable[..., str]
 
@@ -61,3 +64,15 @@ def test_purge_deletes_the_records_and_keeps_the_topic(address: str, new_topic: 
     assert [each["latest"] for each in after["partitions"]] == [0, 0, 0]
     for part in ("config", "config_sources", "replication_factor"):
         assert after[part] == before[part]
+
+
+def test_purge_leaves_the_copy_of_a_link_alone(address: str, new_topic: NewTopic) -> None:
+    name = new_topic()
+    with EmbeddedBroker() as copying, Admin(copying.address) as admin:
+        admin.create_link("prod", address, topics=name, groups=[])
+        wait_until(lambda: admin.list_topics())
+        admin.wait_for_link("prod")
+        done = topic("purge", name, "-y", address=copying.address)
+        assert done.returncode == 1
+        assert b"is a copy of link 'prod'" in done.stderr
+        assert [each.state for each in admin.link_status("prod").topics] == ["following"]

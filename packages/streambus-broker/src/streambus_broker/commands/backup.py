@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import datetime as dt
-import json
 import os
 import random
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any, NoReturn
+from typing import TYPE_CHECKING, Annotated, NoReturn
 
 import typer
 
 from streambus_broker.backup.place import opener
 from streambus_broker.backup.reading import stretches, verify
 from streambus_broker.commands.certificates import SERVERS, Brokers
+from streambus_broker.commands.output import Output, OutputOption, write_json
 from streambus_broker.config.table import INT64_MAX, MIB, MINUTE_MS, parse_setting, setting
 from streambus_broker.errors import BrokerError, SettingError
 from streambus_client import Admin, Security
@@ -42,9 +42,6 @@ app = typer.Typer(
 )
 Key = Annotated[
     str, typer.Option("--key", metavar="FILE", help="Of an encrypted backup, as the brokers have.")
-]
-Output = Annotated[
-    str, typer.Option("--output", "-o", metavar="table|json", help="How to write it.")
 ]
 Url = Annotated[str, typer.Argument(metavar="[URL]", help="The backup's URL. [the cluster's own]")]
 
@@ -85,19 +82,20 @@ def stop(brokers: Brokers = SERVERS) -> None:
 
 
 @app.command()
-def status(output: Output = "table", brokers: Brokers = SERVERS) -> None:
+def status(output: OutputOption = Output.table, brokers: Brokers = SERVERS) -> None:
     """Show how far the cluster is saved; ends with 8 while something keeps it from going on."""
     with _admin(brokers) as admin:
         found = admin.backup_status()
     if not found.url:
         _fail("this cluster has no backup; `streambus backup start URL` begins one")
-    if output == "json":
-        _write_json(
+    if output is not Output.table:
+        write_json(
             {
                 "url": found.url, "keep_ms": found.keep_ms, "first_ms": found.first_ms,
                 "last_ms": found.last_ms, "verified_ms": found.verified_ms,
                 "problem": found.problem, "behind": found.behind,
-            }
+            },
+            output,
         )  # fmt: skip
     else:
         _show(found)
@@ -121,14 +119,14 @@ def _show(found: BackupStatus) -> None:
 
 @app.command(name="list")
 def list_moments(
-    url: Url = "", key: Key = "", output: Output = "table", brokers: Brokers = SERVERS
+    url: Url = "", key: Key = "", output: OutputOption = Output.table, brokers: Brokers = SERVERS
 ) -> None:
     """List the times that can be restored; between them there was no backup."""
     place = open_backup(url, key, brokers)
     with reading(place):
         found = asyncio.run(stretches(place))
-    if output == "json":
-        _write_json([each._asdict() for each in found])
+    if output is not Output.table:
+        write_json([each._asdict() for each in found], output)
         return
     for each in found:
         size_mib = each.saved_bytes / 1024**2
@@ -231,10 +229,6 @@ def _quantity(name: str, text: str, option: str) -> int | None:
     except SettingError as error:
         problem = f"{text!r} {error.problem}; {error.remedy}"
         raise typer.BadParameter(problem, param_hint=option) from error
-
-
-def _write_json(thing: Any) -> None:
-    typer.echo(json.dumps(thing, indent=2))
 
 
 def _fail(problem: str, code: int = EXIT_FAILED) -> NoReturn:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import datetime as dt
-import json
 import socket
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, NoReturn
@@ -19,6 +18,7 @@ from streambus_broker.commands.certificates import (
     rotate,
     token,
 )
+from streambus_broker.commands.output import Output, OutputOption, write_json
 from streambus_broker.config.addresses import parse_voters
 from streambus_broker.errors import BrokerError
 from streambus_broker.security.principal import BROKER, USER, Principal, parse_uri
@@ -136,9 +136,7 @@ def issue(
 def check(
     data_dir: DataDir = DEFAULT_DATA_DIR,
     profile: Profile = "default",
-    output: Annotated[
-        str, typer.Option("--output", "-o", metavar="table|json", help="How to write it.")
-    ] = "table",
+    output: OutputOption = Output.table,
     brokers: Brokers = SERVERS,
 ) -> None:
     """Find security gaps: on this machine, and in the cluster if it runs.
@@ -161,8 +159,8 @@ def check(
         found += check_cluster(brokers, Security.from_profile(profile))
     except ClientError as error:
         typer.echo(f"streambus security: the cluster was not looked at: {error}", err=True)
-    if output == "json":
-        typer.echo(json.dumps([each._asdict() for each in found], indent=2))
+    if output is not Output.table:
+        write_json([each._asdict() for each in found], output)
     else:
         for each in found:
             typer.echo(f"{each.owner:28}  {each.ends:10}  {each.file}  {each.problem or 'ok'}")

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 
 from streambus_client import RecordColumns, TopicPartition
 from streambus_client._cli._streams import reader_is_gone
+from streambus_client.errors import error_for
+from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -127,13 +129,27 @@ def batches_until(
         consumer: open.
         ends: for each partition the offset at which to stop; None reads for ever.
         look: called twice a second while there is nothing to read.
+
+    Raises:
+        TopicNotFoundError: a topic was deleted before its end was reached.
     """
     left = None if ends is None else _not_reached(consumer, ends)
+    topic_id = consumer._session.cluster.topic_id
+    ids = {where.topic: topic_id(where.topic) for where in left or ()}
+
+    def check_same_topics() -> None:
+        """The ends of a deleted topic mean nothing in its successor."""
+        for where in left or ():
+            if ids[where.topic] and topic_id(where.topic) not in (b"", ids[where.topic]):
+                detail = "it was deleted before it was read to its end"
+                raise error_for(ErrorCode.UNKNOWN_TOPIC, f"topic {where.topic!r}", detail)
+
     while left is None or left:
         for columns in consumer.batches(timeout=_LOOK_S):
             if left is None:
                 yield columns
                 continue
+            check_same_topics()
             end = left.get(TopicPartition(columns.topic, columns.partition), 0)
             yield from _first(columns, bisect_left(columns.offsets, end))
             left = _not_reached(consumer, left)
@@ -142,6 +158,7 @@ def batches_until(
         if reader_is_gone():
             return
         look()
+        check_same_topics()
         if left is not None:  # control batches move a position without a record
             left = _not_reached(consumer, left)
 

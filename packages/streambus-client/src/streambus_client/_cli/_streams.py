@@ -27,6 +27,11 @@ class _ClosedStream(io.TextIOBase):
         del data
         raise OSError(errno.EBADF, f"{self._name} is closed")
 
+    def read(self, size: int | None = -1) -> str:
+        """Fail."""
+        del size
+        raise OSError(errno.EBADF, f"{self._name} is closed")
+
     def fileno(self) -> int:
         """Fail."""
         raise OSError(errno.EBADF, f"{self._name} is closed")

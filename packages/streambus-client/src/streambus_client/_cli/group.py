@@ -228,7 +228,7 @@ def _chosen(admin: Admin, name: str, topics: list[str] | None) -> Iterable[Topic
     for text in topics:
         topic, colon, number = text.partition(":")
         if colon:
-            if not number.isdigit():
+            if not number.isdecimal():
                 raise typer.BadParameter(f"{text!r} is not TOPIC or TOPIC:PARTITION")
             chosen[TopicPartition(topic, int(number))] = None
         else:

@@ -228,17 +228,21 @@ def _read(file: Path, kind: str | None, references: list[str] | None) -> dict[st
     """Make the request that brings a schema.
 
     Raises:
-        typer.BadParameter: the schema's kind cannot be detected, or a reference is invalid.
+        typer.BadParameter: the schema's kind cannot be detected, it is no text, or a reference is
+            invalid.
     """
     found = kind.upper() if kind else _KINDS.get(file.suffix.lower())
     if found is None:
         raise typer.BadParameter(f"{file} has no name that says what it is", param_hint="--type")
-    text = sys.stdin.read() if str(file) == "-" else file.read_text(encoding="utf-8")
+    try:
+        text = sys.stdin.read() if str(file) == "-" else file.read_text(encoding="utf-8")
+    except UnicodeDecodeError as error:  # such as an Avro data file
+        raise typer.BadParameter(f"{file} is not text in UTF-8", param_hint="FILE") from error
     parsed = []
     for each in references or ():
         name, _, place = each.partition("=")
         subject, _, version = place.rpartition(":")
-        if not name or not subject or not version.isdigit():
+        if not name or not subject or not version.isdecimal():
             problem = f"{each!r} is not NAME=SUBJECT:VERSION"
             raise typer.BadParameter(problem, param_hint="--reference")
         parsed.append({"name": name, "subject": subject, "version": int(version)})

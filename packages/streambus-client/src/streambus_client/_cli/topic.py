@@ -2,6 +2,7 @@
 
 import uuid
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Annotated
 
 import typer
@@ -25,7 +26,12 @@ from streambus_client._cli._options import (
 from streambus_client._cli._output import explained, typed, write_one, write_rows
 from streambus_client._cli._running import ExitCode, exit_code_for, say
 from streambus_client._cli._topics import resolve
-from streambus_client.errors import ClientError, TopicExistsError, TopicNotFoundError
+from streambus_client.errors import (
+    ClientError,
+    NotAllowedError,
+    TopicExistsError,
+    TopicNotFoundError,
+)
 
 app = typer.Typer(
     help="Create, list, describe, alter, empty and delete topics.",
@@ -281,9 +287,11 @@ def purge(
     """Delete all records of topics, and keep the topics.
 
     A topic is re-created with its partitions, replicas and settings; its offsets begin at 0 again.
+    A link that copies it stops. A link's own copies are refused.
     """
     with admin_of(brokers, timeout_s) as admin:
         found = resolve(names, admin)
+        _refuse_copies(admin, found)
         for name in found:
             admin.delete_topic(name, validate_only=True)
         if not dry_run:
@@ -292,6 +300,17 @@ def purge(
 
 
 app.command(name="truncate", hidden=True)(purge)
+
+
+def _refuse_copies(admin: Admin, names: list[str]) -> None:
+    """Refuse a link's read-only copies: re-created, they would be topics that it cannot fill."""
+    with suppress(NotAllowedError):  # the caller may manage topics, but not see links
+        for link in admin.list_links():
+            for each in link.topics:
+                if each.topic in names and each.state in ("following", "rewinding", "stopped"):
+                    say(f"topic {each.topic} is a copy of link {link.name!r}; to copy it anew:"
+                        f" streambus topic delete {each.topic}")  # fmt: skip
+                    raise typer.Exit(int(ExitCode.FAILED))
 
 
 def _purger(admin: Admin) -> Callable[[str], None]:

@@ -1,0 +1,31 @@
+"""The option ``--output``, with the meaning that it has in the client's commands."""
+
+from __future__ import annotations
+
+import json
+from enum import StrEnum
+from typing import Annotated, Any
+
+import typer
+
+
+class Output(StrEnum):
+    """How a result is written."""
+
+    table = "table"
+    json = "json"
+    jsonl = "jsonl"
+
+
+OutputOption = Annotated[
+    Output, typer.Option("--output", "-o", metavar="table|json|jsonl", help="How to write it.")
+]
+
+
+def write_json(result: dict[str, Any] | list[dict[str, Any]], output: Output) -> None:
+    """Write a result as one JSON document, or as one line for each object."""
+    if output is Output.json:
+        typer.echo(json.dumps(result, indent=2))
+        return
+    for each in result if isinstance(result, list) else [result]:
+        typer.echo(json.dumps(each))
