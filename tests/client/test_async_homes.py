@@ -165,7 +165,7 @@ def test_a_member_resumes_by_waits_shorter_than_a_round_trip() -> None:
 
     async def main(link: str) -> None:
         async with AsyncConsumer(link, "t", group="g") as consumer:
-            records = []
+            records: list[Any] = []
             with anyio.fail_after(30):
                 while not records:
                     with anyio.move_on_after(0.03):

@@ -273,8 +273,12 @@ def test_reading_to_the_end_fails_when_the_topic_is_purged_meanwhile(
     topic = new_topic()
     streambus("produce", topic, address=address, data=b"old\n" * 3)
     with Consumer(address, topic, start="earliest", prefetch_bytes_max=0) as consumer:
-        looks = iter(range(60))  # one each half second; after the last it has hung
-        batches = batches_until(consumer, dict.fromkeys(consumer.latest(), 4), looks.__next__)
+        deadline = time.monotonic() + TIMEOUT_S
+
+        def look() -> None:
+            assert time.monotonic() < deadline, "it waits for the end of the deleted topic"
+
+        batches = batches_until(consumer, dict.fromkeys(consumer.latest(), 4), look)
         assert list(next(batches).values) == [b"old"] * 3
         assert streambus("topic", "purge", topic, "-y", address=address).returncode == 0
         streambus("produce", topic, address=address, data=b"new\n" * new_records)

@@ -90,7 +90,7 @@ def test_a_reader_that_is_cancelled_again_and_again_gives_up_a_dead_connection(
             for value in (b"0", b"1"):
                 with Producer(address) as producer:
                     producer.send("t", value)
-                records = []
+                records: list[Any] = []
                 with anyio.fail_after(2 * ATTEMPT_S_MAX):
                     while not records:
                         with anyio.move_on_after(0.05):
