@@ -9,6 +9,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.cluster import mutants
+from tests.cluster.mutant_list import MUTANTS
+from tests.cluster.mutant_tries import Record
 from tests.repository import kafka_document, settings_document, versions_document
 from tests.repository.conftest import ROOT
 
@@ -125,3 +128,11 @@ def test_what_kafka_clients_can_do_is_described_as_it_is() -> None:
     written = kafka_document.DOCUMENT.read_text(encoding="utf-8")
     remedy = "run: hatch run python -m tests.repository.kafka_document"
     assert written == kafka_document.render(), remedy
+
+
+def test_the_table_of_seeded_bugs_shows_tries_of_the_present_code() -> None:
+    table = mutants.table(Record(mutants.RECORD, MUTANTS))
+    rows = [line for line in table.splitlines() if line.startswith("|")]
+    text = mutants.TABLE.read_text("utf-8").partition("<!-- end of tries -->")[0]
+    shown = [line for line in text.splitlines() if line.startswith("|")]
+    assert shown == rows, "run `hatch run mutants cluster NAME --tries 20`, then with `--table`"
