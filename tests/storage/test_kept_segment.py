@@ -211,6 +211,23 @@ def test_values_are_found_without_the_manifest(tmp_path: Path) -> None:
         assert [value for _, value in tree.scan()] == [value_of(n) for n in range(20)]
 
 
+@pytest.mark.parametrize("name", ["tree", "copy"])
+def test_a_repair_without_the_manifest_keeps_newer_writes(tmp_path: Path, name: str) -> None:
+    with LSMTree.open(tmp_path / "tree", options(automatic_compaction=False)) as tree:
+        for key in (b"a1", b"a2", b"a3"):
+            tree.put(key, value_of(1))
+        tree.flush()
+        tree.put(b"a1", b"newer")
+        tree.delete(b"a2")
+        tree.checkpoint(tmp_path / "copy")
+    LSMTree.open(tmp_path / name, options(automatic_compaction=False)).close()
+    for path in (tmp_path / name).glob("MANIFEST-*"):
+        path.unlink()
+    assert repair(tmp_path / name).guessed
+    with LSMTree.open(tmp_path / name) as tree:
+        assert dict(tree.scan()) == {b"a1": b"newer", b"a3": value_of(1)}
+
+
 def test_nothing_refers_to_a_log_that_was_not_synced() -> None:
     world = SimulatedWorld(7)
     tree = LSMTree.open("/tree", world.options(raw_values_in_log=True, raw_value_bytes=64))

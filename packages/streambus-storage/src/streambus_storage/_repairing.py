@@ -298,9 +298,10 @@ class _Repair:
             self._keep(exc.path)
 
         if self._report.guessed:
-            # Flushes go in order: of the segments that tables refer to, only the newest can have an
-            # interrupted flush.
-            flushed = sorted(version.kept_segments())[:-1]
+            # Flushes go in order. The flush of a kept segment is complete if the next segment is
+            # kept too, or is gone. Replaying it would put its values over newer ones.
+            kept, there = version.kept_segments(), set(self._listing.segments)
+            flushed = {n for n in kept if n < max(kept) or n + 1 not in there}
             segments = [Segment(n) for n in self._listing.segments if n not in flushed]
         else:
             segments = [state.segments[number] for number in sorted(state.segments)]
