@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_broker import BrokerConfig, EmbeddedBroker
-from streambus_broker.log.keys import STAMP_BYTES, TOTALS_BYTES, batch_key
+from streambus_broker.log.keys import STAMP_BYTES, TOTALS_BYTES, batch_key, partition_prefix
 from streambus_client import Admin, Consumer, Producer, TopicPartition
 from streambus_protocol import ErrorCode, ReplicaDigestRequest
 from tests.broker.raw import RawClient
@@ -71,6 +71,30 @@ def test_a_flipped_bit_is_found_and_mended(tmp_path: Path, role: str) -> None:
         broker.data_tree.compact()
         assert broker.data_tree.verify()
         assert cluster.record("t")[0] == leader, "nobody had to step down"
+
+
+@pytest.mark.parametrize("size_bytes", [300, 5_000])
+def test_bad_sectors_over_adjacent_batches_are_mended(tmp_path: Path, size_bytes: int) -> None:
+    """Small batches lie in blocks, large ones between them; the damage hits several of either."""
+    values = [b"%05d" % number * (size_bytes // 5) for number in range(200)]
+    with running_cluster(tmp_path, **OFTEN, block_cache_bytes=0) as cluster:
+        with Admin(cluster.bootstrap) as admin:
+            admin.create_topic("t", partitions=1, replication_factor=3)
+        with Producer(cluster.bootstrap) as producer:
+            for value in values:
+                producer.send("t", value)
+        broker = cluster.broker(cluster.record("t")[0])
+        tree, scrubber = broker.data_tree, broker.scrubber
+        assert scrubber is not None
+        stored = dict(tree.scan(prefix=partition_prefix(broker.node.logs["t", 0].partition_id)))
+        tree.pause_compaction()
+        tree.compact()
+        path = max(Path(tree.path).glob("*.sst"), key=lambda file: file.stat().st_size)
+        with path.open("r+b") as file:
+            file.seek(path.stat().st_size // 2)
+            file.write(bytes(12_288))
+        wait_until(lambda: scrubber.mended > 0 and not scrubber.wounds, "the damage is mended")
+        assert all(tree[key] == value for key, value in stored.items())
 
 
 def test_other_records_than_the_leaders_are_replaced(tmp_path: Path) -> None:

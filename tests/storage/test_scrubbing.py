@@ -83,3 +83,70 @@ def test_a_flipped_bit_is_found_and_mended(tmp_path: Path, share: float) -> None
         assert tree.verify()
     with LSMTree.open(tmp_path / "tree", OPTIONS) as tree:
         assert dict(tree.scan()) == everything
+
+
+def large_values(path: Path, *, in_log: bool = False) -> LSMTree:
+    """Twenty raw values, whose places lie in one block."""
+    tree = LSMTree.open(path / "tree", Options(raw_values_in_log=in_log))
+    for number in range(20):
+        tree.put(b"%02d" % number, b"%02d" % number * 2_500)
+    tree.flush()
+    return tree
+
+
+def spoil(tree: LSMTree, *keys: bytes) -> None:
+    for key in keys:
+        place = tree.locate(key)
+        assert place is not None
+        flip(place.path, place.offset + 10)
+
+
+def ranges(tree: LSMTree) -> list[tuple[bytes, bytes]]:
+    return [(each.start, each.stop) for each in damages(tree)]
+
+
+@pytest.mark.parametrize("in_log", [False, True])
+def test_each_damaged_value_of_a_block_is_told_until_it_is_mended(
+    tmp_path: Path, in_log: bool
+) -> None:
+    with large_values(tmp_path, in_log=in_log) as tree:
+        spoil(tree, b"03", b"11")
+        assert ranges(tree) == [(b"03", b"03\0"), (b"11", b"11\0")]
+        with pytest.raises(CorruptionError) as caught:
+            tree.get(b"11")
+        assert tree.locate_damage(caught.value) == damages(tree)[1]
+        with tree.batch() as mend:
+            mend.delete_range(b"03", b"03\0")
+            mend.put(b"03", b"from elsewhere")
+        assert ranges(tree) == [(b"11", b"11\0")]
+
+
+def test_adjacent_damaged_values_are_one_damage(tmp_path: Path) -> None:
+    with large_values(tmp_path) as tree:
+        spoil(tree, b"03", b"04", b"05", b"07")
+        assert ranges(tree) == [(b"03", b"05\0"), (b"07", b"07\0")]
+        with pytest.raises(CorruptionError) as caught:
+            tree.get(b"04")
+        assert tree.locate_damage(caught.value) == damages(tree)[0]
+
+
+def test_a_removed_segment_is_told_while_it_is_still_open(tmp_path: Path) -> None:
+    with large_values(tmp_path, in_log=True) as tree:
+        place = tree.locate(b"00")
+        assert place is not None
+        assert tree[b"00"]
+        Path(place.path).unlink()
+        assert [(each.path, each.start, each.stop) for each in damages(tree)] == [
+            (place.path, b"00", b"19\0")
+        ]
+        assert not tree.verify()
+
+
+@pytest.mark.parametrize("share", [0.3, 1.0])
+def test_verify_reads_the_disk_and_not_the_cache(tmp_path: Path, share: float) -> None:
+    with LSMTree.open(tmp_path / "tree") as tree:
+        tree.ingest(VALUES.items())
+        assert dict(tree.scan()) == VALUES
+        path = table_of(tree)
+        flip(str(path), int(share * (path.stat().st_size - 1)))
+        assert [each.path for each in tree.verify().problems] == [str(path)]

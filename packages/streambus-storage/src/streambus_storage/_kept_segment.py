@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from streambus_storage._filesystem import FileSystem, ReadFile
     from streambus_storage._open_files import OpenFiles
 
+MISSING_SEGMENT = "a segment of the log that holds values of tables is missing"
+
 
 class LogPart(NamedTuple):
     """A table's values that stay in the log.
@@ -103,6 +105,11 @@ class KeptSegment:
         self._held = True
         self.file()
 
+    def check_name(self) -> None:
+        """Raise `CorruptionError` if the file was removed: an open handle would hide that."""
+        if not self._held and not self._file_system.exists(self.path):
+            raise CorruptionError(self.path, 0, MISSING_SEGMENT)
+
     def let_go(self) -> None:
         """Drop the handle, unless it is held; a read in progress still completes."""
         if not self._held:
@@ -130,6 +137,5 @@ class KeptSegment:
                 return self._file_system.open_read(self.path)
         except StorageIOError as exc:
             if isinstance(exc.__cause__, FileNotFoundError):
-                reason = "a segment of the log that holds values of tables is missing"
-                raise CorruptionError(self.path, 0, reason) from exc
+                raise CorruptionError(self.path, 0, MISSING_SEGMENT) from exc
             raise

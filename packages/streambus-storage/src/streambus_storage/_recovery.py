@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from streambus_storage._directories import make_durable_directory, sync_names_above
 from streambus_storage._errors_io import translate
 from streambus_storage._following import Follower
+from streambus_storage._kept_segment import MISSING_SEGMENT
 from streambus_storage._locking import lock_directory
 from streambus_storage._log_files import LogFiles
 from streambus_storage._manifest import Manifest, load, read_whole
@@ -164,9 +165,7 @@ def _open_locked(
     kept = state.version.kept_segments()
     if not kept <= set(listing.segments):
         lost = segment_path(path, min(kept - set(listing.segments)))
-        raise CorruptionError(
-            lost, 0, "a segment of the log that holds values of tables is missing"
-        )
+        raise CorruptionError(lost, 0, MISSING_SEGMENT)
     with translate(path, "recover"):
         for segment, end in replayed.ends.items():
             if state.segments[segment].sealed is None:

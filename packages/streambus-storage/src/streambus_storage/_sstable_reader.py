@@ -274,13 +274,15 @@ class Table:
         """Read footer, index and filter from the disk once more; return their size.
 
         Raises:
-            CorruptionError: One of them is damaged now.
+            CorruptionError: One of them is damaged now, or a file of the table is missing.
             StorageIOError: The file cannot be read.
         """
         with self._lock:
             file = self._open()
         if not self._held and not self._file_system.exists(self.path):
             raise CorruptionError(self.path, 0, "the table is missing")
+        if self.kept is not None:
+            self.kept.check_name()
         begin = self.meta.size - FOOTER_BYTES
         with translate(self.path, "read"):
             footer = decode_footer(file.read(begin, FOOTER_BYTES), self.path, begin)
@@ -297,8 +299,10 @@ class Table:
         index = self.index()
         offset, length = index.offsets[number], index.lengths[number]
         block = Packed(*opened(self._stored(offset, length), self.path, offset), self.path, offset)
-        if len(block) != index.counts[number] or not block.ends_with(index.last_keys[number]):
-            raise CorruptionError(self.path, offset, "a block is not what the index says")
+        if not block.ends_with(index.last_keys[number]):
+            raise CorruptionError(self.path, offset, "a block does not end as the index says")
+        if len(block) != index.counts[number]:
+            raise CorruptionError(self.path, offset, "a block has not as many keys as indexed")
         return block.rows(0, len(block)), length
 
     def columns(self, number: int, *, keep: bool = True) -> Columns:

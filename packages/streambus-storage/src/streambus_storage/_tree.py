@@ -511,7 +511,7 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
     def locate_damage(self, error: CorruptionError) -> Damage | None:
         """Find which keys are unreadable after an error; None where that is none of a table's.
 
-        Cost: reads the table up to the damage.
+        Cost: reads the table up to the place of the error.
         """
         return locate_damage(self._store, error)
 

@@ -66,25 +66,24 @@ def verify_store(store: Store) -> VerifyReport:
 
 
 def verify_table(table: Table, report: VerifyReport) -> None:
-    """Read one table.
+    """Read one table from the disk, also what the cache holds of it.
 
     Raises:
         CorruptionError: A block is damaged, out of order, or inconsistent with the index or the
             manifest.
         StorageIOError: It cannot be read.
     """
+    table.check_frame()
     index = table.index()
     bloom = table.filter()
     before: bytes | None = None
     entries = tombstones = 0
     for number, offset in enumerate(index.offsets):
-        block = table.columns(number, keep=False)
+        block, _ = table.read_block(number)
         report.blocks += 1
         report.entries += len(block.keys)
         entries += len(block.keys)
         tombstones += block.values.count(None)
-        if len(block.keys) != index.counts[number]:
-            raise CorruptionError(table.path, offset, "a block has not as many keys as indexed")
         for key in block.keys:
             if before is not None and key <= before:
                 raise CorruptionError(table.path, offset, f"key {key!r} is out of order")
