@@ -104,31 +104,39 @@ def test_a_topic_is_read_with_the_keyboard_alone(page: Page, site: Site) -> None
     expect(page.locator("h1")).to_contain_text(STATE)
 
 
-def test_new_records_come_by_themselves_while_the_topic_is_followed(
-    page: Page, site: Site, shop: EmbeddedBroker
-) -> None:
-    page.goto(site.url("topic", name="empty"))
-    page.keyboard.press("l")
-    expect(page.locator("#live")).to_have_attribute("aria-pressed", "true")
-    with Producer(shop.address) as producer:
-
-        def write_until_seen() -> None:
-            """The stream reports only records after its first poll, which a test cannot see."""
-            for number in range(60):
-                producer.send("empty", HOSTILE.encode(), key=b"%d" % number)
-                page.wait_for_timeout(250)
-                if page.locator("#records tr").count():
-                    return
-
-        write_until_seen()
+def test_a_followed_topic_shows_each_new_record_once(page: Page, tmp_path: Path) -> None:
+    """Also the records that came before the key was pressed, and during a pause."""
+    config = config_for(tmp_path, http="127.0.0.1:0", auto_create_topics=True)
+    with EmbeddedBroker(config) as broker, Producer(broker.address) as producer:
+        producer.send("t", b"on the page")
+        page.goto(Site(broker.http_address or "").url("topic", name="t"))
+        producer.send("t", HOSTILE.encode())
+        page.keyboard.press("l")
+        expect(page.locator("#live")).to_have_attribute("aria-pressed", "true")
         expect(page.locator("#records tr").first).to_contain_text("<img src=x onerror")
-        seen = page.locator("#records tr").count()
-        producer.send("empty", b"the last one")
-        expect(page.locator("#records tr").first).to_contain_text("the last one")
-        assert page.locator("#records tr").count() > seen
-    page.keyboard.press("Enter")
-    page.keyboard.press("l")
-    expect(page.locator("#live")).to_have_attribute("aria-pressed", "false")
+        producer.send("t", b"followed")
+        expect(page.locator("#records tr").first).to_contain_text("followed")
+        page.keyboard.press("l")
+        expect(page.locator("#live")).to_have_attribute("aria-pressed", "false")
+        producer.send("t", b"in the pause")
+        page.keyboard.press("l")
+        expect(page.locator("#records tr").first).to_contain_text("in the pause")
+        assert places(page) == ["0-3", "0-2", "0-1", "0-0"]
+        page.goto("about:blank")
+
+
+def test_a_page_says_when_it_cannot_be_refreshed(browser: Browser, tmp_path: Path) -> None:
+    with browser.new_context() as context:
+        page = context.new_page()
+        with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
+            with Admin(broker.address) as admin:
+                admin.create_topic("t")
+                page.goto(Site(broker.http_address or "").url("topic", name="t"))
+                expect(page.locator("#stale")).to_be_hidden()
+                admin.delete_topic("t")
+            expect(page.locator("#stale")).to_contain_text("There is no topic 't'")
+            expect(page.locator("header")).to_have_count(1)
+        expect(page.locator("#stale")).to_contain_text("The broker does not answer.")
 
 
 def violations(page: Page, **options: object) -> list[str]:

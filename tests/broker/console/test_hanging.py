@@ -55,6 +55,22 @@ def test_the_record_is_named_even_after_the_member_gave_up_its_partitions(
         follow_links(broker, "hangs: it has been at offset 2 of t[1]")
 
 
+def test_the_record_is_named_before_the_member_is_said_to_hang(
+    broker: EmbeddedBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(groups, "STALLED_MS", 3_600_000)
+    monkeypatch.setattr(groups, "SLOW_MS", 1000)
+    site = Site(broker.http_address or "")
+    with Consumer(broker.address, "t", group="g", start="earliest") as consumer:
+        while [each.value for each in consumer.poll(max_records=1, timeout=0.5)] != [b"poison"]:
+            pass
+        wait_until(lambda: "has been at offset 2 of t[1]" in site.get("group", name="g").text)
+        page = site.get("group", name="g")
+    [record] = [link for link in page.links if "at=" in link]
+    assert record.endswith("at=1-2")
+    assert "hangs" not in page.text
+
+
 def test_a_client_of_kafka_is_a_member_and_its_uncommitted_record_is_shown(
     broker: EmbeddedBroker,
 ) -> None:

@@ -132,6 +132,7 @@ def test_one_record_is_shown_at_length(site: Site) -> None:
     assert "offsets 0 to 39" in site.get("topic", name="orders", at="1-40").text
     assert "no partition 9" in site.get("topic", name="orders", at="9-0").text
     assert "is no place" in site.get("topic", name="orders", at="x").text
+    assert "is no place" in site.get("topic", name="orders", at="0-" + "9" * 5000).text
     assert "No value" in site.get("topic", name="odd", at="0-2").text
     with urllib.request.urlopen(site.url("value", name="odd", at="0-3"), timeout=60) as answer:
         assert answer.read() == bytes(range(256))

@@ -44,15 +44,15 @@ def _named(member: GroupMember) -> str:
     return f"The consumer “{member.member_name or member.client_id}” on {member.host}"
 
 
-def _hanging(member: GroupMember) -> str:
-    """Say at which records a member hangs, as exactly as it has reported them."""
+def _stay(member: GroupMember) -> str:
+    """Say at which records a member is, as exactly as it has reported them, and for how long."""
     count, where = sum(each.stop - each.start for each in member.busy_at), "one record"
     if count == 1:
         topic, partition, offset, _ = member.busy_at[0]
         where = f"offset {number(offset)} of {topic}[{partition}]"
     elif count:
         where = f"one of {number(count)} records that it took together"
-    return f"{_named(member)} hangs: it has been at {where} for {lasting(member.busy_ms)}."
+    return f"has been at {where} for {lasting(member.busy_ms)}"
 
 
 def verdict(group: Group) -> str:
@@ -63,7 +63,8 @@ def verdict(group: Group) -> str:
             return f"Nobody reads: the group has no members, and {waiting}."
         return "The group has no members, and nothing waits for it."
     if group.stalled:
-        return _hanging(max(group.stalled, key=lambda each: each.busy_ms))
+        member = max(group.stalled, key=lambda each: each.busy_ms)
+        return f"{_named(member)} hangs: it {_stay(member)}."
     if stuck := [each for each in group.partitions if each.is_stalled]:
         oldest = max(stuck, key=lambda each: each.lag_ms or 0)
         assert oldest.holder is not None
@@ -77,6 +78,9 @@ def verdict(group: Group) -> str:
         return f"Records wait in {counted(len(nobody), 'partition')} without a reader."
     if not group.lag:
         return "The group has read everything."
+    if group.slow:
+        member = max(group.slow, key=lambda each: each.busy_ms)
+        return f"{_named(member)} {_stay(member)}; {waiting}."
     age = f", the oldest for {lasting(group.lag_ms)}" if group.lag_ms else ""
     return f"The group reads; {waiting}{age}."
 
@@ -92,7 +96,7 @@ async def group_page(visit: Visit) -> Context:
     [group] = await with_progress(visit, known)
     in_hand = [
         (topic, partition, offset)
-        for member in sorted(group.stalled, key=lambda each: -each.busy_ms)
+        for member in sorted(group.stalled or group.slow, key=lambda each: -each.busy_ms)
         for topic, partition, start, stop in member.busy_at
         for offset in range(start, stop)[:_HELD_UP_MAX]
     ]
@@ -102,6 +106,7 @@ async def group_page(visit: Visit) -> Context:
         "verdict": verdict(group),
         "in_hand": len(in_hand),
         "held_up": await _held_up(visit, in_hand or _first_waiting(group)),
+        "all": visit.text("all"),
         "rows": group.partitions[: _ROWS_MAX if visit.text("all") else _ROWS_SHOWN],
         "command": f"streambus group describe {shell_word(name)}",
     }

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 STALLED_MS = 60_000
 """A member that has been at one record for so long is said to hang on it."""
+SLOW_MS = 5_000
+"""A member that has been at one record for so long is named, before it is said to hang."""
 _SKIPPED_MAX = 8
 """Fetches that may bring only markers and aborted records before the first waiting record."""
 _AGES_MAX = 64
@@ -94,6 +96,13 @@ class Group(NamedTuple):
     def stalled(self) -> tuple[GroupMember, ...]:
         """Members that have been at one record for long."""
         return tuple(each for each in self.known.members if each.busy_ms >= STALLED_MS)
+
+    @property
+    def slow(self) -> tuple[GroupMember, ...]:
+        """Members that have been at one record for some seconds, while records wait."""
+        if not self.lag or self.is_stalled:
+            return ()
+        return tuple(each for each in self.known.members if each.busy_ms >= SLOW_MS)
 
     @property
     def is_stalled(self) -> bool:

@@ -16,6 +16,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.finding import Budget, find
 from streambus_broker.http.console.matching import bounds_of
 from streambus_broker.http.console.positions import (
+    NAMED_MAX,
     Positions,
     read_positions,
     write_positions,
@@ -40,7 +41,6 @@ _SILENCE_S = 15.0
 _REST = 10
 """All streams together rest ten times as long as they work, where topics have many partitions."""
 _REST_S_MAX = 15.0
-_NAMED_MAX = 500
 _RECORDS_MAX = 100
 _BYTES_MAX = 8 * 1024 * 1024
 
@@ -73,8 +73,9 @@ async def _events(console: Console, visit: Visit) -> AsyncIterator[str]:
     console.streams += 1
     try:
         async with visit.reader:
-            before = read_positions(visit.request.headers.get("last-event-id", ""))
-            seen = dict(before.offsets)  # a browser that was cut off continues where it was
+            # A browser that was cut off continues at its last event, a new stream behind its page.
+            after = visit.request.headers.get("last-event-id") or visit.text("after")
+            seen = dict(read_positions(after).offsets)
             yield "retry: 3000\n\n"
             while loop.time() < end_s:
                 began_s, text = loop.time(), ""
@@ -103,7 +104,7 @@ async def _events(console: Console, visit: Visit) -> AsyncIterator[str]:
                 seen |= {each.partition: each.stop for each in extents if not each.problem}
                 if text:
                     said_s = loop.time()
-                    if len(seen) <= _NAMED_MAX:
+                    if len(seen) <= NAMED_MAX:
                         yield f"id: {write_positions(Positions(offsets=seen))}\n"
                     yield f"data: {json.dumps(text)}\n\n"
                 if loop.time() - said_s > _SILENCE_S:  # or nobody notices that the browser is gone

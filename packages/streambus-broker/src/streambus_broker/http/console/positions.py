@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 _LENGTH_MAX = 30_000
+NAMED_MAX = 500
+"""Partitions that the address of a stream may name: proxies refuse longer ones."""
 
 
 class Positions(NamedTuple):

@@ -10,7 +10,12 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.finding import Budget, Found, find
 from streambus_broker.http.console.groups import described, with_progress
 from streambus_broker.http.console.matching import Bounds, Subject, bounds_of
-from streambus_broker.http.console.positions import Positions, read_positions, write_positions
+from streambus_broker.http.console.positions import (
+    NAMED_MAX,
+    Positions,
+    read_positions,
+    write_positions,
+)
 from streambus_broker.http.console.query import All, QueryError, parse
 from streambus_broker.http.console.showing import Form, preview, show
 from streambus_broker.http.console.wording import shell_word
@@ -26,6 +31,7 @@ if TYPE_CHECKING:
 
 PAGE_RECORDS = 50
 _PARTITIONS_SHOWN, _PARTITIONS_MAX = 50, 1000
+_PLACE_CHARACTERS_MAX = 40
 _LOOK = (64 * 1024 * 1024, 2.0)
 _SEARCH = (1024 * 1024 * 1024, 4.0)
 """Bytes and seconds that one page may take; a search continues with the next one."""
@@ -59,6 +65,7 @@ async def topic_page(visit: Visit) -> Context:
     topic = visit.topic()
     search = read_search(visit)
     extents = await visit.reader.extents(topic)
+    ends = {each.partition: each.stop for each in extents if not each.problem}
     context: Context = {
         "title": topic.name,
         "topic": topic,
@@ -66,6 +73,7 @@ async def topic_page(visit: Visit) -> Context:
         "records": (),
         "found": None,
         "older": "",
+        "after": write_positions(Positions(offsets=ends)) if len(ends) <= NAMED_MAX else "",
         "refusal": "",
         "extents": extents[: _PARTITIONS_MAX if visit.text("partitions") else _PARTITIONS_SHOWN],
         "partition_count": len(extents),
@@ -202,7 +210,7 @@ async def record_of(visit: Visit, topic: TopicRecord, extents: Sequence[Extent])
     """
     at = visit.text("at")
     partition, _, offset = at.partition("-")
-    if not (partition.isdecimal() and offset.isdecimal()):
+    if not (partition.isdecimal() and offset.isdecimal() and len(at) <= _PLACE_CHARACTERS_MAX):
         return {"at": at, "problem": f"{at!r:.60} is no place: write PARTITION-OFFSET."}
     extent = next((each for each in extents if each.partition == int(partition)), None)
     if extent is None:

@@ -19,6 +19,29 @@
     if (refreshes && (document.hidden || !getSelection().isCollapsed)) event.preventDefault();
   });
 
+  // A page that cannot be refreshed keeps its last content, and says so.
+  let freshAt = new Date();
+
+  function tellStale(why) {
+    const since = freshAt.toISOString().slice(11, 19);
+    const text = `${why} This page shows the state of ${since} UTC.`;
+    if (find("#stale").textContent !== text) find("#stale").textContent = text; // announced once
+    find("#stale").hidden = false;
+  }
+
+  document.addEventListener("htmx:error", () => tellStale("The broker does not answer."));
+  document.addEventListener("htmx:after:request", (event) => {
+    const { response, text } = event.detail.ctx;
+    if (response.status < 400) {
+      freshAt = new Date();
+      find("#stale").hidden = true;
+      return;
+    }
+    event.preventDefault(); // the answer is a whole page, ours or a proxy's
+    const problem = new DOMParser().parseFromString(text, "text/html").querySelector("#problem");
+    tellStale(problem?.textContent ?? `The answer is HTTP ${response.status}.`);
+  });
+
   // --- one record beside the list --------------------------------------------------------------
 
   const chosen = () => new URLSearchParams(location.search).get("at");
@@ -76,8 +99,9 @@
   let stream = null;
 
   function follow() {
-    stream = new EventSource(live.dataset.live);
+    stream = new EventSource(`${live.dataset.live}&after=${live.dataset.after}`);
     stream.onmessage = (event) => {
+      live.dataset.after = event.lastEventId; // the next stream continues here, after a pause
       const lines = find("#records");
       const parsed = document.createElement("template");
       parsed.innerHTML = JSON.parse(event.data);
