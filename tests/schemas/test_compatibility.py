@@ -106,6 +106,10 @@ JSON: dict[str, tuple[Any, Any, tuple[bool, bool]]] = {
         has(a=INT) | {"additionalProperties": TEXT},
         has(a=INT, b=TEXT) | {"additionalProperties": TEXT}, BOTH,
     ),
+    "a pattern is gone": (has() | {"patternProperties": {"^x-": INT}}, has(), FORWARD),
+    "a new pattern meets a property": (
+        has(a=TEXT), has(a=TEXT) | {"patternProperties": {"^a": INT}}, NEITHER,
+    ),
     "integer to number": (INT, {"type": "number"}, BACKWARD),
     "a type more": (INT, {"type": ["integer", "null"]}, BACKWARD),
     "the same with words of another draft": (
@@ -115,6 +119,7 @@ JSON: dict[str, tuple[Any, Any, tuple[bool, bool]]] = {
     "anyOf and a list of types": ({"anyOf": [INT, TEXT]}, {"type": ["integer", "string"]}, BOTH),
     "a branch more": ({"oneOf": [INT]}, {"oneOf": [INT, TEXT]}, BACKWARD),
     "a value more": ({"enum": [1]}, {"enum": [1, "a"]}, BACKWARD),
+    "a const beside an enum": ({"enum": [1, 2]}, {"enum": [1, 2], "const": 1}, FORWARD),
     "a value and its type": ({"const": "abc"}, TEXT | {"maxLength": 3, "pattern": "b"}, BACKWARD),
     "longer texts": (TEXT | {"maxLength": 3}, TEXT | {"maxLength": 4}, BACKWARD),
     "another pattern": (TEXT | {"pattern": "^a"}, TEXT | {"pattern": "^b"}, NEITHER),

@@ -134,8 +134,8 @@ class _Comparison:
         if "type" in wanted and types - types_of(wanted["type"]):
             gone = ", ".join(sorted(types - types_of(wanted["type"])))
             yield f"type is {_text(wanted['type'])}, and {gone} was allowed"
-        listed = wanted.get("enum", [wanted["const"]] if "const" in wanted else None)
-        if listed is not None:
+        own = Way((reader,))
+        for listed in (*own.all("enum"), *([each] for each in own.all("const"))):
             lost = None if values is None else [each for each in values if each not in listed]
             if lost is None:
                 yield f"only {_text(listed)} is allowed, and other values were"
@@ -182,14 +182,21 @@ class _Comparison:
                 found.append((path, f"{name!r} needs {_text(needed)} beside it now"))
         known = {name for each in way.all("properties") for name in each}
         for name in dict.fromkeys([*properties, *sorted(known)]):
-            mine, theirs = reader.property(name), tuple(e.property(name) for e in way.parts)
+            theirs = tuple(each for part in way.parts for each in part.property(name))
             place = f"{path}/properties/{name}"
-            if not mine.is_open and name not in known and all(each.is_open for each in theirs):
-                found.append((place, _OPEN))
-            elif mine.contents is False and not any(each.contents is False for each in theirs):
-                found.append((place, "the property is gone, and additionalProperties is false"))
-            else:
-                found += self.check(mine, theirs, place)
+            for mine in reader.property(name):
+                if not mine.is_open and name not in known and all(each.is_open for each in theirs):
+                    found.append((place, _OPEN))
+                elif mine.contents is False and not any(each.contents is False for each in theirs):
+                    found.append((place, "the property is gone, and additionalProperties is false"))
+                else:
+                    found += self.check(mine, theirs, place)
+        return found + self._unnamed(reader, way, path)
+
+    def _unnamed(self, reader: Node, way: Way, path: str) -> _Found:
+        """Compare the properties that neither schema names."""
+        wanted = reader.contents
+        found: _Found = []
         for pattern, inner in wanted.get("patternProperties", {}).items():
             same = (
                 is_same(reader.part(inner), part.part(part.contents["patternProperties"][pattern]))
@@ -200,6 +207,11 @@ class _Comparison:
             if not closed and not any(same):
                 found.append((path, f"patternProperties {pattern!r} is new or has changed"))
         rest = reader.part(wanted.get("additionalProperties", True))
+        for part in way.parts:
+            for pattern, inner in part.contents.get("patternProperties", {}).items():
+                if pattern not in wanted.get("patternProperties", {}):
+                    place = f"{path}/patternProperties/{pattern}"
+                    found += self.check(rest, (part.part(inner),), place)
         others = tuple(e.part(e.contents.get("additionalProperties", True)) for e in way.parts)
         return found + self.check(rest, others, f"{path}/additionalProperties")
 

@@ -70,15 +70,14 @@ class Node(NamedTuple):
             waiting += map(each.part, each.contents.get("allOf", ()))
             yield each.part(_modern(each.contents))
 
-    def property(self, name: str) -> Node:
-        """This part's constraints on a property."""
+    def property(self, name: str) -> list[Node]:
+        """This part's constraints on a property: its own, and those of each matching pattern."""
         contents = self.contents
+        patterns = contents.get("patternProperties", {})
+        found = [inner for pattern, inner in patterns.items() if matches(pattern, name)]
         if name in contents.get("properties", {}):
-            return self.part(contents["properties"][name])
-        for pattern, inner in contents.get("patternProperties", {}).items():
-            if matches(pattern, name):
-                return self.part(inner)
-        return self.part(contents.get("additionalProperties", True))
+            found.append(contents["properties"][name])
+        return [*map(self.part, found or [contents.get("additionalProperties", True)])]
 
     def item(self, number: int) -> Node:
         """This part's constraints on an array item."""
