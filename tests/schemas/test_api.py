@@ -171,6 +171,21 @@ def test_fields_that_nobody_knows_are_kept(rest: Rest) -> None:
     assert rest.added("kept", record("a")) != number  # another meaning for clients
 
 
+def test_a_version_is_found_by_its_metadata(rest: Rest) -> None:
+    """Serializers with ``use.latest.with.metadata`` write with the schema that this call gives."""
+    for major, stage in (("1", "test"), ("1", "live"), ("2", "live")):
+        rest.added("tagged", record("a"), metadata={"properties": {"major": major, "stage": stage}})
+    rest.added("tagged", record("a"), metadata={"properties": ["no", "object"]})
+    path = "/subjects/tagged/metadata?key=major&value=1"
+    assert rest.get(path)["version"] == 2
+    assert rest.get(f"{path}&key=stage&value=test")["version"] == 1
+    assert rest.call("GET", f"{path}&key=stage&value=gone").code == 40403
+    assert rest.call("GET", f"{path}&key=stage").status == 400
+    rest.call("DELETE", "/subjects/tagged/versions/2")
+    assert rest.get(path)["version"] == 1
+    assert rest.get(f"{path}&deleted=true")["version"] == 2
+
+
 def test_names_with_slashes_and_signs_are_subjects(rest: Rest) -> None:
     rest.added("a%2Fb%20%25%3F", record("a"))
     assert "a/b %?" in rest.get("/subjects")

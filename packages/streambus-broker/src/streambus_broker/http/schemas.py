@@ -71,7 +71,7 @@ def schema_routes(broker: BrokerView) -> Sequence[Route]:
         ask = Ask(
             request.method,
             tuple(unquote(part) for part in path.strip("/").split("/")),
-            dict(request.query_params),
+            request.query_params.multi_items(),
             bytes(body),
             visitor.principal,
             address,

@@ -47,7 +47,7 @@ class SchemasApi:
         ask = Ask(
             request.method,
             tuple(unquote(part) for part in path.strip("/").split("/")),
-            dict(parse_qsl(query)),
+            parse_qsl(query),
             request.body,
             connection.principal,
             connection.address,

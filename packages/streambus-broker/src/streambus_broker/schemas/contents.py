@@ -133,6 +133,22 @@ def find_version(
     return found
 
 
+def find_by_metadata(
+    schemas: Schemas, name: str, wanted: Mapping[str, str], *, deleted: bool = False
+) -> VersionRecord:
+    """Find the newest version of a subject whose metadata has all ``wanted`` properties.
+
+    Raises:
+        SchemaError: There is none.
+    """
+    subject = find_subject(schemas, name, deleted=deleted)
+    for version in reversed(subject.versions if deleted else subject.living):
+        match json.loads(schemas.records[version.schema_id].more or "{}"):
+            case {"metadata": {"properties": dict(has)}} if wanted.items() <= has.items():
+                return version
+    raise SchemaError(NO_SCHEMA, "Schema not found")
+
+
 def record_of(schemas: Schemas, schema_id: int) -> SchemaRecord:
     """Find a schema by its id, whatever was deleted but for good.
 

@@ -18,7 +18,7 @@ from streambus_broker.schemas.registry import Author
 from streambus_broker.schemas.rights import FORBIDDEN, Rights
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Awaitable, Callable, Sequence
 
     from streambus_broker.controller.commands import ChangeSchemas
     from streambus_broker.controller.schemas import SchemaRecord, Schemas, VersionRecord
@@ -37,7 +37,7 @@ class Ask(NamedTuple):
     Attributes:
         method: ``GET``, ``POST``, ``PUT`` or ``DELETE``.
         path: Its parts, decoded.
-        query: The parameters of the query string.
+        query: The parameters of the query string, in order; a name may be repeated.
         body: As it was sent.
         caller: The caller; None on a broker without authentication.
         address: Where the caller is.
@@ -46,7 +46,7 @@ class Ask(NamedTuple):
 
     method: str
     path: tuple[str, ...]
-    query: Mapping[str, str]
+    query: Sequence[tuple[str, str]]
     body: bytes
     caller: Principal | None
     address: str
@@ -84,6 +84,7 @@ class _Call:
     def __init__(self, registry: Registry, ask: Ask) -> None:
         self._registry = registry
         self._ask = ask
+        self._query = dict(ask.query)
         self._rights = Rights(registry.node.state, ask.caller)
 
     async def run(self) -> Any:
@@ -128,7 +129,7 @@ class _Call:
             case "POST", ("versions",):
                 return await self._register(subject)
             case "GET", ("metadata",):
-                return await self._version(subject, "latest", "")
+                return await self._by_metadata(subject)
             case "GET", ("versions", version, *part) if len(part) <= 1:
                 return await self._version(subject, version, "".join(part))
             case "DELETE", ("versions", version):
@@ -138,7 +139,7 @@ class _Call:
     # --- reading ---------------------------------------------------------------------------------
 
     def _subjects(self) -> list[str]:
-        prefix = self._ask.query.get("subjectPrefix", "").removeprefix(":*:")
+        prefix = self._query.get("subjectPrefix", "").removeprefix(":*:")
         hidden, only = self._flag("deleted"), self._flag("deletedOnly")
         return sorted(
             name
@@ -160,7 +161,7 @@ class _Call:
 
     def _page(self, found: list[Any]) -> list[Any]:
         try:
-            first, count = (int(self._ask.query.get(key) or -1) for key in ("offset", "limit"))
+            first, count = (int(self._query.get(key) or -1) for key in ("offset", "limit"))
         except ValueError as error:
             raise SchemaError(400, "offset and limit are numbers") from error
         found = found[max(first, 0) :]
@@ -186,6 +187,18 @@ class _Call:
             return Text(schemas.records[found.schema_id].text)
         if part:
             raise SchemaError(404, f"HTTP 404: …/{part:.100} is no call")
+        return await self._formatted(self._shown(subject, found), schemas.records[found.schema_id])
+
+    async def _by_metadata(self, subject: str) -> Any:
+        """The newest version whose metadata has all properties: ``key=…&value=…``, repeated."""
+        self._rights.check("describe", subject)
+        keys, values = (
+            [text for name, text in self._ask.query if name == part] for part in ("key", "value")
+        )
+        if len(keys) != len(values):
+            raise SchemaError(400, "each key needs a value")
+        schemas, wanted = self._registry.schemas, dict(zip(keys, values, strict=True))
+        found = contents.find_by_metadata(schemas, subject, wanted, deleted=self._flag("deleted"))
         return await self._formatted(self._shown(subject, found), schemas.records[found.schema_id])
 
     async def _by_id(self, schema_id: int, part: str) -> Any:
@@ -220,7 +233,7 @@ class _Call:
         return await self._formatted(_described(record), record)
 
     async def _formatted(self, shown: dict[str, Any], record: SchemaRecord) -> dict[str, Any]:
-        if self._ask.query.get("format") == "serialized":
+        if self._query.get("format") == "serialized":
             shown["schema"] = await self._registry.serialized(record)
         return shown
 
@@ -344,7 +357,7 @@ class _Call:
     # --- the request -----------------------------------------------------------------------------
 
     def _flag(self, name: str) -> bool:
-        return self._ask.query.get(name, "").lower() == "true"
+        return self._query.get(name, "").lower() == "true"
 
     def _sent(self) -> Sent:
         """The schema in the request; an error about it may quote the schemas that it refers to.
