@@ -92,6 +92,7 @@ def test_program_ends_that_left_its_tree_open(program: str, entries: int, tmp_pa
 
 
 def test_dropped_tree_gives_lock_threads_and_files_back(tmp_path: Path) -> None:
+    gc.collect()  # earlier tests may have left files to the collector
     threads = threading.active_count()
     files = len(os.listdir("/proc/self/fd")) if os.path.isdir("/proc") else 0
     for number in range(5):
