@@ -8,6 +8,7 @@ Looked at on every broker with every change that it carries out:
 - The in-sync set is part of the replicas. It does not fall below its minimum, except for a broker
   that came back with another disk: that one is in no in-sync set.
 - Whom a reassignment adds is not in sync by that, and is when it ends.
+- A block of producer ids is taken once. The random bits of an id would hide a repeated block.
 """
 
 from __future__ import annotations
@@ -47,6 +48,8 @@ class MetadataWatch:
                 problem = judge(partitions.get(number), record, brokers, state.brokers)
                 if problem is not None and self.problem is None:
                     self.problem = f"broker {host.node_id} went by {record}: {problem}"
+            if changes.next_producer_id is not None and state.next_producer_id <= changes.answer:
+                self.problem = self.problem or f"producer ids from {changes.answer} are still free"
             remember()
             carry_out(changes, deleted)
 
