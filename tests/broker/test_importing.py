@@ -11,6 +11,7 @@ from streambus_client import Admin, Consumer, Importer, Producer, TopicPartition
 from streambus_client.errors import (
     BrokerError,
     ImportConflictError,
+    InvalidArgumentError,
     OffsetOutOfRangeError,
     TopicIsImportingError,
 )
@@ -129,19 +130,16 @@ def test_a_topic_created_anew_is_not_taken_for_the_old_one(
     assert importer.position(COPY).next_offset == 0
 
 
-@pytest.mark.parametrize("flaw", ["producer", "damage", "outside", "order"])
-def test_batches_that_cannot_be_imported_are_refused(
-    broker: EmbeddedBroker, importer: Importer, flaw: str
-) -> None:
+@pytest.mark.parametrize("flaw", ["producer", "outside", "order"])
+def test_batches_that_cannot_be_imported_are_refused(importer: Importer, flaw: str) -> None:
     good = batch(0, b"a")
     bad = {
         "producer": encode_batch([b"a"], base_timestamp_ms=1, producer=ProducerStamp(7, 0, 0)),
-        "damage": good[:-1] + b"?",
         "outside": batch(8, b"a"),
         "order": batch(2, b"a") + good,
     }[flaw]
-    with Importer(broker.address, request_timeout_ms=300) as hasty, pytest.raises(BrokerError):
-        hasty.append(COPY, bad, start=0, end=5)  # damage may come from the way: tried again
+    with pytest.raises(BrokerError):
+        importer.append(COPY, bad, start=0, end=5)
     assert importer.position(COPY).next_offset == 0
 
 
@@ -204,3 +202,12 @@ def test_an_import_outlives_a_restart(tmp_path: Path) -> None:
             Consumer(broker.address, "copy", start=91) as consumer,
         ):
             consumer.poll(timeout=5)
+
+
+@pytest.mark.parametrize("damaged", [b"no batch", batch(0, b"a")[:-1], batch(0, b"a")[:-1] + b"!"])
+def test_a_damaged_batch_is_refused_and_not_sent_until_the_deadline(
+    importer: Importer, damaged: bytes
+) -> None:
+    with pytest.raises(InvalidArgumentError, match="batches"):
+        importer.append(COPY, damaged, start=0, end=1)
+    assert importer.append(COPY, batch(0, b"a"), start=0, end=1).next_offset == 1

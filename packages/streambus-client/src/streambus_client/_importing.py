@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import INT_32_MAX, INT_64_MAX, flag_of, partitions_of, whole_number
 from streambus_client._operations import at_leader
 from streambus_client.errors import InvalidArgumentError
-from streambus_protocol import FetchPartition, FetchRequest, ImportRequest, iterate_batches
+from streambus_protocol import (
+    FetchPartition,
+    FetchRequest,
+    ImportRequest,
+    check_batch,
+    iterate_batches,
+)
+from streambus_protocol.errors import BatchError
 
 if TYPE_CHECKING:
     from streambus_client._operations import Operation, Session
@@ -141,10 +149,20 @@ def _ask(
         timeout_ms,
         verbatim,
     )
-    answer = yield from at_leader(session, partition, request, _code, deadline)
+    check = partial(_check_batches, batches)
+    answer = yield from at_leader(session, partition, request, _code, deadline, on_failure=check)
     return ImportPosition(
         answer.topic_id, answer.log_start_offset, answer.next_offset, answer.source_epoch
     )
+
+
+def _check_batches(batches: bytes) -> None:
+    """Refuse damaged batches before a retry: a retry heals only damage from the network."""
+    try:
+        for _, batch in iterate_batches(batches):
+            check_batch(batch)
+    except BatchError as error:
+        raise InvalidArgumentError("batches", f"cannot be imported: {error}") from error
 
 
 def _code_of_fetched(answer: Any) -> tuple[int, str | None]:

@@ -184,7 +184,7 @@ class PartitionNotFoundError(BrokerError):
 
 
 class TopicExistsError(BrokerError):
-    """A topic of this name exists already."""
+    """A topic of this name exists already; ``create_topic(if_not_exists=True)`` accepts that."""
 
 
 class InvalidTopicError(BrokerError):

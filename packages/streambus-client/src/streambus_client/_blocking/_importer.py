@@ -106,6 +106,7 @@ class Importer(Client):
                 re-created. Nothing was appended.
             TopicNotFoundError, PartitionNotFoundError: the topic or the partition does not exist.
             NotAllowedError: the caller may not operate the cluster.
+            InvalidArgumentError: a batch is damaged. Nothing was appended.
             BrokerError: the topic is not importing, or a batch cannot be imported.
             BrokerUnreachableError: no broker answered in time.
         """
