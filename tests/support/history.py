@@ -133,7 +133,9 @@ class History:
         reader.next_offsets[partition] = offset + 1
         losses = reader.power_cuts if self.forgetful else 0
         before = self.consumed.get((partition, offset))
-        if before is not None and before[0] != name and before[1] == losses:
+        # A poll may span a power cut, so the earlier read is compared with the count of now.
+        now = self.power_cuts if self.forgetful else 0
+        if before is not None and before[0] != name and before[1] == now:
             raise CheckFailedError(
                 f"{partition}/{offset} was {before[0]!r}, {reader.name} reads {name!r}"
             )

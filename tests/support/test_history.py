@@ -118,3 +118,14 @@ def test_a_bad_run_is_found(spoil: Change) -> None:
     with pytest.raises(CheckFailedError):
         spoil(history, logs, reader)
         history.check(logs)
+
+
+def test_a_record_may_change_only_across_a_power_cut_also_within_one_poll() -> None:
+    history, reader = History(1, 1, forgetful=True), Reader("consumer")
+    history.read(reader, 0, 0, b"unsynced")
+    history.power_cuts += 1  # the reader has asked already
+    history.read(reader, 0, 0, b"successor")
+    reader.power_cuts = history.power_cuts
+    history.read(reader, 0, 0, b"successor")
+    with pytest.raises(CheckFailedError, match="was b'successor'"):
+        history.read(reader, 0, 0, b"other")
