@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from random import Random
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -11,7 +13,20 @@ from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from tests.cluster.calm import CalmCluster
 from tests.cluster.test_compaction import Compacted, compacted_topic_survives
 
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_broker.scrubbing.rounds import Scrubber
+
 FLIPS = 12
+
+
+@pytest.fixture(autouse=True)
+def without_collector() -> Iterator[None]:
+    """Let the seed decide alone: merged tables can stay on the disk until a garbage collection."""
+    gc.disable()
+    yield
+    gc.enable()
 
 
 async def flip(cluster: CalmCluster, random: Random) -> None:
@@ -25,10 +40,15 @@ async def flip(cluster: CalmCluster, random: Random) -> None:
     if tables:
         path = random.choice(tables)
         host.disk.flip_bit(path, random.randrange(host.disk.files()[path]), random.randrange(8))
-        done_ms = scrubber.done_ms
-        await cluster.until(
-            lambda: scrubber.done_ms > done_ms and not scrubber.wounds, f"{path} is mended", 60.0
-        )
+        await end_of_round(cluster, scrubber)  # this round may have read the table before the flip
+        await end_of_round(cluster, scrubber)
+        await cluster.until(lambda: not scrubber.wounds, f"{path} is mended", 60.0)
+
+
+async def end_of_round(cluster: CalmCluster, scrubber: Scrubber) -> None:
+    """Wait until a round of scrubbing ends."""
+    done_ms = scrubber.done_ms
+    await cluster.until(lambda: scrubber.done_ms > done_ms, "a round ends", 60.0)
 
 
 def mended(cluster: CalmCluster) -> int:
