@@ -7,13 +7,26 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.errors import RefusedError
 from streambus_broker.requests.rules import Callers
+from streambus_broker.telemetry.traces import Traces
 from streambus_protocol import APIS, ApiKey, ErrorCode
+from streambus_protocol._shape import (
+    IntShape,
+    ListShape,
+    MapShape,
+    MessageShape,
+    ScalarShape,
+    Shape,
+    message_shape,
+)
 from tests.broker.raw import RawClient
 from tests.protocol.strategies import messages
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -83,6 +96,42 @@ def test_each_api_is_refused_at_each_stage(
         )
         if stage == "authenticate":
             assert (rules.seen == [Callers.BROKER]) == (api.key in BROKERS_ONLY)
+
+
+@pytest.fixture(scope="module")
+def traced() -> Iterator[tuple[EmbeddedBroker, InMemorySpanExporter]]:
+    spans = InMemorySpanExporter()
+    with EmbeddedBroker() as embedded:
+        assert embedded.broker is not None
+        embedded.broker.node.server.tracer = Traces(1, SimpleSpanProcessor(spans))
+        embedded.broker.pipeline.trace()
+        yield embedded, spans
+
+
+@pytest.mark.parametrize("api", list(APIS.values()), ids=lambda api: api.key.name)
+def test_each_api_is_traced_and_counted(
+    traced: tuple[EmbeddedBroker, InMemorySpanExporter], api: Any
+) -> None:
+    embedded, spans = traced
+    assert embedded.broker is not None
+    name = api.key.name.lower()
+    counted = embedded.broker.api_stats[name]
+    with RawClient(embedded.address) as client:
+        before = counted.requests
+        spans.clear()
+        client.send(_emptiest(message_shape(api.request)), api.version_max)
+        wait_until(lambda: counted.requests == before + 1, "the request is counted")
+    assert [span.name for span in spans.get_finished_spans()] == [f"streambus {name}"]
+
+
+def _emptiest(shape: Shape) -> Any:
+    """The value of a shape that asks for the least."""
+    match shape:
+        case MessageShape():
+            return shape.type(*(_emptiest(field.shape) for field in shape.fields))
+        case ScalarShape():
+            return shape.type()
+    return {IntShape: 0, ListShape: (), MapShape: {}}.get(type(shape))
 
 
 def _names_something(broker: Broker, key: ApiKey, request: Any) -> bool:
