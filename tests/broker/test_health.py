@@ -1,7 +1,5 @@
 from __future__ import annotations
 
-import dataclasses
-
 import pytest
 
 from streambus_broker.telemetry.health import Facts, Health, judge
@@ -10,7 +8,7 @@ GOOD = Facts(1000, True, False, None, False, 0.01, 0.1, 5, 100, 0)
 
 
 def judged(**facts: object) -> Health:
-    return judge(dataclasses.replace(GOOD, **facts))  # type: ignore[arg-type]  # by keyword
+    return judge(GOOD._replace(**facts))  # type: ignore[arg-type]  # by keyword
 
 
 def test_a_healthy_broker_is_live_and_ready() -> None:

@@ -175,14 +175,12 @@ class Module:
     def render(self) -> str:
         """The module's text, to be formatted."""
         body = "\n\n\n".join(self.classes.values())
-        used = [
-            name for name in ("Annotated", "NamedTuple") if f"{name}[" in body or name[0] == "N"
-        ]
         types = [*_NUMBERS.values(), *_OWN.values(), "NO_UUID"]
         ours = [name for name in types if re.search(rf"\b{name}\b", body)]
         lines = [
             f'"""Kafka\'s {self.name} API, written by ``tests/commands/kafka_messages.py``."""',
-            f"\nfrom typing import {', '.join(used)}\n",
+            "\nfrom typing import Annotated\n" if "Annotated[" in body else "",
+            "from streambus_protocol._tuples import NamedTuple",
         ]
         if ours:
             lines.append(f"from streambus_protocol.kafka._types import {', '.join(sorted(ours))}\n")

@@ -288,6 +288,7 @@ from streambus_protocol._transaction_messages import (
     transaction_id,
     transaction_producer,
 )
+from streambus_protocol._tuples import NamedTuple
 from streambus_protocol._version import (
     __version__,
 )
@@ -446,6 +447,7 @@ __all__ = [
     "LogEnd",
     "MetadataRequest",
     "MetadataResponse",
+    "NamedTuple",
     "NewTokenRequest",
     "NewTokenResponse",
     "NewTopic",

@@ -7,7 +7,7 @@ overlap for as long as a rolling upgrade needs.
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from streambus_protocol import _backup_messages as bm
 from streambus_protocol import _cluster_messages as cm
@@ -17,6 +17,7 @@ from streambus_protocol import _login_messages as lm
 from streambus_protocol import _messages as m
 from streambus_protocol import _operation_messages as om
 from streambus_protocol import _transaction_messages as tm
+from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.errors import UnsupportedApiError, UnsupportedVersionError
 
 if TYPE_CHECKING:

@@ -4,10 +4,9 @@ The controller asks every leader where its partitions end, and has it save the n
 Operators send `BackupRequest` and `RestoreRequest`.
 """
 
-from typing import NamedTuple
-
 from streambus_protocol._operation_messages import EpochStart
 from streambus_protocol._shape import Int32, Int64, UInt16, UInt32
+from streambus_protocol._tuples import NamedTuple
 
 
 class PartitionEnds(NamedTuple):

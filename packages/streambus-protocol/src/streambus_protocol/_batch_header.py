@@ -17,11 +17,12 @@ from __future__ import annotations
 
 import struct
 from enum import IntFlag
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from xxhash import xxh3_64_intdigest
 
 from streambus_protocol._codec import Codec
+from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.errors import (
     BatchTooLargeError,
     CorruptBatchError,

@@ -4,9 +4,10 @@ Requests between brokers name the sender with the epoch of its session and its i
 bytes that only brokers know). So a client cannot pretend to be a replica.
 """
 
-from typing import Annotated, NamedTuple
+from typing import Annotated
 
 from streambus_protocol._shape import Int32, Int64, Since, UInt16, UInt32
+from streambus_protocol._tuples import NamedTuple
 
 
 class NoResponse(NamedTuple):

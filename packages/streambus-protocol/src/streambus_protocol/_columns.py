@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from itertools import chain
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, TypeAlias
 
 import msgpack
 from xxhash import xxh3_64_intdigest
@@ -32,6 +32,7 @@ from streambus_protocol._batch_header import (
 from streambus_protocol._budget import SMALL_BYTES, ListBudget, no_maps
 from streambus_protocol._codec import DECOMPRESSED_BYTES_MAX, Codec, compress, decompress
 from streambus_protocol._packing import pack
+from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.errors import CorruptBatchError, InvalidRecordError
 
 Headers: TypeAlias = Sequence[tuple[str, bytes | None]]

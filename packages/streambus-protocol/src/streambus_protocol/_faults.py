@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any
 
 from streambus_protocol._shape import (
     IntShape,
@@ -13,6 +13,7 @@ from streambus_protocol._shape import (
     ScalarShape,
     Shape,
 )
+from streambus_protocol._tuples import NamedTuple
 
 _SHOWN_CHARACTERS_MAX = 60
 

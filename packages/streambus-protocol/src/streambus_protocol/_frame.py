@@ -16,9 +16,9 @@ from __future__ import annotations
 
 import struct
 from enum import IntFlag
-from typing import NamedTuple
 
 from streambus_protocol._pieces import Pieces
+from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.errors import FrameTooLargeError, MalformedFrameError
 
 HEADER = struct.Struct(">IHBBI")

@@ -4,9 +4,10 @@ A partition is given to a member as a *claim*. Its epoch is unique within the gr
 again, so a late message can only mean the claim that it names.
 """
 
-from typing import Annotated, NamedTuple
+from typing import Annotated
 
 from streambus_protocol._shape import Int32, Int64, Since, UInt16, UInt32
+from streambus_protocol._tuples import NamedTuple
 
 NO_OFFSET = -1
 """The group has never committed an offset of this partition."""

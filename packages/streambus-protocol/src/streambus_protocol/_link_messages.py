@@ -4,11 +4,10 @@ Operators send ALTER_LINK and DESCRIBE_LINKS. The copying cluster sends LINK_TOP
 LINK_GROUPS to its source. LINK_PROGRESS and LINK_OFFSETS go between its own brokers.
 """
 
-from typing import NamedTuple
-
 from streambus_protocol._group_messages import OffsetRange
 from streambus_protocol._messages import BrokerInfo
 from streambus_protocol._shape import Int32, Int64, UInt16, UInt32
+from streambus_protocol._tuples import NamedTuple
 
 # --- From operators ------------------------------------------------------------------------------
 

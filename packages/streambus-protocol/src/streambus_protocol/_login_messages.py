@@ -1,8 +1,7 @@
 """The messages of logging in, and of the users who may."""
 
-from typing import NamedTuple
-
 from streambus_protocol._shape import Int32, Int64, UInt16
+from streambus_protocol._tuples import NamedTuple
 
 # --- Logging in ----------------------------------------------------------------------------------
 

@@ -5,9 +5,10 @@ names are not repeated. Every ``error`` is an ErrorCode number; every ``detail``
 person, or None.
 """
 
-from typing import Annotated, NamedTuple
+from typing import Annotated
 
 from streambus_protocol._shape import Int8, Int16, Int32, Int64, Since, UInt16, UInt32
+from streambus_protocol._tuples import NamedTuple
 
 EARLIEST = -2
 """ListOffsets timestamp: the first offset that is kept."""

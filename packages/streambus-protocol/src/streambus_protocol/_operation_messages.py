@@ -1,9 +1,10 @@
 """The messages of operating a cluster at length: copies and their progress, plans, comparisons."""
 
-from typing import Annotated, NamedTuple
+from typing import Annotated
 
 from streambus_protocol._cluster_messages import TopicPartition
 from streambus_protocol._shape import Int32, Int64, Since, UInt16, UInt32
+from streambus_protocol._tuples import NamedTuple
 
 # --- Replicas ------------------------------------------------------------------------------------
 

@@ -14,16 +14,9 @@ from __future__ import annotations
 
 import types
 from functools import cache
-from typing import (
-    Annotated,
-    Any,
-    NamedTuple,
-    TypeAlias,
-    Union,
-    get_args,
-    get_origin,
-    get_type_hints,
-)
+from typing import Annotated, Any, TypeAlias, Union, get_args, get_origin, get_type_hints
+
+from streambus_protocol._tuples import NamedTuple
 
 
 class Range(NamedTuple):

@@ -6,8 +6,7 @@ the text form is always 00 here and is not sent.
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
+from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.errors import MalformedFrameError
 
 TRACE_CONTEXT_BYTES = 25

@@ -4,11 +4,12 @@ A transaction has an id that is never used again; its records carry it as their 
 names its coordinator, too: see `transaction_coordinator`.
 """
 
-from typing import Annotated, NamedTuple
+from typing import Annotated
 
 from streambus_protocol._coordination import COORDINATION_PARTITIONS
 from streambus_protocol._group_messages import ClaimOffset
 from streambus_protocol._shape import Int16, Int32, Int64, Since, UInt16
+from streambus_protocol._tuples import NamedTuple
 
 _SLOT_BITS = 32
 TRANSACTIONS_PER_PRODUCER = 2**26

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import os
 import zlib
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 import msgpack
 from xxhash import xxh3_128, xxh3_128_digest
 
 from streambus_broker.errors import BrokerError
-from streambus_protocol import SavedObject, SavedPiece
+from streambus_protocol import NamedTuple, SavedObject, SavedPiece
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -13,10 +13,11 @@ from __future__ import annotations
 
 from collections import deque
 from itertools import takewhile
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import STANDING_EVERY, End, Manifest, Moment, Saved, Standing
 from streambus_broker.partitions.epochs import NO_EPOCH, LeaderEpochs
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

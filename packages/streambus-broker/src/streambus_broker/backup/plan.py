@@ -6,11 +6,12 @@ Manifests are taken in one after the other, up to the first moment that is too l
 from __future__ import annotations
 
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import PackedObjects
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.errors import BrokerError
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import (
     HORIZONS,
@@ -17,7 +17,7 @@ from streambus_broker.backup.format import (
 )
 from streambus_broker.backup.plan import NEWEST_MS, MissingRecordsError, Planner
 from streambus_broker.backup.tidying import is_needed
-from streambus_protocol import check_batch, iterate_batches
+from streambus_protocol import NamedTuple, check_batch, iterate_batches
 from streambus_protocol.errors import ProtocolError
 
 if TYPE_CHECKING:

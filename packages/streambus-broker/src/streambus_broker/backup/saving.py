@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import DATA, DamagedObjectError
 from streambus_broker.errors import BackupError
@@ -24,6 +24,7 @@ from streambus_protocol import (
     BackupSaveResponse,
     EpochStart,
     ErrorCode,
+    NamedTuple,
     PartitionEnds,
     SavedObject,
     SavedPiece,

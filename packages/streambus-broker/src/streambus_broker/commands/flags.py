@@ -23,6 +23,9 @@ class FlagParser(argparse.ArgumentParser):
     Args:
         command: As it is typed.
         description: The command's description in its help.
+
+    Attributes:
+        options: The group to add flags to. The parser itself would make a formatter for each.
     """
 
     def __init__(self, command: str, description: str) -> None:
@@ -34,8 +37,8 @@ class FlagParser(argparse.ArgumentParser):
             add_help=False,
             formatter_class=_Layout,
         )
-        self._optionals.title = "Options"
-        self.add_argument("-h", "--help", action="help", help="Show this help.")
+        self.options = self.add_argument_group("Options")
+        self.options.add_argument("-h", "--help", action="help", help="Show this help.")
 
     def format_help(self) -> str:
         """Write the help."""

@@ -143,14 +143,14 @@ def _parser() -> FlagParser:
         " Settings come from the file, then from STREAMBUS_<SETTING> in the environment, then"
         " from flags; the later wins. JSON log lines go to stderr.",
     )
-    parser.add_argument("--config", metavar="FILE", help="TOML file with settings")
+    parser.options.add_argument("--config", metavar="FILE", help="TOML file with settings")
     for key, (kind, default, facts) in settings_of(BrokerConfig).items():
         flag = f"--{key.replace('_', '-')}"
         if kind is bool:
-            parser.add_argument(flag, action="store_const", const=True, help=facts.help)
+            parser.options.add_argument(flag, action="store_const", const=True, help=facts.help)
             continue
         text = setting_text(default)
         shown = f"{facts.help} [{text}]" if text else facts.help
         shown = shown.replace("%", "%%")
-        parser.add_argument(flag, metavar="|".join(facts.choices) or "VALUE", help=shown)
+        parser.options.add_argument(flag, metavar="|".join(facts.choices) or "VALUE", help=shown)
     return parser

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import datetime as dt
 from dataclasses import replace
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.controller import placement
 from streambus_broker.controller.changes import Changes
 from streambus_broker.controller.records import PartitionRecord, TopicRecord
 from streambus_broker.controller.users import Users
 from streambus_broker.errors import RefusedError
-from streambus_protocol import ErrorCode
+from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from streambus_broker.controller import commands as c

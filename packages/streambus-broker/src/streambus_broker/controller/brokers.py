@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple, Self
+from typing import Any, Self
+
+from streambus_protocol import NamedTuple
 
 NOBODY = -1
 

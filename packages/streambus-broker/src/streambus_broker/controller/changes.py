@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
+
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

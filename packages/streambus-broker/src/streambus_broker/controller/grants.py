@@ -15,12 +15,12 @@ Rules:
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.controller.changes import Changes
 from streambus_broker.errors import RefusedError
 from streambus_broker.security.principal import BROKER
-from streambus_protocol import ErrorCode
+from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

@@ -10,11 +10,11 @@ Rules:
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.controller.changes import Changes
 from streambus_broker.errors import RefusedError
-from streambus_protocol import ErrorCode
+from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

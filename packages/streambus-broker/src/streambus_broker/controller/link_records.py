@@ -8,9 +8,9 @@ States of a link, and of each of its copies:
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
-from streambus_protocol import LogEnd
+from streambus_protocol import LogEnd, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -7,11 +7,12 @@ one wrote.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Self
+from typing import Any, Self
 
 import msgpack
 
 from streambus_broker.controller.link_records import PROMOTED, CopyRecord
+from streambus_protocol import NamedTuple
 
 
 class PartitionRecord(NamedTuple):

@@ -11,13 +11,13 @@ Once the old broker holds nothing, the controller gives its vote to the new one 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.controller import election, placement, reassignment
 from streambus_broker.controller.brokers import NOBODY
 from streambus_broker.controller.changes import Changes, with_partitions
 from streambus_broker.errors import RefusedError
-from streambus_protocol import ErrorCode
+from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -9,7 +9,7 @@ subject has a module that decides what its commands mean: `topics`, `registering
 from __future__ import annotations
 
 from dataclasses import dataclass, field, fields
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 import msgpack
 
@@ -41,7 +41,7 @@ from streambus_broker.controller.records import ClusterRecord, PartitionRecord, 
 from streambus_broker.controller.schemas import Schemas
 from streambus_broker.controller.users import Users
 from streambus_broker.errors import RefusedError
-from streambus_protocol import ErrorCode
+from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

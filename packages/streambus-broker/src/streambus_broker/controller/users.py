@@ -10,12 +10,12 @@ Rules:
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.controller.changes import Changes
 from streambus_broker.errors import RefusedError
 from streambus_broker.security.principal import is_name
-from streambus_protocol import ErrorCode
+from streambus_protocol import ErrorCode, NamedTuple
 from streambus_protocol.sasl import (
     ITERATIONS_MAX,
     ITERATIONS_MIN,

@@ -20,11 +20,12 @@ Rules:
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.brokers import NOBODY
 from streambus_broker.controller.replacing import held_by
+from streambus_protocol import NamedTuple
 from streambus_raft import Change, ChangeKind, NodeId
 
 if TYPE_CHECKING:

@@ -6,7 +6,9 @@ A new coordinator starts without it, and gives each member a full session timeou
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
+
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from streambus_broker.coordinators.shard import Group

@@ -11,7 +11,7 @@ Every function returns the entries to store, and leaves the state unchanged.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import (
     LIVING,
@@ -26,7 +26,7 @@ from streambus_broker.coordinators.entries import (
     group_key,
 )
 from streambus_broker.errors import RefusedError
-from streambus_protocol import OFFSET_EXPIRED, ClaimOffset, ClaimResult, ErrorCode
+from streambus_protocol import OFFSET_EXPIRED, ClaimOffset, ClaimResult, ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -15,7 +15,7 @@ from __future__ import annotations
 import contextlib
 import math
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from streambus_broker.coordinators import claims, groups
 from streambus_broker.coordinators.attendance import BROKEN_S, SESSION_S, Attendance
@@ -31,6 +31,7 @@ from streambus_protocol import (
     CommitOffsetsResponse,
     ErrorCode,
     GroupHeartbeatResponse,
+    NamedTuple,
     encode_batch,
 )
 from streambus_storage import StorageError

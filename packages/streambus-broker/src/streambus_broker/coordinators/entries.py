@@ -7,11 +7,11 @@ bytes are described in docs/formats/coordination.md.
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, TypeAlias
 
 import msgpack
 
-from streambus_protocol import NO_OFFSET
+from streambus_protocol import NO_OFFSET, NamedTuple
 
 ENTRY_VERSION = 1
 NOBODY = ""

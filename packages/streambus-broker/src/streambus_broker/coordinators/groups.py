@@ -14,7 +14,7 @@ and the new owner gets it (`place`). All other partitions are read without a pau
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.assignment import Placed, Reader, assign, assign_ranges
 from streambus_broker.coordinators.claims import unknown_member
@@ -36,6 +36,7 @@ from streambus_protocol import (
     ErrorCode,
     GroupClaim,
     GroupHeartbeatRequest,
+    NamedTuple,
     OffsetRange,
 )
 

@@ -6,13 +6,14 @@ is sent for committed decisions only. So even a coordinator that was deposed say
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import State
 from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.marking import write_markers
 from streambus_protocol import (
     ErrorCode,
+    NamedTuple,
     PartitionAnswer,
     TransactionMarker,
     WriteMarkersRequest,

@@ -8,7 +8,7 @@ an ordinary start of the log.
 from __future__ import annotations
 
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import (
     NOBODY,
@@ -23,6 +23,7 @@ from streambus_broker.coordinators.entries import (
     decode_entry,
 )
 from streambus_broker.coordinators.transactions import OF_TRANSACTIONS, Transactions
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

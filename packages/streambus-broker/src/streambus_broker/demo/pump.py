@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_client import Producer
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from streambus_client import SendManyFuture

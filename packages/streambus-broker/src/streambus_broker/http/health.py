@@ -7,7 +7,6 @@ would otherwise kill it, and the copy would start over.
 
 from __future__ import annotations
 
-import dataclasses
 from typing import TYPE_CHECKING
 
 from starlette.responses import JSONResponse
@@ -55,7 +54,8 @@ def health_routes(broker: BrokerView) -> Sequence[Route]:
     async def health(_: Request) -> Response:
         judged = broker.health()
         status = 200 if judged.ready else 503
-        return JSONResponse(dataclasses.asdict(judged), status_code=status)
+        components = [each._asdict() for each in judged.components]
+        return JSONResponse(judged._asdict() | {"components": components}, status_code=status)
 
     return (
         Route("/health/live", live),

@@ -7,9 +7,10 @@ counters that are there anyway, and 40 KB.
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.http.lag import lag_of
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

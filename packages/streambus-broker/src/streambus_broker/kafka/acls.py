@@ -7,9 +7,10 @@ rules allow. Rules that deny, or that are for one host, have no counterpart.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.controller.grants import ADMIN, ROLE, Grant, is_holder, may_also
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping

@@ -9,7 +9,7 @@ restart changes a group over: the last of the old members hands it to the new on
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.grants import may_also
 from streambus_broker.errors import RefusedError
@@ -18,7 +18,13 @@ from streambus_broker.kafka.groups import group_code
 from streambus_broker.kafka.membership import State
 from streambus_broker.kafka.patterns import PatternError
 from streambus_broker.kafka.topic_ids import names_by_id
-from streambus_protocol import ApiKey, ErrorCode, GroupHeartbeatRequest, GroupHeartbeatResponse
+from streambus_protocol import (
+    ApiKey,
+    ErrorCode,
+    GroupHeartbeatRequest,
+    GroupHeartbeatResponse,
+    NamedTuple,
+)
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import consumer_group_describe, consumer_group_heartbeat
 

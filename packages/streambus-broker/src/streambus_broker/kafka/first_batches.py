@@ -9,7 +9,7 @@ Source: KAFKA-14359 (first batch overtaken), KIP-890 (each transaction starts at
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from streambus_protocol import NamedTuple
 
 _REMEMBERED_MAX = 10_000
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from streambus_broker.kafka.groups import group_code
 from streambus_broker.kafka.membership import Joined, Joining, Synced
 from streambus_broker.kafka.translation import Translation
 from streambus_broker.network.calls import Later
-from streambus_protocol import ApiKey
+from streambus_protocol import ApiKey, NamedTuple
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import heartbeat, join_group, leave_group, sync_group
 

@@ -6,7 +6,7 @@ continue at its offsets. While a group has members of one kind, the other kind i
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 from streambus_broker.controller.commands import TakeProducerIds
@@ -19,7 +19,7 @@ from streambus_broker.kafka.membership import ClassicGroup
 from streambus_broker.kafka.offsets_topic import other_name
 from streambus_broker.kafka.patterns import Pattern
 from streambus_broker.requests.producer_ids import ProducerIds
-from streambus_protocol import ErrorCode
+from streambus_protocol import ErrorCode, NamedTuple
 from streambus_protocol.kafka import KafkaErrorCode
 
 if TYPE_CHECKING:

@@ -9,9 +9,10 @@ same groups. A successor of the coordinator begins without them, and learns them
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.attendance import RETURN_S
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Collection

@@ -16,9 +16,10 @@ from __future__ import annotations
 
 import struct
 from enum import StrEnum
-from typing import TYPE_CHECKING, NamedTuple, Self
+from typing import TYPE_CHECKING, Self
 
 from streambus_broker.coordinators.entries import ClassicMember, ClassicValue
+from streambus_protocol import NamedTuple
 from streambus_protocol.kafka import KafkaErrorCode as Code
 
 if TYPE_CHECKING:

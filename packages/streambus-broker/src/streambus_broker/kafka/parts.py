@@ -6,10 +6,11 @@ one of two topics does so, and gets an error only for the other.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from streambus_broker.kafka.configs import TOPIC
 from streambus_broker.requests.rules import CLUSTER, Resource
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -7,7 +7,7 @@ for plain text: ``. [] [^] \d \w \s ( ) (?: ) | * + ? {m,n} ^ $``.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from streambus_protocol import NamedTuple
 
 SIZE_MAX = 2_000
 """Steps of one pattern; repetitions count as often as they may occur."""

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
+from streambus_protocol import NamedTuple
 from streambus_protocol.kafka import KafkaErrorCode
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ highest version on offer, and each version brings duties (topic ids, transaction
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.kafka.acl_requests import CreateAcls, DeleteAcls, DescribeAcls
 from streambus_broker.kafka.configs import (
@@ -55,6 +55,7 @@ from streambus_broker.kafka.transactions import (
     InitProducerId,
     TxnOffsetCommit,
 )
+from streambus_protocol import NamedTuple
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages.api_versions import (
     ApiVersion,

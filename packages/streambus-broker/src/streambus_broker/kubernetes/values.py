@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any
 
 from streambus_broker._version import __version__
 from streambus_broker.errors import BrokerError
+from streambus_protocol import NamedTuple
 
 
 class UnknownValueError(BrokerError):

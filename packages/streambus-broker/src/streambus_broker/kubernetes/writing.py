@@ -7,7 +7,9 @@ A document is made of maps, lists and scalars, and of a few parts that depend on
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
+
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.links.source import FAILURES, TIMEOUT_S
 from streambus_broker.network.peers import PeerError
-from streambus_protocol import LinkProgressRequest, LinkProgressResponse
+from streambus_protocol import LinkProgressRequest, LinkProgressResponse, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

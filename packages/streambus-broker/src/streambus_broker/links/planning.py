@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from xxhash import xxh3_128_digest
 
@@ -10,7 +10,7 @@ from streambus_broker.config.topics import SINGLE_TOPIC_SETTINGS, parse_topic_se
 from streambus_broker.controller.link_commands import ChangeCopy, CopyTopic
 from streambus_broker.controller.link_records import OWN_SETTINGS, STOPPED
 from streambus_broker.errors import RefusedError
-from streambus_protocol import ErrorCode
+from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

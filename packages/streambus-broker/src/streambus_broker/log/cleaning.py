@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from streambus_broker.log.compaction import is_control
 from streambus_broker.log.keys import (
@@ -33,7 +33,13 @@ from streambus_broker.log.thinning import (
     without_deletions,
 )
 from streambus_broker.log.transactions import TRANSACTIONAL, is_marker
-from streambus_protocol import KAFKA_MAGIC, decode_columns, read_batch_header, set_settled
+from streambus_protocol import (
+    KAFKA_MAGIC,
+    NamedTuple,
+    decode_columns,
+    read_batch_header,
+    set_settled,
+)
 from streambus_storage import WriteBatch, WriteStallError
 
 if TYPE_CHECKING:

@@ -19,11 +19,11 @@ gives the same log.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import msgpack
 
-from streambus_protocol import BatchFlags, BatchHeader, decode_columns, encode_batch
+from streambus_protocol import BatchFlags, BatchHeader, NamedTuple, decode_columns, encode_batch
 
 if TYPE_CHECKING:
     from streambus_broker.config.topics import TopicSettings

@@ -26,7 +26,8 @@ left. Partition ids start at 1, so 0 is free for it.
 from __future__ import annotations
 
 import struct
-from typing import NamedTuple
+
+from streambus_protocol import NamedTuple
 
 KEY = struct.Struct(">QQ")
 TOTALS = struct.Struct(">Qq")

@@ -22,12 +22,12 @@ Source: KIP-98, KIP-360.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import msgpack
 
 from streambus_broker.errors import RefusedError
-from streambus_protocol import KAFKA_MAGIC, ErrorCode
+from streambus_protocol import KAFKA_MAGIC, ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator

@@ -8,7 +8,9 @@ those before it. A clock that jumps forward by more than the allowed step delete
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
+
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from streambus_broker.log.partition import PartitionLog

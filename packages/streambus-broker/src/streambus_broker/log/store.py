@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from itertools import takewhile
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.errors import StoredStateError
 from streambus_broker.log.compaction import (
@@ -36,6 +36,7 @@ from streambus_broker.log.producer_marks import learn, learn_producers, load_mar
 from streambus_broker.log.tail import TailCache
 from streambus_protocol import (
     BatchHeader,
+    NamedTuple,
     ProtocolError,
     decode_columns,
     read_batch_header,

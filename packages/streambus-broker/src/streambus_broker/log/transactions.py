@@ -15,11 +15,11 @@ A marker's header says it all: the transaction in ``producer_id``, the outcome i
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import msgpack
 
-from streambus_protocol import BatchFlags, ProducerStamp, encode_batch, iterate_batches
+from streambus_protocol import BatchFlags, NamedTuple, ProducerStamp, encode_batch, iterate_batches
 
 if TYPE_CHECKING:
     from streambus_protocol import BatchHeader

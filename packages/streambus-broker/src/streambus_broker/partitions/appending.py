@@ -7,7 +7,7 @@ appended: see `ReplicaLog.follow`.
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.controller.links import refuse_copy
 from streambus_broker.errors import RefusedError
@@ -18,6 +18,7 @@ from streambus_protocol import (
     KAFKA_MAGIC,
     NO_PRODUCER_ID,
     ErrorCode,
+    NamedTuple,
     check_produced_batch,
     read_batch_header,
 )

@@ -7,7 +7,9 @@ again every few minutes, because only the leader knows which replicas hold what.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
+
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

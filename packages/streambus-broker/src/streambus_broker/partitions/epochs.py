@@ -9,9 +9,11 @@ have to repeat that with an earlier epoch (KIP-279: logs that diverged twice).
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import NamedTuple, Self
+from typing import Self
 
 import msgpack
+
+from streambus_protocol import NamedTuple
 
 NO_EPOCH = -1
 """The last epoch of an empty log."""

@@ -17,10 +17,10 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.partitions.epochs import EpochEnd
-from streambus_protocol import ErrorCode, ReplicaPosition
+from streambus_protocol import ErrorCode, NamedTuple, ReplicaPosition
 
 if TYPE_CHECKING:
     from streambus_protocol import ReplicaData

@@ -14,7 +14,7 @@ replica agrees on the end, and no offset of the source is reused.
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.partitions.appending import check_living, leading_of
@@ -25,6 +25,7 @@ from streambus_protocol import (
     BatchHeader,
     ErrorCode,
     LogEnd,
+    NamedTuple,
     ProducerStamp,
     check_batch,
     encode_batch,

@@ -7,11 +7,11 @@ requested set counts from the moment of the request on (`LeaderReplication.asked
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
 from streambus_broker.errors import RefusedError, UncertainError
-from streambus_protocol import ErrorCode
+from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from streambus_broker.partitions.leader import LeaderReplication

@@ -8,9 +8,10 @@ notified.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.partitions.leader import LeaderReplication
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable

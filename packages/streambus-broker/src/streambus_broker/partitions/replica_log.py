@@ -8,7 +8,7 @@ states that are behind are brought up to date from the headers of the batches th
 from __future__ import annotations
 
 import contextlib
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.errors import StoredStateError
 from streambus_broker.log.compaction import NO_COMPACTION
@@ -32,7 +32,7 @@ from streambus_broker.log.producer_marks import (
     store_mark,
 )
 from streambus_broker.partitions.epochs import LeaderEpochs
-from streambus_protocol import check_batch, iterate_batches
+from streambus_protocol import NamedTuple, check_batch, iterate_batches
 from streambus_protocol.errors import CorruptBatchError
 from streambus_storage import StorageError, WriteBatch
 

@@ -7,12 +7,13 @@ a broker that comes back with another directory, or with half of its own.
 from __future__ import annotations
 
 import contextlib
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import msgpack
 
 from streambus_broker.errors import StoredStateError
 from streambus_broker.log.keys import KEY
+from streambus_protocol import NamedTuple
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:

@@ -10,13 +10,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.config.addresses import parse_voters, split_address
 from streambus_broker.controller.describe import ANSWERING
 from streambus_broker.errors import BrokerError
 from streambus_broker.network.peers import PeerError, connect
-from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse
+from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping

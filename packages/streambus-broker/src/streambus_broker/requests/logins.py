@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.connection import NEVER_TICK
@@ -20,7 +20,7 @@ from streambus_broker.security.attempts import Attempts
 from streambus_broker.security.loading import load_tokens
 from streambus_broker.security.login import Channel, Checks, Passed, Slow, begin
 from streambus_broker.security.principal import USER, Principal
-from streambus_protocol import ErrorCode
+from streambus_protocol import ErrorCode, NamedTuple
 from streambus_protocol.sasl import OAUTHBEARER, PLAIN, SaslError, write_bearer, write_plain
 
 if TYPE_CHECKING:

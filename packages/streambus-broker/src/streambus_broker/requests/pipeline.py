@@ -20,7 +20,7 @@ from contextlib import nullcontext
 from functools import partial
 from time import perf_counter
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.calls import Call, Later
@@ -30,6 +30,7 @@ from streambus_protocol import (
     APIS,
     ApiKey,
     ErrorCode,
+    NamedTuple,
     ProtocolError,
     decode_message,
     encode_message,

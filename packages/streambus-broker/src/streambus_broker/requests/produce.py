@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from streambus_broker.coordinators.topic import refuse_clients
 from streambus_broker.errors import RefusedError
@@ -24,6 +24,7 @@ from streambus_protocol import (
     ApiKey,
     Enlistment,
     ErrorCode,
+    NamedTuple,
     ProduceRequest,
     ProduceResponse,
     ProtocolError,

@@ -15,11 +15,11 @@ Source: KIP-98, KIP-360.
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.controller.commands import TakeProducerIds
 from streambus_broker.errors import RefusedError, UncertainError
-from streambus_protocol import ErrorCode, InitProducerIdRequest, InitProducerIdResponse
+from streambus_protocol import ErrorCode, InitProducerIdRequest, InitProducerIdResponse, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

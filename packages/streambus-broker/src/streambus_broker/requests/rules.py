@@ -7,13 +7,13 @@ configured as insecure.
 from __future__ import annotations
 
 from enum import IntEnum, StrEnum
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from streambus_broker.controller.grants import ADMIN, SOME_TOPIC, Grant, may
 from streambus_broker.errors import RefusedError
 from streambus_broker.requests.meters import Meters
 from streambus_broker.security.principal import BROKER
-from streambus_protocol import COORDINATION_TOPIC, ErrorCode
+from streambus_protocol import COORDINATION_TOPIC, ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from streambus_broker.requests.audit import AuditApi
 from streambus_broker.requests.backup import BackupApi
@@ -35,7 +35,7 @@ from streambus_broker.requests.schemas import SchemasApi
 from streambus_broker.requests.topics import TopicsApi
 from streambus_broker.requests.transactions import TransactionsApi
 from streambus_broker.requests.users import UsersApi
-from streambus_protocol import ApiKey
+from streambus_protocol import ApiKey, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import json
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.schemas import Reference, SchemaRecord, VersionRecord
 from streambus_broker.errors import SchemaError
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -9,13 +9,14 @@ from __future__ import annotations
 import base64
 import binascii
 import json
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import SchemaError
 from streambus_broker.schemas import changing, contents
 from streambus_broker.schemas.contents import KINDS, LATEST, read_sent
 from streambus_broker.schemas.registry import Author
 from streambus_broker.schemas.rights import FORBIDDEN, Rights
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence

@@ -8,12 +8,12 @@ one id to two schemas, or two ids to one.
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from streambus_broker.errors import RefusedError, SchemaError, UncertainError
 from streambus_broker.schemas import changing, contents
 from streambus_broker.schemas.judge import Judge
-from streambus_protocol import ErrorCode
+from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence

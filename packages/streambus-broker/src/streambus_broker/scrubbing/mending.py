@@ -11,7 +11,7 @@ cleaned is then copied, from its beginning, and from a replica that has nothing 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.log.keys import (
     KEY,
@@ -33,6 +33,7 @@ from streambus_protocol import (
     FetchPartition,
     FetchRequest,
     FetchResponse,
+    NamedTuple,
     ReplicaDigestRequest,
     ReplicaDigestResponse,
     check_batch,

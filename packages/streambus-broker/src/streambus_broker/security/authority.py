@@ -11,7 +11,7 @@ import hashlib
 import ipaddress
 import os
 import secrets
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -21,6 +21,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from streambus_broker.errors import BrokerError
 from streambus_broker.security.principal import BROKER, Principal
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

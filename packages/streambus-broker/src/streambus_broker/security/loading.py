@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.loading import find_security
@@ -50,13 +49,16 @@ def load_credentials(config: BrokerConfig) -> Credentials | None:
     try:
         return Credentials(folder, config.node_id, optional=config.security_optional)
     except CredentialsError as error:
-        if not error.has_ended or not _renew(Path(folder)):
+        if not error.has_ended or not _renew(folder):
             raise
     return Credentials(folder, config.node_id, optional=config.security_optional)
 
 
-def _renew(folder: Path) -> bool:
+def _renew(name: str) -> bool:
     """Renew certificates that ended while the broker was down, if the authority's key is here."""
+    from pathlib import Path
+
+    folder = Path(name)
     if not (folder / "ca.key").exists():
         return False
     from streambus_broker.security.authority import Authority

@@ -7,8 +7,9 @@ requests. A step that takes long is given back as `Slow`, to be done off the eve
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Protocol
 
+from streambus_protocol import NamedTuple
 from streambus_protocol.sasl import (
     OAUTHBEARER,
     PLAIN,

@@ -6,8 +6,10 @@ request needs works.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from types import MappingProxyType
 from typing import TYPE_CHECKING
+
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -16,8 +18,7 @@ LOOP_LAG_BAD_S = 1.0
 RECORDS = "records"
 
 
-@dataclass(frozen=True, slots=True)
-class Facts:
+class Facts(NamedTuple):
     """The facts from which a broker's health is judged.
 
     Attributes:
@@ -50,13 +51,12 @@ class Facts:
     offline_partitions: int
     cluster_problem: str | None = None
     untold: str | None = None
-    failing_jobs: Mapping[str, str] = field(default_factory=dict)
+    failing_jobs: Mapping[str, str] = MappingProxyType({})
     security_problems: tuple[str, ...] = ()
     damage: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Component:
+class Component(NamedTuple):
     """One part. ``status``: ``ok``, ``degraded`` (works, look at it) or ``failed``."""
 
     name: str
@@ -64,8 +64,7 @@ class Component:
     reason: str | None
 
 
-@dataclass(frozen=True, slots=True)
-class Health:
+class Health(NamedTuple):
     """The judgement."""
 
     live: bool

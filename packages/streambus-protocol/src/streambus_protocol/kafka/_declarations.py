@@ -6,7 +6,9 @@
 from __future__ import annotations
 
 import types
-from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin
+from typing import Annotated, Any, Union, get_args, get_origin
+
+from streambus_protocol._tuples import NamedTuple
 
 NUMBERS = {
     "int8": "b",

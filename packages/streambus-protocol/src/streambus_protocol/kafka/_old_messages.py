@@ -14,12 +14,12 @@ message's.
 from __future__ import annotations
 
 import struct
-from typing import NamedTuple
 from zlib import crc32
 
 from streambus_protocol._batch_header import NO_PRODUCER_ID, RECORDS_MAX, BatchHeader
 from streambus_protocol._codec import Codec
 from streambus_protocol._columns import Columns
+from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.errors import (
     CorruptBatchError,
     UnsupportedBatchError,

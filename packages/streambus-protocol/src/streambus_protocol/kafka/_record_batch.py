@@ -15,10 +15,11 @@ from __future__ import annotations
 
 import struct
 from functools import cache
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_protocol._batch_header import RECORDS_MAX, BatchFlags, BatchHeader
 from streambus_protocol._codec import Codec
+from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.errors import (
     CorruptBatchError,
     UnsupportedBatchError,

@@ -12,8 +12,9 @@ from __future__ import annotations
 
 from contextlib import suppress
 from itertools import repeat
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
+from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.errors import CorruptBatchError
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ hold here as on the data port.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 from streambus_broker.errors import RefusedError
@@ -28,6 +28,7 @@ from streambus_protocol import (
     DeleteTopicsResponse,
     ErrorCode,
     GroupOffset,
+    NamedTuple,
     NewTopic,
     ProducePartition,
     ProduceRequest,

@@ -13,13 +13,13 @@ from __future__ import annotations
 import asyncio
 import heapq
 from time import perf_counter
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.matching import Subject, is_encoded, may_fit, needles_of, test_of
 from streambus_broker.http.console.positions import Positions
 from streambus_broker.http.console.query import All
-from streambus_protocol import ErrorCode, ProtocolError, decode_columns, iterate_batches
+from streambus_protocol import ErrorCode, NamedTuple, ProtocolError, decode_columns, iterate_batches
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 from streambus_broker.errors import RefusedError
@@ -11,6 +11,7 @@ from streambus_broker.http.console.showing import preview
 from streambus_broker.http.console.topic_page import read_one
 from streambus_broker.http.console.visit import NotThereError
 from streambus_broker.http.console.wording import counted, lasting, number, shell_word
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from streambus_broker.http.console.groups import Group

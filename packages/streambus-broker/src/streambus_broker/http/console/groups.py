@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerError
@@ -13,6 +13,7 @@ from streambus_protocol import (
     BatchFlags,
     DescribeGroupsRequest,
     DescribeGroupsResponse,
+    NamedTuple,
     ProtocolError,
     coordination_partition,
     decode_columns,

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker.controller.describe import troubles
 from streambus_broker.http.console.group_page import verdict
 from streambus_broker.http.console.groups import described, with_progress
 from streambus_broker.http.console.wording import counted, shell_word
-from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse
+from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

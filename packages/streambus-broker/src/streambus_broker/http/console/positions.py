@@ -8,7 +8,7 @@ with records that are not newer than ``found_ms``: newer ones have come since th
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from streambus_protocol import NamedTuple
 
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 _LENGTH_MAX = 30_000

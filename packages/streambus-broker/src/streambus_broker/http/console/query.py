@@ -21,7 +21,9 @@ from __future__ import annotations
 
 import datetime as dt
 import re
-from typing import NamedTuple, TypeAlias
+from typing import TypeAlias
+
+from streambus_protocol import NamedTuple
 
 LENGTH_MAX = 1000
 _DEPTH_MAX = 20

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, Self, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Self, TypeAlias, TypeVar
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerConnection, PeerError, connect
@@ -24,6 +24,7 @@ from streambus_protocol import (
     FetchResponse,
     ListOffsetsRequest,
     ListOffsetsResponse,
+    NamedTuple,
     OffsetQuery,
     TopicPartition,
     iterate_batches,

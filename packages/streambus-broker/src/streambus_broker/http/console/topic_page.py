@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlencode
 
 from streambus_broker.errors import RefusedError
@@ -19,7 +19,7 @@ from streambus_broker.http.console.positions import (
 from streambus_broker.http.console.query import All, QueryError, parse
 from streambus_broker.http.console.showing import Form, preview, show
 from streambus_broker.http.console.wording import shell_word
-from streambus_protocol import ProtocolError, decode_columns, iterate_batches
+from streambus_protocol import NamedTuple, ProtocolError, decode_columns, iterate_batches
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

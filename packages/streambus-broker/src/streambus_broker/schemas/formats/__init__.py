@@ -6,7 +6,9 @@ Every format offers the same: `Format`.
 from __future__ import annotations
 
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
+
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -9,7 +9,7 @@ import io
 import json
 import re
 import warnings
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 import avro.compatibility
 import avro.io
@@ -19,6 +19,7 @@ from avro.errors import AvroException
 
 from streambus_broker.schemas.formats import InvalidSchemaError
 from streambus_broker.schemas.formats.plain import to_json
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from streambus_broker.schemas.formats import Source

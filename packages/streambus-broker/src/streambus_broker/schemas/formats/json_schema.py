@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urljoin
 
 from jsonschema.exceptions import SchemaError
@@ -15,6 +15,7 @@ from referencing.jsonschema import DRAFT7, specification_with
 from streambus_broker.schemas.formats import InvalidSchemaError
 from streambus_broker.schemas.formats.json_compatibility import unread
 from streambus_broker.schemas.formats.json_parts import Node
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from referencing.jsonschema import SchemaResource

@@ -12,7 +12,7 @@ import os
 import re
 import sys
 import tempfile
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import grpc_tools
 from google.protobuf import json_format, message_factory
@@ -24,6 +24,7 @@ from grpc_tools import _protoc_compiler
 from streambus_broker.schemas.formats import InvalidSchemaError
 from streambus_broker.schemas.formats.protobuf_compatibility import unread
 from streambus_broker.schemas.formats.protobuf_text import to_text
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

@@ -1,7 +1,6 @@
 """Kafka's CreateAcls API, written by ``tests/commands/kafka_messages.py``."""
 
-from typing import NamedTuple
-
+from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.kafka._types import Int8, Int16, Int32
 
 

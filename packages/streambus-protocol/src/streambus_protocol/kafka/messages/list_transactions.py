@@ -1,7 +1,8 @@
 """Kafka's ListTransactions API, written by ``tests/commands/kafka_messages.py``."""
 
-from typing import Annotated, NamedTuple
+from typing import Annotated
 
+from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.kafka._types import Int16, Int32, Int64
 
 

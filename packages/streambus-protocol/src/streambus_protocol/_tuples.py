@@ -1,0 +1,92 @@
+"""`NamedTuple`, declared and used as `typing.NamedTuple` is, and quick to import.
+
+The standard class compiles a constructor for each class, and the annotation of each field. For
+the messages and records of a broker that took a fifth of its start. This one compiles one
+constructor for each number of fields, and renames its parameters. Type checkers see the standard
+class, and a test holds both to the same behaviour.
+"""
+
+from __future__ import annotations
+
+from collections import namedtuple
+from functools import cache
+from types import FunctionType
+from typing import TYPE_CHECKING, Any
+
+__all__ = ["NamedTuple"]
+
+
+@cache
+def _template(count: int) -> Any:
+    """A standard named tuple with so many fields; it lends its constructor and its getters."""
+    return namedtuple("Template", [f"field{index}" for index in range(count)])
+
+
+def _constructor(name: str, fields: tuple[str, ...], defaults: tuple[Any, ...]) -> FunctionType:
+    lent = _template(len(fields)).__new__
+    code = lent.__code__.replace(co_varnames=("_cls", *fields), co_qualname=f"{name}.__new__")
+    return FunctionType(code, lent.__globals__, "__new__", defaults or None)
+
+
+def _replace(self: Any, /, **changes: Any) -> Any:
+    """Return a copy in which the named fields have new values."""
+    changed = tuple.__new__(type(self), map(changes.pop, self._fields, self))
+    if changes:
+        raise TypeError(f"{type(self).__name__} has no field {', '.join(changes)}")
+    return changed
+
+
+def _asdict(self: Any) -> dict[str, Any]:
+    """Return the values by the names of their fields."""
+    return dict(zip(self._fields, self, strict=True))
+
+
+def _show(self: Any) -> str:
+    values = ", ".join(f"{name}={value!r}" for name, value in _asdict(self).items())
+    return f"{type(self).__name__}({values})"
+
+
+_SHARED = {
+    "__slots__": (),
+    "__repr__": _show,
+    "__getnewargs__": _template(0).__getnewargs__,
+    "__replace__": _replace,
+    "_replace": _replace,
+    "_asdict": _asdict,
+}
+
+
+class _Declaring(type):
+    """Turns the declaration of a subclass into a plain subclass of `tuple`."""
+
+    def __new__(cls, name: str, bases: tuple[type, ...], body: dict[str, Any]) -> Any:
+        if not bases:
+            return super().__new__(cls, name, bases, body)
+        made: Any = type(name, (tuple,), _SHARED | body)
+        fields = tuple(made.__annotations__)
+        defaults = {field: body[field] for field in fields if field in body}
+        if tuple(defaults) != fields[len(fields) - len(defaults) :]:
+            raise TypeError(f"{name}: fields with a default stand at the end")
+        lent = vars(_template(len(fields)))
+        for field, getter in zip(fields, lent["_fields"], strict=True):
+            setattr(made, field, lent[getter])
+        made.__new__ = staticmethod(_constructor(name, fields, tuple(defaults.values())))
+        made._make = lent["_make"]
+        made._fields = made.__match_args__ = fields
+        made._field_defaults = defaults
+        return made
+
+
+if TYPE_CHECKING:
+    from typing import NamedTuple
+else:
+
+    class NamedTuple(metaclass=_Declaring):
+        """The base of every message: `typing.NamedTuple` without generics, and quick to import.
+
+        A subclass is a plain `tuple` with a named field for each annotation. It has `_fields`,
+        `_field_defaults`, `_make`, `_replace` and `_asdict`.
+
+        Raises:
+            TypeError: A field without a default follows one with a default (on declaring).
+        """
