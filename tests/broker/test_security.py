@@ -41,9 +41,9 @@ from streambus_protocol import (
     BackupEndsRequest,
     BackupPauseRequest,
     BackupSaveRequest,
-    BrokerHeartbeatRequest,
     EnlistRequest,
     ErrorCode,
+    KeepaliveRequest,
     LinkOffsetsRequest,
     LinkProgressRequest,
     RaftMessagesRequest,
@@ -65,7 +65,7 @@ if TYPE_CHECKING:
 NO_OBJECT = SavedObject("", 0, b"", ())
 BETWEEN_BROKERS: dict[str, Any] = {
     "fetch": lambda node: ReplicaFetchRequest(node, 0, b"x" * 16, 0, 1 << 20, (), ()),
-    "heartbeat": lambda node: BrokerHeartbeatRequest(node, 0, b"x" * 16, 0),
+    "keepalive": lambda node: KeepaliveRequest(node, 0, b"x" * 16, 0),
     "raft": lambda node: RaftMessagesRequest(node, ()),
     "progress": lambda _: ReplicaProgressRequest(()),
     "enlist": lambda node: EnlistRequest(node, ()),

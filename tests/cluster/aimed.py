@@ -1,6 +1,6 @@
 """Troubles of the simulated cluster that aim at one decision: `nemesis` makes them with the others.
 
-Each provokes a rare event. Examples are a heartbeat during fencing, a change of controllers while
+Each provokes a rare event. Examples are a keepalive during fencing, a change of controllers while
 one sleeps, and a request that arrives long after its timeout.
 """
 

@@ -57,7 +57,7 @@ _DURABILITY = [
     Mutant(
         "durability-survives-truncation",
         "partitions.follower",
-        "FollowerSession.positioned",
+        "FollowerFetchSession.positioned",
         "known.durable = min(known.durable, log_end)",
         "known.durable = max(known.durable, 0)",
         "a follower's session takes what was truncated for durable",
@@ -257,7 +257,7 @@ _ELECTION = [
         "register",
         "if record.leader == broker.broker_id:",
         "if record.leader == broker.broker_id and (not broker.leads):",
-        "a leader that restarts within its session goes on in its old epoch",
+        "a leader that restarts within its timeout goes on in its old epoch",
     ),
     Mutant(
         "fenced-broker-leads",
@@ -394,16 +394,16 @@ _LOGS = [
     ),
     Mutant(
         "leader-epoch-of-fetch-ignored",
-        "partitions.replica_sessions",
-        "ReplicaSessions._take_position",
+        "partitions.fetch_sessions",
+        "FetchSessions._take_position",
         "if position.leader_epoch != log.leader_epoch:",
         "if False:",
         "a leader serves followers of another epoch",
     ),
     Mutant(
         "old-session-undoes-new",
-        "partitions.replica_sessions",
-        "ReplicaSessions.fetch",
+        "partitions.fetch_sessions",
+        "FetchSessions.fetch",
         "if session is None or (session.broker_id, session.broker_epoch) != asking:\n"
         "        self._end_all_of(request.broker_id)",
         "if session is None or (session.broker_id, session.broker_epoch) != asking:",
@@ -412,7 +412,7 @@ _LOGS = [
     Mutant(
         "answer-of-old-position-appended",
         "partitions.follower",
-        "FollowerSession.received",
+        "FollowerFetchSession.received",
         "if answer.partition_id in self._changed:",
         "if False:",
         "an answer to a position that was left is carried out",
@@ -420,7 +420,7 @@ _LOGS = [
     Mutant(
         "answer-of-old-epoch-appended",
         "partitions.follower",
-        "FollowerSession.received",
+        "FollowerFetchSession.received",
         "if known is None or known.leader_epoch != answer.leader_epoch:",
         "if known is None:",
         "an answer of an earlier leader epoch is carried out",
@@ -510,7 +510,7 @@ _FOLLOWER_READS = [
         "Node.follows_in_step",
         "return me is not None and",
         "return True or me is not None and",
-        "a follower serves whether it is in sync, in touch and in session or not",
+        "a follower serves whether it is in sync, in touch and registered or not",
     ),
     Mutant(
         "leader-redirects-to-lagging",

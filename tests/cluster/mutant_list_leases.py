@@ -1,4 +1,4 @@
-"""Seeded bugs of leases, sessions and reassignment; see `mutant_list`."""
+"""Seeded bugs of leases, registrations and reassignment; see `mutant_list`."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ LEASES = [
     Mutant(
         "lease-counts-from-the-answer",
         "liveness.registration",
-        "Registration._heartbeat",
+        "Registration._keepalive",
         "self._use_lease(asked_s, 0.0 if quorum.controller == me.broker_id else lease_s)",
         "self._use_lease(node.steady_s(), 0.0 if quorum.controller == me.broker_id else lease_s)",
-        "a lease is counted from the answer to a heartbeat, however late that comes",
+        "a lease is counted from the answer to a keepalive, however late that comes",
     ),
     Mutant(
         "lease-without-a-margin",
@@ -35,12 +35,12 @@ LEASES = [
         "Lease.granted",
         "self.until_s = max(self.until_s, asked_s + lasts_s * (1 - DRIFT))",
         "self.until_s = max(self.until_s, asked_s + lasts_s)",
-        "a lease is as long as the session, although clocks may run apart",
+        "a lease is as long as the broker timeout, although clocks may run apart",
     ),
     Mutant(
         "lease-by-the-wall-clock",
         "liveness.registration",
-        "Registration._heartbeat",
+        "Registration._keepalive",
         "asked_s = node.steady_s()",
         "asked_s = node.clock_ms() / 1000",
         "a lease is counted on the clock that tells the date",
@@ -51,7 +51,7 @@ LEASES = [
         "Living.heard",
         "if broker_id in self._ending:",
         "if False:",
-        "a session whose end is decided gets a lease until that is carried out",
+        "a registration whose end is decided gets a lease until that is carried out",
     ),
     Mutant(
         "grants-beyond-its-office",

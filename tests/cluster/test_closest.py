@@ -13,7 +13,7 @@ from streambus_protocol import ErrorCode
 from tests.cluster.test_follower import data_of, session_of
 
 if TYPE_CHECKING:
-    from streambus_broker.partitions.follower import FollowerSession
+    from streambus_broker.partitions.follower import FollowerFetchSession
 
 LEADER = InSyncReplica(1, "a", serving=True, log_end=100)
 
@@ -74,7 +74,7 @@ def test_whoever_is_chosen_serves_has_enough_and_is_closer(
 # --- a follower in step --------------------------------------------------------------------------
 
 
-def in_step(session: FollowerSession, now_s: float = 0.0) -> bool:
+def in_step(session: FollowerFetchSession, now_s: float = 0.0) -> bool:
     return session.in_step(1, now_s, silence_s_max=2.0)
 
 
@@ -88,7 +88,7 @@ def test_a_follower_is_in_step_when_its_leader_has_told_what_is_committed() -> N
     assert not session.in_step(2, 0.0, 2.0)
 
 
-def told(*partitions: int, now_s: float = 0.0) -> FollowerSession:
+def told(*partitions: int, now_s: float = 0.0) -> FollowerFetchSession:
     """A session whose leader has answered about all its partitions."""
     session = session_of(*partitions)
     session.received(tuple(data_of(each, high_watermark=7) for each in partitions), now_s)

@@ -35,10 +35,10 @@ def test_a_follower_of_nothing_rests_until_there_is_something() -> None:
             await producer.send("t", b"x")
             leader = _leader_of(cluster, "t").node
             assert leader is not None
-            assert len(leader.sessions) == 2
+            assert len(leader.fetch_sessions) == 2
             await admin.delete_topic("t")
             await asyncio.sleep(_LONG_S)
-            assert len(leader.sessions) == 0
+            assert len(leader.fetch_sessions) == 0
             for number in range(3):  # every broker leads one
                 name = f"u{number}"
                 await admin.create_topic(name, partitions=1, replication_factor=3)

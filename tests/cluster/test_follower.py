@@ -8,7 +8,7 @@ from streambus_broker.partitions.epochs import EpochEnd
 from streambus_broker.partitions.follower import (
     RETRY_S,
     Append,
-    FollowerSession,
+    FollowerFetchSession,
     StartOver,
     Truncate,
 )
@@ -23,8 +23,8 @@ def data_of(partition_id: int, epoch: int = 3, **fields: int | bytes) -> Replica
     return ReplicaData(partition_id=partition_id, leader_epoch=epoch, **filled)  # type: ignore[arg-type]  # by name
 
 
-def session_of(*partitions: int) -> FollowerSession:
-    session = FollowerSession()
+def session_of(*partitions: int) -> FollowerFetchSession:
+    session = FollowerFetchSession()
     for partition_id in partitions:
         session.follow(partition_id, 3, 10, 2, 10)
     session.request(0.0)
@@ -32,7 +32,7 @@ def session_of(*partitions: int) -> FollowerSession:
 
 
 def test_the_first_request_names_everything_and_later_ones_what_changed() -> None:
-    session = FollowerSession()
+    session = FollowerFetchSession()
     session.follow(1, 3, 10, 2, 8)
     session.follow(2, 3, 0, -1, 0)
     named, forgotten = session.request(0.0)

@@ -10,8 +10,8 @@ import pytest
 
 from streambus_client import Admin, Producer
 from streambus_protocol import (
-    BrokerHeartbeatRequest,
     ErrorCode,
+    KeepaliveRequest,
     ReplicaDurable,
     ReplicaFetchRequest,
     ReplicaPosition,
@@ -124,21 +124,19 @@ def test_a_stale_epoch_is_refused(target: Target) -> None:
     with ExitStack() as stack:
         client = stack.enter_context(RawClient(target.address))
 
-        def heartbeat(broker_epoch: int, incarnation: bytes) -> Any:
+        def keepalive(broker_epoch: int, incarnation: bytes) -> Any:
             controller = target.cluster.broker(target.leader).quorum.controller
             assert controller is not None
             address = target.cluster.addresses[controller - 1]
             with RawClient(address) as other:
-                return other.call(
-                    BrokerHeartbeatRequest(target.outsider, broker_epoch, incarnation, 0)
-                )
+                return other.call(KeepaliveRequest(target.outsider, broker_epoch, incarnation, 0))
 
-        assert heartbeat(outsider.epoch, outsider.incarnation).error == 0
+        assert keepalive(outsider.epoch, outsider.incarnation).error == 0
         for stale in ((outsider.epoch - 1, outsider.incarnation), (outsider.epoch, b"other")):
-            answer = heartbeat(*stale)
+            answer = keepalive(*stale)
             assert answer.error == ErrorCode.STALE_BROKER_EPOCH
             assert str(target.outsider) in answer.detail
-        answer = heartbeat(target.node.state.index + 1_000, outsider.incarnation)
+        answer = keepalive(target.node.state.index + 1_000, outsider.incarnation)
         assert (answer.error, answer.lease_ms) == (ErrorCode.OFFSET_NOT_AVAILABLE, -1)
         for asked, code in (
             (epoch - 1, ErrorCode.FENCED_LEADER_EPOCH),

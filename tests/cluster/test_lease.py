@@ -13,7 +13,7 @@ from streambus_broker.controller.living import Living
 SESSION_S = 1.8
 
 
-def test_a_lease_runs_from_the_sending_of_the_heartbeat() -> None:
+def test_a_lease_runs_from_the_sending_of_the_keepalive() -> None:
     lease = Lease()
     assert not lease.holds(0.0)
     lease.granted(10.0, 2.0)  # answered at whatever time
@@ -21,7 +21,7 @@ def test_a_lease_runs_from_the_sending_of_the_heartbeat() -> None:
     assert not lease.holds(11.8)
 
 
-def test_a_late_answer_to_an_old_heartbeat_shortens_nothing() -> None:
+def test_a_late_answer_to_an_old_keepalive_shortens_nothing() -> None:
     lease = Lease()
     lease.granted(10.0, 2.0)
     lease.granted(9.0, 2.0)
@@ -86,7 +86,7 @@ def test_nobody_is_elected_while_a_lease_holds() -> None:
             present = controllers[-1]
             if dice.random() < 0.5:  # its majority answers: nobody was elected before it was asked
                 present.office.confirmed(now_s)
-            if dice.random() < 0.3:  # a heartbeat, to one that may be deposed and not know it
+            if dice.random() < 0.3:  # a keepalive, to one that may be deposed and not know it
                 to = dice.choice(controllers[-2:])
                 arriving.append((now_s + 0.1 * dice.random(), controllers.index(to), now_s))
             while arriving and min(arriving)[0] <= now_s:

@@ -17,7 +17,7 @@ def test_a_session_ends_after_silence() -> None:
     assert sessions.over(3.5) == [1, 2]
 
 
-def test_a_broken_connection_shortens_a_session_and_a_heartbeat_mends_it() -> None:
+def test_a_broken_connection_shortens_a_session_and_a_keepalive_mends_it() -> None:
     sessions = Living(2.0, 0.5)
     sessions.follow({1: 5}, 0.0)
     sessions.suspect(1, 1.0)

@@ -27,7 +27,7 @@ def test_followers_of_what_it_leads_do_not_hold_it_up() -> None:
             state = cluster.controller().node.state  # type: ignore[union-attr]  # it serves
             host = hosts.hosts[state.topics["t"].partitions[0].leader]
             assert host.node is not None
-            assert host.node.sessions.waiting_count == 2
+            assert host.node.fetch_sessions.waiting_count == 2
             process, host.damaged = host.process, True  # so that it is rebuilt
             began_s = cluster.simulation.loop.time()
             host.node.storage.damaged(CorruptionError("/broker/data/1", 0, "as one finds it"))

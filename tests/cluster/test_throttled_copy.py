@@ -10,7 +10,7 @@ from streambus_client import AsyncAdmin, AsyncProducer
 from tests.cluster.calm import CalmCluster
 
 if TYPE_CHECKING:
-    from streambus_broker.partitions.replica_sessions import ReplicaSessions
+    from streambus_broker.partitions.fetch_sessions import FetchSessions
 
 TOPIC = "t"
 _RATE = 2_000  # bytes per second: the follower needs minutes
@@ -18,7 +18,7 @@ _RECORDS = 300
 _LOOKS_PER_S_MAX = 20  # ten, and whatever the long polls add
 
 
-def _counted(sessions: ReplicaSessions) -> list[None]:
+def _counted(sessions: FetchSessions) -> list[None]:
     """Count each check of a follower's due partitions."""
     looks: list[None] = []
     gather = sessions._gather
@@ -61,7 +61,7 @@ def test_the_looks_do_not_add_up_with_what_is_written() -> None:
             await asyncio.sleep(1.0)
             for _ in range(_RECORDS):
                 await producer.send(TOPIC, b"x")
-            looks = _counted(leader.node.sessions)
+            looks = _counted(leader.node.fetch_sessions)
             await asyncio.sleep(5.0)
             assert follower.node_id not in replica.record.in_sync, "it is still copied"
             assert len(looks) <= 5 * _LOOKS_PER_S_MAX

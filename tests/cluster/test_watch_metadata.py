@@ -59,9 +59,9 @@ def test_a_move_ends_when_the_added_have_caught_up() -> None:
     assert "to be added" in str(judge(under_way, done._replace(in_sync=(1, 2)), BROKERS, BROKERS))
 
 
-def test_who_leads_has_a_session_and_a_new_one_is_a_new_epoch() -> None:
+def test_who_leads_is_registered_and_a_new_registration_is_a_new_epoch() -> None:
     fenced = BROKERS | {1: BROKERS[1]._replace(fenced=True)}
-    assert "not in session" in str(judge(RECORD, RECORD, BROKERS, fenced))
+    assert "not registered" in str(judge(RECORD, RECORD, BROKERS, fenced))
     anew = BROKERS | {1: BROKERS[1]._replace(epoch=9)}
     assert "the leader epoch" in str(judge(RECORD, RECORD, BROKERS, anew))
     assert judge(RECORD, changed(leader_epoch=5), BROKERS, anew) is None

@@ -208,8 +208,8 @@ class Watch:
                 and knows.epoch >= mine.epoch
             ):
                 raise CheckFailedError(
-                    f"broker {other.node_id} knows that the session of broker {host.node_id} is"
-                    f" over; its lease lasts {node.leads_until_s - node.steady_s():.3f} s more"
+                    f"broker {other.node_id} knows that the registration of broker {host.node_id}"
+                    f" is over; its lease lasts {node.leads_until_s - node.steady_s():.3f} s more"
                 )
 
     # --- logs ----------------------------------------------------------------------------------

@@ -68,7 +68,7 @@ def look_at_sessions(host: Host, node: Node) -> None:
     Raises:
         CheckFailedError: Somebody has.
     """
-    sessions = node.sessions._sessions
+    sessions = node.fetch_sessions._sessions
     if len(sessions) < 2:
         return
     followers = [

@@ -3,8 +3,8 @@
 Looked at on every broker with every change that it carries out:
 
 - Leader epochs and partition epochs never fall. A partition epoch rises with each change, a leader
-  epoch with each change of leader and with each new session of the leader's broker.
-- A leader is in sync and in session.
+  epoch with each change of leader and with each new registration of the leader's broker.
+- A leader is in sync and registered.
 - The in-sync set is part of the replicas. It does not fall below its minimum, except for a broker
   that came back with another disk: that one is in no in-sync set.
 - Whom a reassignment adds is not in sync by that, and is when it ends.
@@ -84,7 +84,7 @@ def judge(
     if not set(after.in_sync) <= set(after.replicas):
         return "who is in sync is no replica"
     if leader is not None and (leader.fenced or after.leader not in after.in_sync):
-        return "its leader is not in session, or not in sync"
+        return "its leader is not registered, or not in sync"
     if before is None:
         return None
     former = brokers_before.get(after.leader)

@@ -53,7 +53,7 @@ USES: dict[str, Callable[[Any], Any]] = {
     "make": lambda kind: kind._make([1, 2, "a"]),
     "make of too few": lambda kind: kind._make([1]),
     "as dict": lambda kind: kind(1)._asdict(),
-    "pickle": lambda kind: pickle.loads(pickle.dumps(kind(1))),  # noqa: S301 - our own bytes
+    "pickle": lambda kind: pickle.loads(pickle.dumps(kind(1))),
     "copy": lambda kind: copy.deepcopy(kind(1)),
     "hash": lambda kind: hash(kind(1, 2, "a")),
     "size": lambda kind: sys.getsizeof(kind(1)),

@@ -1,7 +1,7 @@
 """A lease that another controller had granted came when its broker was the controller by then.
 
 Found by reading. A controller acts within half a session of its own, because its successor waits no
-longer. The late answer to its last heartbeat as an ordinary broker gave it a whole one again.
+longer. The late answer to its last keepalive as an ordinary broker gave it a whole one again.
 """
 
 from __future__ import annotations

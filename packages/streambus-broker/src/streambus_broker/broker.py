@@ -39,10 +39,10 @@ from streambus_broker.log.store import LogStore
 from streambus_broker.network.listener import bind
 from streambus_broker.network.server import DataServer
 from streambus_broker.partitions.compacting import Compactor
+from streambus_broker.partitions.fetch_sessions import FetchSessions
 from streambus_broker.partitions.fetcher import Fetchers
 from streambus_broker.partitions.in_sync_requests import CHECK_S, InSyncRequests
 from streambus_broker.partitions.node import Node
-from streambus_broker.partitions.replica_sessions import ReplicaSessions
 from streambus_broker.partitions.throttle import Throttle
 from streambus_broker.partitions.upkeep import CHECKPOINT_S, Upkeep
 from streambus_broker.quorum.identity import keep_group, load_identity, note_damage
@@ -278,7 +278,7 @@ class Broker:
         self.node = node = Node(
             config, state, store, server, self._doors, self.logger, self._met_damage
         )
-        node.sessions = ReplicaSessions(node, Throttle(config.replication_throttle_bytes_per_s))
+        node.fetch_sessions = FetchSessions(node, Throttle(config.replication_throttle_bytes_per_s))
         node.fetchers = Fetchers(node)
         self.quorum = quorum = MetadataQuorum(
             config.node_id,
@@ -296,7 +296,7 @@ class Broker:
         self.control = control = Control(node, quorum)
         self.registration = Registration(node, quorum, control, identity.storage_id)
         quorum.another_votes = self.registration.another_votes
-        quorum.transport.beat = self.registration.beat
+        quorum.transport.awake = self.registration.send_if_due
         self.handlers = make_handlers(node)
         self.coordinators = Coordinators(node, Markers(node, quorum.transport))
         enlisting = Enlisting(node, self.coordinators, quorum.transport)
@@ -387,7 +387,7 @@ class Broker:
             await self.registration.leave()
             # Clients hear of the new leaders from this broker as long as it answers.
             await asyncio.sleep(_FAREWELL_S)
-        self.node.sessions.close()
+        self.node.fetch_sessions.close()
         await self.node.fetchers.stop()
 
     async def _hand_over_control(self) -> None:
@@ -409,7 +409,7 @@ class Broker:
         server.answer_due()
         with anyio.move_on_after(self.config.shutdown_timeout_ms / 1000):
             # Do not wait for followers' long polls: new ones would keep coming.
-            await _until(lambda: server.pending <= node.sessions.waiting_count)
+            await _until(lambda: server.pending <= node.fetch_sessions.waiting_count)
             server.close_connections()
             await _until(lambda: not server.connections)
         for connection in list(server.connections):

@@ -76,7 +76,7 @@ class ApiKey(IntEnum):
     LINK_GROUPS = 84
     REPLICA_FETCH = 100
     REPLICA_PROGRESS = 101
-    BROKER_HEARTBEAT = 102
+    KEEPALIVE = 102
     RAFT_MESSAGES = 103
     ENLIST = 110
     WRITE_MARKERS = 111
@@ -192,7 +192,7 @@ APIS: dict[int, Api] = {
         Api(ApiKey.LINK_GROUPS, 0, 0, km.LinkGroupsRequest, km.LinkGroupsResponse),
         Api(ApiKey.REPLICA_FETCH, 0, 0, cm.ReplicaFetchRequest, cm.ReplicaFetchResponse),
         Api(ApiKey.REPLICA_PROGRESS, 0, 1, cm.ReplicaProgressRequest, cm.NoResponse),
-        Api(ApiKey.BROKER_HEARTBEAT, 0, 2, cm.BrokerHeartbeatRequest, cm.BrokerHeartbeatResponse),
+        Api(ApiKey.KEEPALIVE, 0, 2, cm.KeepaliveRequest, cm.KeepaliveResponse),
         Api(ApiKey.RAFT_MESSAGES, 0, 0, cm.RaftMessagesRequest, cm.NoResponse),
         Api(ApiKey.ENLIST, 0, 1, tm.EnlistRequest, tm.EnlistResponse),
         Api(ApiKey.WRITE_MARKERS, 0, 0, tm.WriteMarkersRequest, tm.WriteMarkersResponse),

@@ -1,7 +1,7 @@
 """The messages of a cluster: brokers among themselves, its operation, and idempotent producers.
 
-Requests between brokers name the sender with the epoch of its session and its incarnation (random
-bytes that only brokers know). So a client cannot pretend to be a replica.
+Requests between brokers name the sender with the epoch of its registration and its incarnation
+(random bytes that only brokers know). So a client cannot pretend to be a replica.
 """
 
 from typing import Annotated
@@ -233,7 +233,7 @@ class ReplicaPosition(NamedTuple):
 class ReplicaFetchRequest(NamedTuple):
     """A follower's fetch: the partitions with a new position, and the dropped partitions.
 
-    The others of the session (one for each connection) stay as they are. Waits until there is
+    The others of the fetch session (one for each connection) stay as they are. Waits until there is
     something, at most ``wait_max_ms``.
     """
 
@@ -290,7 +290,7 @@ class ReplicaProgressRequest(NamedTuple):
     partitions: tuple[ReplicaDurable, ...]
 
 
-class BrokerHeartbeatRequest(NamedTuple):
+class KeepaliveRequest(NamedTuple):
     """A broker lives; to the controller.
 
     ``time_ms``: the broker's time, in milliseconds since 1970; -1 if not reported.
@@ -303,11 +303,11 @@ class BrokerHeartbeatRequest(NamedTuple):
     time_ms: Annotated[Int64, Since(2)] = -1
 
 
-class BrokerHeartbeatResponse(NamedTuple):
-    """The heartbeat's acknowledgement, or the reason why the session is over.
+class KeepaliveResponse(NamedTuple):
+    """The keepalive's acknowledgement, or the reason why the registration is over.
 
     ``lease_ms``: for how long after it sent the request the broker may act as a leader. The value
-    -1 means its whole session. ``time_ms``: the time according to a majority of brokers; -1 where
+    -1 means its whole timeout. ``time_ms``: the time according to a majority of brokers; -1 where
     that is not known.
     """
 

@@ -139,7 +139,7 @@ _ADVICE: dict[ErrorCode, str] = {
     ErrorCode.UNKNOWN_PRODUCER_ID: "The producer id is not known here (any more); take a new one.",
     ErrorCode.OUT_OF_ORDER_SEQUENCE: "A batch before this one is missing; nothing was appended.",
     ErrorCode.INVALID_PRODUCER_EPOCH: "A newer producer has taken over this producer id.",
-    ErrorCode.STALE_BROKER_EPOCH: "The broker's session is over; it has to register again.",
+    ErrorCode.STALE_BROKER_EPOCH: "The broker's registration is over; it has to register again.",
     ErrorCode.STALE_PARTITION_EPOCH: "The partition has changed meanwhile; look again.",
     ErrorCode.DUPLICATE_BROKER: "Another broker has this node id; give each its own.",
     ErrorCode.UNKNOWN_BROKER: "There is no broker of this id; see the list of members.",

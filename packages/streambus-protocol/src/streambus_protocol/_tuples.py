@@ -72,7 +72,8 @@ class _Declaring(type):
             setattr(made, field, lent[getter])
         made.__new__ = staticmethod(_constructor(name, fields, tuple(defaults.values())))
         made._make = lent["_make"]
-        made._fields = made.__match_args__ = fields
+        made._fields = fields
+        made.__match_args__ = fields  # type: ignore[misc]  # mypy takes it for a constant
         made._field_defaults = defaults
         return made
 

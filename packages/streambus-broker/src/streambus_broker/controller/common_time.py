@@ -1,11 +1,11 @@
 """The time that a majority of brokers agrees on, so that one wrong clock deletes nothing. Pure.
 
-A broker that starts under a wrong clock has nothing to compare it with. So every heartbeat carries
+A broker that starts under a wrong clock has nothing to compare it with. So every keepalive carries
 its broker's time, and the answer carries the median of all brokers' times. Retention by age uses
 the earlier of the two. Before the first answer it deletes nothing.
 
 A clock is kept as its distance from this machine's steady clock, so it continues between two
-heartbeats. The time that a heartbeat travels makes a clock late, never early.
+keepalives. The time that a keepalive travels makes a clock late, never early.
 """
 
 from __future__ import annotations

@@ -4,10 +4,10 @@ A broker that was paused or cut off cannot know that others were elected in its 
 only within a *lease*. The lease ends before any other broker can be elected. A broker whose lease
 is over refuses every request that waited in its sockets.
 
-- The controller counts a broker's silence from the moment when its heartbeat *came*. The broker
-  counts its lease from the moment when it *sent* that heartbeat, which is earlier.
+- The controller counts a broker's silence from the moment when its keepalive *came*. The broker
+  counts its lease from the moment when it *sent* that keepalive, which is earlier.
 - A new controller gives every broker the whole time-out from its own start. The former controller
-  may still answer heartbeats meanwhile. So a grant ends one time-out after the last moment at which
+  may still answer keepalives meanwhile. So a grant ends one time-out after the last moment at which
   a majority is known to have followed that controller. No successor was elected before that moment.
 - The controller's own lease is half as long, and its successor waits so long before it fences it.
 - Clocks only measure how much time has passed on one machine. They may run apart by `DRIFT`.
@@ -30,7 +30,7 @@ class Lease:
     """One broker's lease.
 
     Attributes:
-        until_s: When it ends; `NEVER_S` before the first heartbeat was answered.
+        until_s: When it ends; `NEVER_S` before the first keepalive was answered.
     """
 
     __slots__ = ("until_s",)
@@ -39,7 +39,7 @@ class Lease:
         self.until_s = NEVER_S
 
     def granted(self, asked_s: float, lasts_s: float) -> None:
-        """Extend the lease by a grant for the heartbeat sent at ``asked_s``; 0 grants nothing."""
+        """Extend the lease by a grant for the keepalive sent at ``asked_s``; 0 grants nothing."""
         if lasts_s > 0:
             self.until_s = max(self.until_s, asked_s + lasts_s * (1 - DRIFT))
 
@@ -83,9 +83,9 @@ class Office:
         self._confirmed_s = NEVER_S
 
     def holds(self, now_s: float) -> bool:
-        """Whether it may fence brokers. A controller that was paused has missed heartbeats."""
+        """Whether it may fence brokers. A controller that was paused has missed keepalives."""
         return now_s < self._confirmed_s + self.own_lease_s
 
     def grant_s(self, now_s: float) -> float:
-        """How long a broker whose heartbeat came now may act as a leader; 0 for not at all."""
+        """How long a broker whose keepalive came now may act as a leader; 0 for not at all."""
         return max(0.0, self._confirmed_s + self.timeout_s - now_s)

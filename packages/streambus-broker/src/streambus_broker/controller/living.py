@@ -1,11 +1,11 @@
-"""The controller's failure detector: heartbeats against a clock. Pure.
+"""The controller's failure detector: keepalives against a clock. Pure.
 
 A new controller knows nothing, and gives every broker the whole time-out from its own start. Its
 predecessor was silent already, and gets a part of it.
 
 A broker is *suspected* when its connection broke and nobody listens at its address any more. A
 process that died leaves that behind. A broker that is paused or cut off never does: it may still
-believe that it leads (`lease`). A suspected broker has a short time left to send a heartbeat.
+believe that it leads (`lease`). A suspected broker has a short time left to send a keepalive.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Living:
-    """The heartbeat deadline of each registered broker.
+    """The keepalive deadline of each registered broker.
 
     Args:
         timeout_s: Silence after which a broker counts as dead, in seconds.
@@ -34,7 +34,7 @@ class Living:
         self._heard: set[int] = set()
 
     def heard(self, broker_id: int, now_s: float) -> bool:
-        """Record a heartbeat; return False if `end` has already decided to fence the broker."""
+        """Record a keepalive; return False if `end` has already decided to fence the broker."""
         if broker_id in self._ending:
             return False
         self._ends_s[broker_id] = now_s + self.timeout_s
@@ -42,7 +42,7 @@ class Living:
         return True
 
     def is_silent(self, broker_id: int) -> bool:
-        """Whether this controller has had no heartbeat from it, and so has granted it no lease."""
+        """Whether this controller has had no keepalive from it, and so has granted it no lease."""
         return broker_id not in self._heard
 
     def suspect(self, broker_id: int, now_s: float, left_s: float | None = None) -> None:
@@ -74,17 +74,17 @@ class Living:
         self._ending.discard(broker_id)
 
     def next_end_s(self) -> float:
-        """The earliest heartbeat deadline; infinity if there is none."""
+        """The earliest keepalive deadline; infinity if there is none."""
         return min(self._ends_s.values(), default=math.inf)
 
     def over(self, now_s: float) -> list[int]:
-        """The brokers whose heartbeat deadline has passed, in order."""
+        """The brokers whose keepalive deadline has passed, in order."""
         return sorted(each for each, ends_s in self._ends_s.items() if ends_s <= now_s)
 
     def end(self, broker_id: int, now_s: float) -> bool:
         """Decide to fence a broker if its deadline has passed; return whether it has.
 
-        No heartbeat extends the registration afterwards: the fencing command may be applied at any
+        No keepalive extends the registration afterwards: the fencing command may be applied at any
         later time.
         """
         if self._ends_s.get(broker_id, now_s + 1) > now_s:

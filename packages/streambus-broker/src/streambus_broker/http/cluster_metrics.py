@@ -61,7 +61,7 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
     leads = sum(each.leading is not None for each in node.replicas.values())
     yield _gauge("partitions_led", "Partitions that this broker leads.", leads)
     yield _gauge("replicas", "Partitions that this broker holds.", len(node.replicas))
-    yield _gauge("followers", "Connections of followers.", len(node.sessions))
+    yield _gauge("followers", "Connections of followers.", len(node.fetch_sessions))
     yield _gauge(
         "replica_lag_records_max",
         "The most records that a follower is behind in a partition led here.",
@@ -82,12 +82,12 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
     yield _gauge(
         "replication_throttle_bytes_per_second",
         "The throttle for replicas that are not in sync; -1 for no limit.",
-        node.sessions.throttle.bytes_per_s,
+        node.fetch_sessions.throttle.bytes_per_s,
     )
     yield CounterMetricFamily(
         "streambus_replicated_out_bytes",
         "Bytes of batches sent to followers.",
-        value=node.sessions.sent_bytes,
+        value=node.fetch_sessions.sent_bytes,
     )
     yield CounterMetricFamily(
         "streambus_replicated_in_bytes",

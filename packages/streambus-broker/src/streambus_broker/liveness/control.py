@@ -1,4 +1,4 @@
-"""The controller's work: track heartbeats, grant leases, fence brokers, balance leaders.
+"""The controller's work: track keepalives, grant leases, fence brokers, balance leaders.
 
 Nothing here ends the broker. A failed step is retried in the next round.
 """
@@ -15,7 +15,7 @@ from streambus_broker.controller.votes import answers, strangers
 from streambus_broker.errors import BrokerError, RefusedError, UncertainError
 from streambus_broker.jobs import set_or_later
 from streambus_broker.liveness.finalizing import Finalizing
-from streambus_protocol import BrokerHeartbeatRequest, BrokerHeartbeatResponse, ErrorCode
+from streambus_protocol import ErrorCode, KeepaliveRequest, KeepaliveResponse
 from streambus_raft.errors import RaftError
 
 if TYPE_CHECKING:
@@ -23,18 +23,18 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
 
-HEARTBEAT_S = 0.2
-"""The longest pause between two heartbeats; most go with Raft's, every 0.15 s."""
+KEEPALIVE_S = 0.2
+"""The longest pause between two keepalives; most go with Raft's, every 0.15 s."""
 REQUEST_TIMEOUT_S = 1.0
 _LOOK_S_MIN = 0.05
 _STEP_S = 0.5
-"""The interval of the controller's checks, unless a heartbeat deadline comes earlier."""
+"""The interval of the controller's checks, unless a keepalive deadline comes earlier."""
 _IDLE_S = 1.0
 """The check interval on other brokers, and on a lone one. A change of controller wakes them."""
 _AWAY_S = 5.0
 """A removed broker that rejoins answers within this time, and must not be dropped again."""
 _SUSPECT_S = 0.4
-"""The timeout of a suspected broker: if it is alive after all, two heartbeats fit in."""
+"""The timeout of a suspected broker: if it is alive after all, two keepalives fit in."""
 
 
 class Control:
@@ -56,7 +56,7 @@ class Control:
         self.living = Living(timeout_s, min(_SUSPECT_S, timeout_s / 4))
         self.office = Office(timeout_s)
         self._finalizing = Finalizing(node)
-        self.heartbeat_s = min(HEARTBEAT_S, timeout_s / 10)
+        self.keepalive_s = min(KEEPALIVE_S, timeout_s / 10)
         self._node = node
         self._quorum = quorum
         self._term = 0
@@ -94,7 +94,7 @@ class Control:
         """Return the last time at which a majority followed this controller, in this term.
 
         Usually the answers to Raft's own heartbeats tell. This asks the majority explicitly in two
-        cases: those answers are older than a broker's heartbeat may be, or the term has just begun.
+        cases: those answers are older than a broker's keepalive may be, or the term has just begun.
         In the second case everything that earlier controllers decided is applied here afterwards.
 
         Raises:
@@ -103,33 +103,31 @@ class Control:
         now_s, server = self._node.steady_s(), self._quorum.server
         if term == self._confirmed_term:
             heard_s = server.confirmed_at(term)
-            if heard_s is not None and now_s - heard_s <= self.heartbeat_s:
+            if heard_s is not None and now_s - heard_s <= self.keepalive_s:
                 return heard_s
         async with asyncio.timeout(REQUEST_TIMEOUT_S):
             await server.read(None)
         return now_s
 
-    def heartbeat_came(
-        self, call: Call, request: BrokerHeartbeatRequest
-    ) -> BrokerHeartbeatResponse:
-        """BROKER_HEARTBEAT: another broker says that it lives, and is granted its lease."""
+    def keepalive_came(self, call: Call, request: KeepaliveRequest) -> KeepaliveResponse:
+        """KEEPALIVE: another broker says that it lives, and is granted its lease."""
         del call
         node = self._node
         if not self._quorum.is_controller:
-            return BrokerHeartbeatResponse(
+            return KeepaliveResponse(
                 ErrorCode.NOT_CONTROLLER, f"broker {self._quorum.controller} is the controller"
             )
         try:
             node.state.broker_asking(request.broker_id, request.broker_epoch, request.incarnation)
         except RefusedError as error:
-            return BrokerHeartbeatResponse(error.code, error.detail)
+            return KeepaliveResponse(error.code, error.detail)
         now_s = node.steady_s()
         node.common_time.heard(request.broker_id, request.time_ms, now_s)
         # A broker that is being fenced gets no lease, even before the metadata shows the fencing:
         # other leaders are elected as soon as it does.
         goes_on = self.living.heard(request.broker_id, now_s)
         grant_s = self.office.grant_s(now_s) if goes_on else 0.0
-        return BrokerHeartbeatResponse(0, None, int(grant_s * 1000), self._common_time_ms())
+        return KeepaliveResponse(0, None, int(grant_s * 1000), self._common_time_ms())
 
     def _common_time_ms(self) -> int:
         """As the controller: the median time of all brokers."""

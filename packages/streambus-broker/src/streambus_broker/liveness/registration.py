@@ -1,4 +1,4 @@
-"""This broker's registration: it registers, sends heartbeats, and leads within its lease.
+"""This broker's registration: it registers, sends keepalives, and leads within its lease.
 
 Failures are retried. A permanent refusal, such as a duplicate node id, ends the broker with its
 reason.
@@ -19,11 +19,11 @@ from streambus_broker.jobs import set_or_later
 from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
-    BrokerHeartbeatRequest,
-    BrokerHeartbeatResponse,
     DescribeClusterRequest,
     DescribeClusterResponse,
     ErrorCode,
+    KeepaliveRequest,
+    KeepaliveResponse,
 )
 from streambus_raft.errors import StoppedError
 
@@ -36,8 +36,8 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.metadata import MetadataQuorum
 
 _PAUSE_S = 0.05
-_BEAT_EARLY = 0.6
-"""From this share of the usual pause on, a heartbeat may be sent."""
+_EARLY_SHARE = 0.6
+"""From this share of the usual pause on, a keepalive may be sent."""
 _DUPLICATE_PATIENCE = 4
 """How many timeouts a duplicate node id is tolerated: it may be this broker's previous process."""
 
@@ -94,7 +94,7 @@ class Registration:
         self._refused_since_s: float | None = None
         self._look_at_s = 0.0
         self._due = asyncio.Event()  # set when the quorum's leader changes
-        self._beat_s = 0.0
+        self._early_s = 0.0
 
     async def run(self) -> None:
         """Keep this broker's registration, for ever.
@@ -117,19 +117,19 @@ class Registration:
             if node.me is None and not node.closing and not self._storage_failed():
                 await self._try_to_register()
                 continue
-            await self._heartbeat()
-            pause_s = self._control.heartbeat_s
-            self._beat_s = node.loop.time() + pause_s * _BEAT_EARLY
+            await self._keepalive()
+            pause_s = self._control.keepalive_s
+            self._early_s = node.loop.time() + pause_s * _EARLY_SHARE
             if self._control.is_only_broker:
                 pause_s = self._timeout_s / 4
             await set_or_later(self._due, pause_s)
 
-    def beat(self) -> None:
-        """Send the next heartbeat now if it is nearly due: Raft's heartbeat has just come.
+    def send_if_due(self) -> None:
+        """Send the next keepalive now if it is nearly due: Raft's heartbeat has just come.
 
         So an idle broker wakes up once for both.
         """
-        if self._node.loop.time() >= self._beat_s:
+        if self._node.loop.time() >= self._early_s:
             self._due.set()
 
     async def _try_to_register(self) -> None:
@@ -221,7 +221,7 @@ class Registration:
         )
 
     def _storage_failed(self) -> bool:
-        """Whether the data tree has failed or the metadata log is full: heartbeats stop then."""
+        """Whether the data tree has failed or the metadata log is full: keepalives stop then."""
         return self._node.storage.is_final or self._quorum.full is not None
 
     async def _register(self) -> None:
@@ -248,7 +248,7 @@ class Registration:
         quorum.follow_addresses()
         node.cluster_logger.info("register", "broker registered", epoch=epoch)
 
-    async def _heartbeat(self) -> None:
+    async def _keepalive(self) -> None:
         node, quorum = self._node, self._quorum
         me = node.me
         if me is None or quorum.is_controller or self._storage_failed():
@@ -257,12 +257,12 @@ class Registration:
         if link is None:
             await self._look_if_alone()
             return
-        request = BrokerHeartbeatRequest(
+        request = KeepaliveRequest(
             me.broker_id, me.epoch, me.incarnation, node.state.index, node.own_time_ms()
         )
         asked_s = node.steady_s()
         try:
-            answer = await link.request(request, BrokerHeartbeatResponse, REQUEST_TIMEOUT_S)
+            answer = await link.request(request, KeepaliveResponse, REQUEST_TIMEOUT_S)
         except PeerError:
             # The controller may have gone: the quorum will name another one. Or the connection is
             # dead and neither end was told: reconnect.
@@ -323,7 +323,7 @@ class Registration:
         """Act at once when the controller changes, for ever.
 
         A broker that becomes the controller shortens its own lease, and has a majority confirm it:
-        before that it can fence no broker. Every other broker sends the new controller a heartbeat.
+        before that it can fence no broker. Every other broker sends the new controller a keepalive.
         """
         node = self._node
         with contextlib.suppress(StoppedError):  # `Broker` handles a stopped Raft server

@@ -45,7 +45,7 @@ _RESOLVE_S = 15.0
 """A resolver waits 5 s for each dead name server, and has three at most."""
 _BETWEEN_BROKERS = (
     ApiKey.RAFT_MESSAGES,
-    ApiKey.BROKER_HEARTBEAT,
+    ApiKey.KEEPALIVE,
     ApiKey.REPLICA_FETCH,
     ApiKey.REPLICA_PROGRESS,
     ApiKey.DESCRIBE_CLUSTER,

@@ -3,7 +3,7 @@
 Three things move a partition's high watermark, and with it what consumers may read:
 
 - The leader's own disk has synced. Concurrent writes share one sync.
-- A follower says how far it has synced (`replica_sessions`).
+- A follower says how far it has synced (`fetch_sessions`).
 - The controller has changed the in-sync set (`node`).
 
 A partition with one replica waits for nobody: its records are readable when they are written. They
@@ -44,7 +44,7 @@ def appended(node: Node, replica: Replica, sequence: int, size_bytes: int) -> No
     leading.appended(log.next_offset)
     if leading.followers:
         synced_later(node, replica, sequence)
-        node.sessions.grown(log.partition_id)
+        node.fetch_sessions.grown(log.partition_id)
     else:
         log.high_watermark = log.next_offset
         if node.waits.count:
@@ -90,7 +90,7 @@ def watermark_moved(node: Node, replica: Replica) -> None:
     if replica.waiting:
         replica.committed(leading.high_watermark)
     if has_moved:
-        node.sessions.watermark_moved(log.partition_id)
+        node.fetch_sessions.watermark_moved(log.partition_id)
         readable(node, log)
 
 

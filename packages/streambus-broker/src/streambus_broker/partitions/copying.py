@@ -83,7 +83,7 @@ def progress_of(node: Node, replica: Replica) -> PartitionReplicas:
         elif offset > log.log_start_offset:
             position = node.store.end_before(log, offset)[1]
             copied_bytes = max(0, position - log.start_position)
-        rate = node.sessions.rates.get((log.partition_id, broker_id))
+        rate = node.fetch_sessions.rates.get((log.partition_id, broker_id))
         state = "in_sync" if broker_id in leading.in_sync else "copying"
         if offset < 0:
             state = "waiting"

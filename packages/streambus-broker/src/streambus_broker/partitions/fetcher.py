@@ -1,7 +1,7 @@
 """The follower's side of replication: one task and one connection for each leader.
 
-`FollowerSession` decides, and this module carries its decisions out on the logs. After each sync it
-tells the leader the new durable position, on the same connection.
+`FollowerFetchSession` decides, and this module carries its decisions out on the logs. After each
+sync it tells the leader the new durable position, on the same connection.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.network.peers import PeerConnection, PeerError, connect
 from streambus_broker.partitions.committing import readable
-from streambus_broker.partitions.follower import Append, FollowerSession, StartOver, Truncate
+from streambus_broker.partitions.follower import Append, FollowerFetchSession, StartOver, Truncate
 from streambus_broker.partitions.replica import NOBODY
 from streambus_broker.partitions.shortening import shorten
 from streambus_protocol import (
@@ -48,7 +48,7 @@ class Fetcher:
 
     def __init__(self, node: Node, leader: int) -> None:
         self.leader = leader
-        self.session = FollowerSession()
+        self.session = FollowerFetchSession()
         self.fetched_bytes = 0
         self._node = node
         self._woken = False  # there is news of our own to tell the leader
@@ -398,7 +398,7 @@ class Fetchers:
                 fetcher.disconnect()
 
     def reconnect(self) -> None:
-        """Begin a new session with every leader."""
+        """Begin a new fetch session with every leader."""
         for fetcher in self._fetchers.values():
             fetcher.disconnect()
 

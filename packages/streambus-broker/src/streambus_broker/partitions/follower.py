@@ -1,4 +1,4 @@
-"""All partitions that one broker follows from one leader, in one session. Pure.
+"""All partitions that one broker follows from one leader, in one fetch session. Pure.
 
 The session belongs to a connection. Its first request names every partition with its position.
 Later requests name only partitions that were added or removed, or whose position changed. The
@@ -80,7 +80,7 @@ Action = Append | Truncate | StartOver
 RETRY_S = 0.25
 
 
-class FollowerSession:
+class FollowerFetchSession:
     """The follower's state of one incremental fetch session."""
 
     def __init__(self) -> None:

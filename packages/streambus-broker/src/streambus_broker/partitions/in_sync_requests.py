@@ -57,7 +57,7 @@ class InSyncRequests:
             pending.
         """
         node = self._node
-        node.sessions.sweep()
+        node.fetch_sessions.sweep()
         if node.me is None:
             return None
         due = self._due(node.loop.time())

@@ -186,7 +186,7 @@ class LeaderReplication:
         return all(each is not None and each.log_start >= log_start for each in followers)
 
     def lost(self, follower: int) -> None:
-        """Forget a follower's position until it fetches again: its session has ended.
+        """Forget a follower's position until it fetches again: its fetch session has ended.
 
         The follower may return with an empty disk, so even its synced records no longer count.
         """

@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from streambus_broker.doors import Doors
     from streambus_broker.log.store import LogStore
     from streambus_broker.network.server import DataServer
+    from streambus_broker.partitions.fetch_sessions import FetchSessions
     from streambus_broker.partitions.fetcher import Fetchers
-    from streambus_broker.partitions.replica_sessions import ReplicaSessions
     from streambus_broker.telemetry.logs import Logger
     from streambus_protocol import Enlistment, PartitionAnswer, TransactionMarker
 
@@ -83,7 +83,7 @@ class Node:
         leads_until_s: When this broker's lease ends, on the clock of `steady_s`.
         steady_s: A clock that never jumps.
         common_time: The wall-clock time that a majority of brokers agrees on.
-        sessions: The fetch sessions of this broker's followers.
+        fetch_sessions: The fetch sessions of this broker's followers.
         fetchers: The tasks that replicate from other leaders.
         propose: Carries a command to the metadata quorum; set when that runs.
         voter_count: Returns the number of voters; set when the quorum runs.
@@ -101,7 +101,7 @@ class Node:
         compaction_removed_bytes: Bytes that compaction has removed from logs since the start.
     """
 
-    sessions: ReplicaSessions
+    fetch_sessions: FetchSessions
     fetchers: Fetchers
     propose: Callable[[Any], Awaitable[Any]]
     voter_count: Callable[[], int]
@@ -234,7 +234,7 @@ class Node:
         """Apply a change of the metadata to this broker."""
         mine = self.config.node_id
         self.stir()
-        self.sessions.brokers_changed(changes.brokers)
+        self.fetch_sessions.brokers_changed(changes.brokers)
         for topic in deleted:
             self._adopted.pop(topic.name, None)
             for record in topic.partitions:
@@ -259,7 +259,7 @@ class Node:
     def _use_settings(self) -> None:
         """Apply the cluster-wide settings."""
         key = "replication_throttle_bytes_per_s"
-        self.sessions.throttle.limit(in_force(self.state.settings, self.config, key))
+        self.fetch_sessions.throttle.limit(in_force(self.state.settings, self.config, key))
 
     def _use_revocations(self) -> None:
         """Refuse certificates that were revoked, on open connections as well."""
@@ -280,7 +280,7 @@ class Node:
         self._use_revocations()
         self._use_grants()
         self._adopted.clear()  # treat every partition as changed
-        self.sessions.brokers_changed(self.state.brokers.values())
+        self.fetch_sessions.brokers_changed(self.state.brokers.values())
         known = {
             record.partition_id for topic in self.state.topics.values()
             for record in topic.partitions
@@ -355,7 +355,7 @@ class Node:
         if me is None or record.leader != me.broker_id:
             if replica.leading is not None:
                 replica.stop_leading(f"broker {record.leader} leads it now")
-                self.sessions.ended(replica.partition_id)
+                self.fetch_sessions.ended(replica.partition_id)
             replica.stored.log.leader_epoch = record.leader_epoch
             leader = record.leader if me is not None else NOBODY
             again = record.leader_epoch != before.leader_epoch
@@ -373,7 +373,7 @@ class Node:
                 self.fetchers.follow(replica)
             if leading is not None:
                 replica.stop_leading("it is led in a new epoch")
-                self.sessions.ended(replica.partition_id)
+                self.fetch_sessions.ended(replica.partition_id)
             self.learn_producers(replica)
             leading = replica.lead(
                 me.broker_id,
@@ -427,7 +427,7 @@ class Node:
         replica.stop_leading("this broker holds it no more")
         replica.follows = NOBODY
         self.fetchers.follow(replica)
-        self.sessions.ended(partition_id)
+        self.fetch_sessions.ended(partition_id)
         self.logs.pop((replica.topic, replica.partition), None)
         replica.stored.producers.clear()
         self.server.due += self.waits.all_of(partition_id)

@@ -54,7 +54,7 @@ async def shortened(node: Node, replica: Replica, stop_s: float) -> None:
     if error is not None:
         assert isinstance(error, StorageError)
         raise RefusedError(*node.storage.failed("shorten", error))
-    node.sessions.shortened(replica.partition_id)
+    node.fetch_sessions.shortened(replica.partition_id)
     while leading is None or not leading.all_begin_at(log_start):
         if leading is None or replica.leading is not leading:
             raise RefusedError(*node.why_not(replica.topic, replica.partition))

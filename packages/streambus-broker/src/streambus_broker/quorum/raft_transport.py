@@ -57,7 +57,7 @@ class RaftTransport:
     Attributes:
         metrics: Counters of messages and connections.
         problems: For each unreachable node, the reason.
-        beat: Called when messages of another node have come: a moment at which this process is
+        awake: Called when messages of another node have come: a moment at which this process is
             awake anyhow.
     """
 
@@ -74,7 +74,7 @@ class RaftTransport:
     ) -> None:
         self.metrics = TransportMetrics()
         self.problems: dict[int, str] = {}
-        self.beat: Callable[[], None] = lambda: None
+        self.awake: Callable[[], None] = lambda: None
         self._node_id = node_id
         self._cluster_id = cluster_id
         self._told_gone = gone
@@ -167,7 +167,7 @@ class RaftTransport:
         if link is not None and any(isinstance(each, _ANSWERS) for each in messages):
             link.heard()
         receiver.receive(messages)
-        self.beat()
+        self.awake()
 
     def _encode(self, message: PeerMessage) -> bytes:
         if isinstance(message, Forward | ForwardRefused):

@@ -187,7 +187,7 @@ class FetchApi:
         if chosen == me.broker_id:
             return NO_REPLICA
         self.sent_on += 1
-        node.sessions.read_from(chosen)
+        node.fetch_sessions.read_from(chosen)
         return chosen
 
     def _followers(self, leading: LeaderReplication) -> Iterator[InSyncReplica]:

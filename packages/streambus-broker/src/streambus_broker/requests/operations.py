@@ -225,7 +225,7 @@ class OperationsApi:
         """DESCRIBE_REPLICAS."""
         del call
         node = self._node
-        throttle = node.sessions.throttle.bytes_per_s
+        throttle = node.fetch_sessions.throttle.bytes_per_s
         chosen = None
         if request.partitions is not None:
             chosen = {(each.topic, each.partition) for each in request.partitions}

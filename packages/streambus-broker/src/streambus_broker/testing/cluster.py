@@ -24,7 +24,7 @@ _ResultT = TypeVar("_ResultT")
 
 PORT = 9092
 _PROGRAM_HOST = "10.0.1.1"
-_SESSION_MS = 1000
+_BROKER_TIMEOUT_MS = 1000
 _SYNC_S_MAX = 0.002
 _RETRY_S = 0.2
 _READY_S = 30.0
@@ -226,7 +226,7 @@ class SimulatedCluster:
             insecure=True,
             node_id=machine.node_id,
             voters=self._voters,
-            **{"broker_timeout_ms": _SESSION_MS, **self._settings},
+            **{"broker_timeout_ms": _BROKER_TIMEOUT_MS, **self._settings},
         )
         async with Broker(config, doors=machine.doors(random, _SYNC_S_MAX)) as broker:
             machine.broker = broker

@@ -1,9 +1,9 @@
-"""The leader's side of replication: followers' sessions, their long polls, what each is sent.
+"""The leader's side of replication: fetch sessions, their long polls, what each is sent.
 
-A session belongs to a connection and ends with it. It knows the position of every partition that
-the follower named; ``due`` holds the partitions with data to send. A partition that was sent is not
-looked at again before the follower names its new position, however often it asks for others
-meanwhile.
+Each follower has an incremental fetch session (KIP-227), which ends with its connection. It knows
+the position of every partition that the follower named; ``due`` holds the partitions with data to
+send. A partition that was sent is not looked at again before the follower names its new position,
+however often it asks for others meanwhile.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class _Session:
         self.telling = False  # an update of the stale partitions is scheduled
 
 
-class ReplicaSessions:
+class FetchSessions:
     """The leader's fetch sessions with its followers.
 
     Attributes:

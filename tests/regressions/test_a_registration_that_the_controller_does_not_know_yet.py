@@ -1,6 +1,6 @@
 """Found by the simulator: a broker registered, and once more within 70 ms.
 
-The first heartbeat arrived before the controller had applied the registration. The controller
+The first keepalive arrived before the controller had applied the registration. The controller
 reported the session as expired. The second session cost the broker what it led in the first.
 """
 
@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 from streambus_protocol import (
     APIS,
     ApiKey,
-    BrokerHeartbeatRequest,
-    BrokerHeartbeatResponse,
     ErrorCode,
     FrameDecoder,
+    KeepaliveRequest,
+    KeepaliveResponse,
     decode_message,
     encode_message,
 )
@@ -35,7 +35,7 @@ def test_who_knows_more_than_the_controller_asks_again() -> None:
         controller = cluster.controller()
         broker = controller.broker
         assert broker is not None
-        api = APIS[ApiKey.BROKER_HEARTBEAT]
+        api = APIS[ApiKey.KEEPALIVE]
         route = broker.node.server.routes[api.key << 8 | api.version_max]
         came = route.handler
         codes: list[int] = []
@@ -44,17 +44,17 @@ def test_who_knows_more_than_the_controller_asks_again() -> None:
             connection: Connection, version: int, correlation_id: int, body: bytes
         ) -> bytes | None:
             # As if all that this controller has applied came before the sender's registration.
-            request = decode_message(BrokerHeartbeatRequest, body, version)
+            request = decode_message(KeepaliveRequest, body, version)
             ahead = request._replace(broker_epoch=request.broker_epoch + AHEAD)
             frame = came(connection, version, correlation_id, encode_message(ahead, version))
             assert frame is not None
             [answer] = FrameDecoder(1 << 20).receive(frame)
-            codes.append(decode_message(BrokerHeartbeatResponse, answer.body, version).error)
+            codes.append(decode_message(KeepaliveResponse, answer.body, version).error)
             return frame
 
         sessions = dict(broker.node.state.registrations)
         route.handler = behind
-        await cluster.until(lambda: len(codes) >= 6, "heartbeats")
+        await cluster.until(lambda: len(codes) >= 6, "keepalives")
         route.handler = came
         assert set(codes) == {ErrorCode.OFFSET_NOT_AVAILABLE}
         await asyncio.sleep(2.0)  # longer than a session
