@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -14,19 +13,9 @@ from tests.cluster.calm import CalmCluster
 from tests.cluster.test_compaction import Compacted, compacted_topic_survives
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from streambus_broker.scrubbing.rounds import Scrubber
 
 FLIPS = 12
-
-
-@pytest.fixture(autouse=True)
-def without_collector() -> Iterator[None]:
-    """Let the seed decide alone: merged tables can stay on the disk until a garbage collection."""
-    gc.disable()
-    yield
-    gc.enable()
 
 
 async def flip(cluster: CalmCluster, random: Random) -> None:
@@ -38,11 +27,13 @@ async def flip(cluster: CalmCluster, random: Random) -> None:
     tables = [path for path in host.disk.files() if path.startswith("/broker/data/")]
     tables = [path for path in tables if path.endswith(".sst")]
     if tables:
-        path = random.choice(tables)
+        path, found = random.choice(tables), scrubber.found
         host.disk.flip_bit(path, random.randrange(host.disk.files()[path]), random.randrange(8))
         await end_of_round(cluster, scrubber)  # this round may have read the table before the flip
         await end_of_round(cluster, scrubber)
         await cluster.until(lambda: not scrubber.wounds, f"{path} is mended", 60.0)
+        if scrubber.found > found:
+            await cluster.until(lambda: path not in host.disk.files(), f"{path} is gone", 60.0)
 
 
 async def end_of_round(cluster: CalmCluster, scrubber: Scrubber) -> None:

@@ -71,8 +71,9 @@ def test_a_short_scan_keeps_its_moment_and_its_tree(tmp_path: Path) -> None:
     assert list(scan) == []
     closed, left = tree.scan(limit=3), tree.scan(limit=3)
     closed.close()
-    with pytest.raises(ClosedError, match="scan is closed"):
-        next(closed)
+    for _ in range(2):
+        with pytest.raises(ClosedError, match="scan is closed"):
+            next(closed)
     tree.close()
     with pytest.raises(ClosedError, match="tree is closed"):
         next(left)

@@ -55,16 +55,16 @@ next(reader)
 
 LATE = """
 import atexit
-from streambus_storage import LSMTree, Options
-
-tree = LSMTree.open("tree", Options(memtable_bytes=10_000))
-tree.put(b"a", b"b")
+import streambus_storage
 
 @atexit.register  # after the import of the package, and so before its own work at the end
 def last_words():
     for number in range(1_000):
         tree.put(b"%06d" % number, b"x" * 100)
     tree.flush()
+
+tree = streambus_storage.LSMTree.open("tree", streambus_storage.Options(memtable_bytes=10_000))
+tree.put(b"a", b"b")
 """
 
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from typing import TYPE_CHECKING
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -36,6 +38,7 @@ def test_memtable_shows_every_snapshot_its_own_moment(
     for kind, first, second in steps:
         newest = moments[-1][0] if moments else -1
         if kind == "snapshot":
+            table.is_numbered = True  # as a `View` does
             moments.append((sequence, table.intervals, dict(present)))
         elif kind == "order":
             table.order.moment()
@@ -68,10 +71,12 @@ def test_memtable_shows_every_snapshot_its_own_moment(
 
 def test_memtable_drops_versions_that_no_snapshot_can_see() -> None:
     table = MemTable(1, 1)
+    table.is_numbered = True
     for sequence in range(1, 100):
         table.put(sequence, b"k", b"%d" % sequence, 50)
     versions = 0
-    entry = table.entries[b"k"]
+    entry = table.entry(b"k")
+    assert entry is not None
     while True:
         versions += 1
         if len(entry) < 3:
@@ -80,12 +85,31 @@ def test_memtable_drops_versions_that_no_snapshot_can_see() -> None:
     assert versions == 51  # 1 to 50, which the snapshot at 50 kept as it came, and the newest
 
 
-def test_memtable_columns_equal_single_puts() -> None:
+@pytest.mark.parametrize("is_numbered", [False, True])
+@pytest.mark.parametrize("middle", [b"2", b"", None])
+def test_memtable_columns_equal_single_puts(is_numbered: bool, middle: bytes | None) -> None:
     one, many = MemTable(1, 1), MemTable(1, 1)
-    columns = [b"b", b"a", b"c"], [b"1", None, b"3"]
+    one.is_numbered = many.is_numbered = is_numbered
+    columns = [b"b", b"a", b"c"], [b"1", middle, b"3"]
     for repeat in range(2):  # the second time all keys are there already
-        many.put_columns(1 + 3 * repeat, *columns, 9, -1)
+        many.put_columns(1 + 3 * repeat, *columns, 5 + len(middle or b""), -1)
         for at, (key, value) in enumerate(zip(*columns, strict=True)):
             one.put(1 + 3 * repeat + at, key, value, -1)
+        assert [*map(one.newest, columns[0])] == [*map(many.newest, columns[0])]
+        assert one.user_bytes == many.user_bytes == (1 + repeat) * (5 + len(middle or b""))
     assert one.entries == many.entries
     assert one.last_sequence == many.last_sequence == 6
+
+
+@pytest.mark.parametrize("is_numbered", [False, True])
+def test_memtable_counts_about_the_memory_that_it_holds(is_numbered: bool) -> None:
+    table = MemTable(1, 1)
+    table.is_numbered = is_numbered
+    tracemalloc.start()
+    try:
+        for sequence in range(1, 18_000):
+            table.put(sequence, b"%016d" % sequence, b"%0100d" % sequence, -1)
+        held, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert table.bytes == pytest.approx(held, rel=0.1)

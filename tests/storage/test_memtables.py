@@ -31,6 +31,7 @@ def test_memtables_read_together_equal_memtables_that_are_merged(few: int) -> No
         snapshot = moments[-1][1] if moments else -1
         tables[0].put(sequence, b"%03d" % source.randrange(1_000), value, snapshot)
         if source.random() < 0.02:
+            tables[0].is_numbered = True  # as a `View` does
             views = [MemView(table, table.intervals, table.order.moment()) for table in tables]
             moments.append((views, sequence))
     for views, sequence in moments:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -150,3 +152,30 @@ def test_verify_reads_the_disk_and_not_the_cache(tmp_path: Path, share: float) -
         path = table_of(tree)
         flip(str(path), int(share * (path.stat().st_size - 1)))
         assert [each.path for each in tree.verify().problems] == [str(path)]
+
+
+def test_a_failed_scan_keeps_no_merged_table_until_a_garbage_collection(tmp_path: Path) -> None:
+    def read_into_the_damage(tree: LSMTree) -> None:
+        scan = tree.scan()
+        for _ in range(2):  # the error is raised again
+            try:
+                list(scan)
+            except CorruptionError:
+                continue
+            pytest.fail("the damage looks like the end")
+
+    with filled(tmp_path) as tree:
+        damaged = table_of(tree)
+        flip(str(damaged), 10_000)
+        gc.disable()
+        try:
+            read_into_the_damage(tree)
+            (damage,) = damages(tree)
+            tree.delete_range(damage.start, damage.stop)
+            tree.compact()
+            deadline = time.monotonic() + 30
+            while damaged.exists():  # a worker removes it, after it has answered
+                assert time.monotonic() < deadline
+                tree.compact()
+        finally:
+            gc.enable()

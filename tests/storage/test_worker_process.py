@@ -415,3 +415,24 @@ def test_full_disk_is_told_by_the_helper(
                 tree.flush()
         tree.flush()
         assert len(list(tree.scan())) == COUNT
+
+
+def test_large_batches_start_the_helper_ahead_of_the_flush(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_worker_process, "IDLE_SECONDS", 600.0)
+    with LSMTree.open(tmp_path / "tree", Options(memtable_bytes=1 << 20)) as tree:
+        for number in range(COUNT):
+            tree.put(b"%05d" % number, b"v")
+        assert not running(tree)
+        with tree.batch() as batch:
+            for number in range(COUNT):
+                batch.put(b"batch%05d" % number, b"v")
+        deadline = time.monotonic() + 60
+        while not (started := running(tree)):
+            assert time.monotonic() < deadline
+            time.sleep(0.01)
+        assert tree.stats().flushes == 0
+        tree.flush()
+        assert running(tree) == started
+        assert tree.count() == 2 * COUNT

@@ -13,9 +13,9 @@ A tree and its parts offer the same reads: `_reading` is common to `LSMTree`, `S
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from streambus_storage import _lives  # noqa: F401 - its exit handler must come before the user's
 from streambus_storage._batch import WriteBatch
 from streambus_storage._block import CodecMissingError
-from streambus_storage._cursor import Cursor
 from streambus_storage._estimate import Estimate
 from streambus_storage._filesystem import AppendFile, FileLock, FileSystem, ReadFile, RealFileSystem
 from streambus_storage._jobs import CompactionFilterError
@@ -27,17 +27,8 @@ from streambus_storage._options import (
     KeyPartitioner,
     Options,
 )
-from streambus_storage._pressure import Pressure
-from streambus_storage._scan import Scan
 from streambus_storage._scheduler import Scheduler, ThreadScheduler, Worker
-from streambus_storage._scrubbing import Damage, Scrubbed
-from streambus_storage._snapshot import Snapshot
 from streambus_storage._sstable_reader import ValueLocation
-from streambus_storage._stats import LevelStats, TreeStats
-from streambus_storage._transaction import Transaction
-from streambus_storage._tree import LSMTree
-from streambus_storage._tree_view import TreeView
-from streambus_storage._verify import Problem, VerifyReport
 from streambus_storage._version import __version__
 from streambus_storage._wal_reader import RecoveryReport, TornTail
 from streambus_storage.errors import (
@@ -63,16 +54,39 @@ from streambus_storage.errors import (
 
 if TYPE_CHECKING:
     from streambus_storage._aio import AsyncLSMTree
+    from streambus_storage._cursor import Cursor
     from streambus_storage._destroying import destroy
     from streambus_storage._expiring import Expiring
+    from streambus_storage._pressure import Pressure
     from streambus_storage._repairing import Loss, RepairReport, repair
+    from streambus_storage._scan import Scan
+    from streambus_storage._scrubbing import Damage, Scrubbed
+    from streambus_storage._snapshot import Snapshot
+    from streambus_storage._stats import LevelStats, TreeStats
+    from streambus_storage._transaction import Transaction
+    from streambus_storage._tree import LSMTree
+    from streambus_storage._tree_view import TreeView
+    from streambus_storage._verify import Problem, VerifyReport
 else:
-    # Opening a tree must not load rarely used modules.
+    # Opening a tree must not load rarely used modules, and a helper process needs no tree.
     _LOADED_AT_FIRST_USE = {
         "AsyncLSMTree": "_aio",
+        "Cursor": "_cursor",
+        "Damage": "_scrubbing",
         "Expiring": "_expiring",
+        "LSMTree": "_tree",
+        "LevelStats": "_stats",
         "Loss": "_repairing",
+        "Pressure": "_pressure",
+        "Problem": "_verify",
         "RepairReport": "_repairing",
+        "Scan": "_scan",
+        "Scrubbed": "_scrubbing",
+        "Snapshot": "_snapshot",
+        "Transaction": "_transaction",
+        "TreeStats": "_stats",
+        "TreeView": "_tree_view",
+        "VerifyReport": "_verify",
         "destroy": "_destroying",
         "repair": "_repairing",
     }

@@ -79,7 +79,7 @@ def seal(payload: bytes, offset: int, codec: int = CODEC_NONE) -> bytes:
 def opened(data: bytes, path: str, offset: int) -> tuple[bytes, int]:
     """Return the payload of a stored block, checked and expanded, and its size.
 
-    An uncompressed block is not copied either: the block's trailer follows it.
+    An uncompressed block is returned as it is: its trailer follows the payload.
 
     Raises:
         CorruptionError: It is cut short, its checksum does not match, or it does not expand.
@@ -89,7 +89,7 @@ def opened(data: bytes, path: str, offset: int) -> tuple[bytes, int]:
     if size < 0:
         raise CorruptionError(path, offset, "a block is cut short")
     codec, checksum = _TRAILER.unpack_from(data, size)
-    if checksum != xxh3_64_intdigest(memoryview(data)[: size + 1], offset):
+    if checksum != xxh3_64_intdigest(data[: size + 1], offset):  # a view costs more than a copy
         raise CorruptionError(path, offset, "a block's checksum does not match")
     if codec == CODEC_NONE:
         return data, size

@@ -3,17 +3,34 @@
 A table keeps its own blocks in a list, so that a hit costs an index and no hash. The cache only
 decides which block leaves, by the clock algorithm. A hand goes round, spares the blocks that were
 used since it came last, and drops the others.
+
+A full cache takes the block of a get or a short scan only when it has been missed repeatedly, as 2Q
+does (Johnson and Shasha, 1994). Most such blocks are not read again in time. Keeping one would drop
+a better block, and makes its read half as dear again.
 """
 
 from __future__ import annotations
 
 import threading
 import weakref
+from array import array
 from collections import deque
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from streambus_storage._remains import Remains
+
+
+MISSES_TO_ENTER = 3
+"""Of uniform reads from four times the cache's size, 2 would keep a third, and 3 a twelfth."""
+
+History = tuple["array[int]", bytearray]
+"""For each block of an owner: `BlockCache.misses` at its last miss, and its misses in a row."""
+
+
+def new_history(blocks: int) -> History:
+    """Return the history of so many blocks that were never missed."""
+    return array("Q", [0]) * blocks, bytearray(blocks)
 
 
 class Cached(Protocol):
@@ -53,7 +70,7 @@ class BlockCache:
     Attributes:
         bytes: Held at present.
         bytes_max: The limit.
-        misses: Blocks that had to be read.
+        misses: Blocks that had to be read; approximate under threads.
     """
 
     def __init__(self, bytes_max: int, remains: Remains | None = None) -> None:
@@ -65,6 +82,20 @@ class BlockCache:
         self.misses = 0
         self._lock = threading.Lock()
         self._clock: deque[Place] = deque()
+
+    def admits(self, history: History, index: int, cost: int) -> bool:
+        """Count a miss of an owner's block; report whether the block is worth keeping.
+
+        Takes no lock: a race between threads only keeps a block sooner or later.
+        """
+        self.misses = misses = self.misses + 1
+        if cost <= self.bytes_max - self.bytes:
+            return True
+        times, streaks = history
+        is_recent = misses - times[index] <= len(self._clock)  # the cache would have had it
+        streak = streaks[index] + 1 if is_recent else 1
+        times[index], streaks[index] = misses, streak % MISSES_TO_ENTER
+        return streak == MISSES_TO_ENTER
 
     def put(self, owner: Owner, index: int, block: Cached, *, evict: bool = True) -> None:
         """Keep ``block`` at ``owner.blocks[index]``, and let others go to make room.

@@ -51,6 +51,8 @@ SHORT_HEAD = 0xC4
 SHORT_HEAD_BYTES = 2
 """The msgpack header of a short key or value: this byte, and the length."""
 
+_SHORT_HEADS = [bytes((SHORT_HEAD, size)) for size in range(SHORT_BYTES)]
+
 _LOW_BYTE = 0 if sys.byteorder == "little" else 7
 
 
@@ -130,17 +132,19 @@ class Columns:
         keys: Ascending.
         values: Beside the keys: bytes, `RawValue`, or None for a deleted key.
         is_plain: All values are bytes: they can be handed on as they are.
+        count: The number of entries.
         cost: Bytes that it takes in a cache.
         used: Raised by readers that find it, cleared by the cache's clock hand.
         place: For the cache.
     """
 
-    __slots__ = ("cost", "is_plain", "keys", "place", "used", "values")
+    __slots__ = ("cost", "count", "is_plain", "keys", "place", "used", "values")
 
     def __init__(self, keys: list[bytes], values: list[Any], is_plain: bool, stored: int) -> None:
         self.keys = keys
         self.values = values
         self.is_plain = is_plain
+        self.count = len(keys)
         self.cost = stored + ENTRY_BYTES * len(keys)
         self.used = 0
         self.place: Place | None = None
@@ -172,18 +176,22 @@ class Columns:
         keys, values = self.keys[begin:end], self.values[begin:end]
         return Columns(keys, values, self.is_plain, 0)
 
+    def lists(self, begin: int, end: int) -> tuple[list[bytes], list[Any], bool]:
+        """Return keys, values and `is_plain` of what `rows` returns."""
+        return self.keys[begin:end], self.values[begin:end], self.is_plain
+
 
 class Packed:
     """A block as it was read.
 
     Attributes:
+        count: The number of entries.
         cost: Bytes that it takes in a cache.
         used: Raised by readers that find it, cleared by the cache's clock hand.
         place: For the cache.
     """
 
     __slots__ = (
-        "_count",
         "_marks",
         "_offset",
         "_pair",
@@ -192,6 +200,7 @@ class Packed:
         "_starts",
         "_width",
         "cost",
+        "count",
         "place",
         "used",
     )
@@ -206,7 +215,7 @@ class Packed:
         self._payload = payload
         self._path = path
         self._offset = offset
-        self._count: int = count
+        self.count: int = count
         self._marks = marks = size - 4 - count
         if size < WIDE_BYTES:
             self._pair, self._width = _NARROW, 2
@@ -220,7 +229,7 @@ class Packed:
         self.place: Place | None = None
 
     def __len__(self) -> int:
-        return self._count
+        return self.count
 
     def entry(self, row: int) -> tuple[bytes, StoredValue]:
         """Decode one entry.
@@ -239,10 +248,11 @@ class Packed:
 
     def ends_with(self, key: bytes) -> bool:
         """Report whether ``key`` is the last one; raises as `entry`."""
-        if len(key) >= SHORT_BYTES:
-            return self.entry(self._count - 1)[0] == key
+        size = len(key)
+        if size >= SHORT_BYTES:
+            return self.entry(self.count - 1)[0] == key
         start, _ = self._pair.unpack_from(self._payload, self._marks - 2 * self._width)
-        return self._payload.startswith(b"%c%c%b" % (SHORT_HEAD, len(key), key), start)
+        return self._payload[start : start + SHORT_HEAD_BYTES + size] == _SHORT_HEADS[size] + key
 
     def get(self, key: bytes) -> StoredValue | Missing:
         """Return the value of ``key``, or `MISSING`.
@@ -251,7 +261,7 @@ class Packed:
             CorruptionError: The entries are not where the index says.
         """
         payload, marks = self._payload, self._marks
-        end = marks + self._count
+        end = marks + self.count
         mark = xxh3_64_intdigest(key) & 0xFF
         at = payload.find(mark, marks, end)
         while at >= 0:
@@ -265,7 +275,7 @@ class Packed:
         """Return how many keys are less than ``key``; raises as `get`."""
         payload, starts, width = self._payload, self._starts, self._width
         unpack = self._pair.unpack_from
-        low, high = 0, self._count
+        low, high = 0, self.count
         while low < high:  # a third faster than `bisect_left` with a function for the key
             row = (low + high) >> 1
             start, _ = unpack(payload, starts + row * width)
@@ -286,20 +296,24 @@ class Packed:
         Raises:
             CorruptionError: They are not keys and values.
         """
+        keys, values, is_plain = self.lists(begin, end)
+        return Columns(keys, values, is_plain, self._starts * len(keys) // self.count)
+
+    def lists(self, begin: int, end: int) -> tuple[list[bytes], list[Any], bool]:
+        """Return keys, values and `Columns.is_plain` of what `rows` returns; raises as `rows`."""
         unpack, whole, width = self._pair.unpack_from, self._payload, self._width
         start, _ = unpack(whole, self._starts + begin * width)
         _, stop = unpack(whole, self._starts + (end - 1) * width)
-        payload = whole[start:stop]
         try:
-            flat = msgpack.unpackb(_ARRAY.pack(ARRAY_32, 2 * (end - begin)) + payload)
+            flat = msgpack.unpackb(_ARRAY.pack(ARRAY_32, 2 * (end - begin)) + whole[start:stop])
         except (ValueError, TypeError, msgpack.UnpackException) as exc:
             raise CorruptionError(self._path, self._offset, f"not msgpack: {exc}") from exc
-        keys, values, is_plain = flat[::2], flat[1::2], True
+        keys, values = flat[::2], flat[1::2]
         try:
             b"".join(flat)  # a third of the time that looking at each type takes
         except TypeError:
-            values, is_plain = self._checked(keys, values), False
-        return Columns(keys, values, is_plain, len(payload))
+            return keys, self._checked(keys, values), False
+        return keys, values, True
 
     def _checked(self, keys: list[Any], values: list[Any]) -> list[StoredValue]:
         """Return the values with places instead of rows of three numbers.

@@ -45,7 +45,7 @@ def edges_of_memtables(
         order = memtable.order
         keys = order.some(order.moment(), low, high, 1, reverse=last)
         if keys:
-            found.append((keys[0], memtable.entries[keys[0]][1]))
+            found.append((keys[0], memtable.newest(keys[0])[1]))
     return found
 
 

@@ -16,7 +16,7 @@ from streambus_storage._merge import PlainSlice
 if TYPE_CHECKING:
     from streambus_storage._merge import Slice
     from streambus_storage._store import Store
-    from streambus_storage._view import Tables, TreeState
+    from streambus_storage._view import Tables
 
 FEW_ENTRIES_MAX = 128
 """Longer scans read on demand, because their reader may stop early."""
@@ -37,11 +37,7 @@ def few_entries(
         CorruptionError, StorageIOError: A table cannot be read.
     """
     for asked in (count, 2 * count):  # the second attempt makes up for deleted keys
-        with store.write_lock:
-            state = store.present()
-            parts = _of_memtables(state, low, high, asked, reverse)
-        parts += _of_tables(state.tables, low, high, asked, reverse)
-        keys, found = entries = parts[0] if len(parts) == 1 else _join(parts, asked, reverse)
+        keys, found = entries = _nearest(store, low, high, asked, reverse)
         if asked == count and (type(entries) is PlainSlice or _PLAIN.issuperset(map(type, found))):
             return entries
         living = [at for at, value in enumerate(found) if value is not None]
@@ -53,51 +49,87 @@ def few_entries(
     raise Undecided
 
 
-def _of_memtables(
-    state: TreeState, low: bytes, high: bytes, count: int, reverse: bool
-) -> list[Slice]:
-    """Return the memtables' nearest entries as one part, if they have any. Under the write lock.
+def _nearest(store: Store, low: bytes, high: bytes, count: int, reverse: bool) -> Slice:
+    """Return the nearest ``count`` entries, deletes included; raises as `few_entries`.
 
-    Entries lie scattered in memory. So the keys are merged first, and only the nearest looked up.
+    Once ``count`` keys are known, the range ends at the farthest of them. The memtables come last,
+    so that few of their entries are touched: those lie scattered in memory.
     """
-    owners: dict[bytes, dict[bytes, Any]] = {}
-    for memtable in reversed(state.memtables):  # the newest comes last, and wins
-        if memtable.intervals.starts:
-            raise Undecided
-        if entries := memtable.entries:
-            moment = memtable.order.moment(is_last=memtable is not state.active)
-            for key in memtable.order.some(moment, low, high, count, reverse=reverse):
-                owners[key] = entries
-    if not owners:
-        return []
-    keys = sorted(owners)[-count:] if reverse else sorted(owners)[:count]
-    return [(keys, [owners[key][key][1] for key in keys])]
+    state = store.present()
+    active = state.active
+    if active.intervals.starts:  # do not read the tables in vain
+        raise Undecided
+    parts = _of_tables(state.tables, low, high, count, reverse)
+    if len(parts) == 1 and not (active.entries or active.intervals.starts or state.frozen):
+        return parts[0]
+    keys, values = parts.pop() if parts else ([], [])
+    for more, found in reversed(parts):
+        _overlay(keys, values, more, found, count, reverse)
+    # If the active memtable was frozen meanwhile, the scan shows the moment of that.
+    with store.write_lock:
+        for memtable in reversed(state.memtables):
+            if memtable.intervals.starts:
+                raise Undecided
+            if entries := memtable.entries:
+                if len(keys) == count:
+                    low, high = (keys[0], high) if reverse else (low, keys[-1] + b"\0")
+                moment = memtable.order.moment(is_last=memtable is not active)
+                if more := memtable.order.some(moment, low, high, count, reverse=reverse):
+                    _overlay(keys, values, more, [entries] * len(more), count, reverse)
+        for at, value in enumerate(values):
+            if type(value) is dict:  # a memtable's entries, looked up only for the keys that stay
+                stored = value[keys[at]]
+                values[at] = stored if type(stored) is bytes else stored[1]
+    return keys, values
+
+
+def _overlay(
+    keys: list[bytes],
+    values: list[Any],
+    newer_keys: list[bytes],
+    newer_values: list[Any],
+    count: int,
+    reverse: bool,
+) -> None:
+    """Put newer entries among ``keys`` and ``values``, and keep the nearest ``count``."""
+    if not keys:
+        keys += newer_keys
+        values += newer_values
+        return
+    at = 0
+    for row, key in enumerate(newer_keys):
+        at = bisect_left(keys, key, at)
+        if at >= count and not reverse:
+            break
+        if at < len(keys) and keys[at] == key:
+            values[at] = newer_values[row]
+        else:
+            keys.insert(at, key)
+            values.insert(at, newer_values[row])
+    if reverse:
+        del keys[:-count], values[:-count]
+    else:
+        del keys[count:], values[count:]
 
 
 def _of_tables(tables: Tables, low: bytes, high: bytes, count: int, reverse: bool) -> list[Slice]:
     """Return the nearest entries of each table in level 0 and of each lower level, newest first."""
-    chains = [[table] for table in tables.level0]
-    for uppers, row in tables.levels:
-        chain = row[bisect_right(uppers, low) : bisect_left(uppers, high) + 1]
-        chains.append(chain[::-1] if reverse else chain)
     parts = []
-    for chain in chains:
+    holes = tables.holes
+    for table in tables.level0:
+        if table.lower < high and low < table.upper:
+            if table.number in holes:
+                raise Undecided
+            parts.append(table.some(low, high, count, reverse=reverse))
+    for uppers, row in tables.levels:
         left = count
-        for table in chain:
-            if table.lower < high and low < table.upper:
-                if table.number in tables.holes:
+        chain = row[bisect_right(uppers, low) : bisect_left(uppers, high) + 1]
+        for table in reversed(chain) if reverse else chain:
+            if table.lower < high:
+                if table.number in holes:
                     raise Undecided
-                parts.append(table.some(low, high, left, reverse=reverse))
-                left -= len(parts[-1][0])
+                parts.append(part := table.some(low, high, left, reverse=reverse))
+                left -= len(part[0])
                 if not left:
                     break
     return parts
-
-
-def _join(parts: list[Slice], count: int, reverse: bool) -> Slice:
-    """Return the nearest ``count`` entries of parts that are given newest first."""
-    newest: dict[bytes, Any] = {}
-    for keys, values in reversed(parts):
-        newest.update(zip(keys, values, strict=True))
-    keys = sorted(newest)[-count:] if reverse else sorted(newest)[:count]
-    return keys, [newest[key] for key in keys]

@@ -35,6 +35,9 @@ logger = logging.getLogger("streambus_storage")
 KEPT_SHARE = 0.5
 """Values stay in a log segment if they make up this share of it; the rest is wasted space."""
 
+SMALL_ENTRY_BYTES = 512
+"""Entries up to this mean size in the log are sorted faster in packed runs, which copy them."""
+
 RETRY_SECONDS = 0.5
 """The pause before a flush is retried after a transient failure, such as a full disk."""
 
@@ -48,12 +51,27 @@ class Flusher:
         self._after = after
         self._failures = 0
         self._error: StorageError | None = None  # from the last flush
-        self._helper = Helper(store)
+        self._helper = Helper(store, self._free_remains)
+        self._announced = -1  # the log segment of the last memtable that a bulk load announced
+        self._is_expecting = False
         self.worker = store.scheduler.worker("streambus-storage-flush", self._step)
 
     def wake(self) -> None:
         """Ask for a flush, if there is something to flush."""
         self.worker.wake()
+
+    def expect(self, memtable: MemTable) -> None:
+        """Get the helper ready for the memtable that a bulk load is filling, once for each.
+
+        A short log is not flushed when the tree is closed, so its helper might never get a job.
+        """
+        if (
+            memtable.segment != self._announced
+            and self._helper.takes(len(memtable.entries))
+            and self._store.log_is_long()
+        ):
+            self._announced, self._is_expecting = memtable.segment, True
+            self.worker.wake()
 
     def stop(self) -> None:
         """Return when the worker does not run any more."""
@@ -70,6 +88,10 @@ class Flusher:
             return False
         try:
             if not self._flush_oldest():
+                self._free_remains()
+                if self._is_expecting:
+                    self._is_expecting = False
+                    self._helper.warm_up()
                 idle_seconds = self._helper.rest()
                 if idle_seconds is not None:
                     self.worker.wake(idle_seconds)
@@ -87,9 +109,12 @@ class Flusher:
         store.recovered(self._error)
         store.remove_unwanted()
         self._after()
-        with contextlib.suppress(Cancelled):  # the rest is freed with the tree
-            store.remains.clear(self._pacer().tick)
         return True
+
+    def _free_remains(self) -> None:
+        """Free flushed memtables: while the helper works, before a flush here, or when idle."""
+        with contextlib.suppress(Cancelled):  # the rest is freed with the tree
+            self._store.remains.clear(self._pacer().tick)
 
     def _flush_oldest(self) -> bool:
         """Flush the oldest frozen memtable; False: there is none."""
@@ -144,6 +169,7 @@ class Flusher:
         part = self._staying_part(memtable)
 
         def write(builder: TableBuilder, tick: Callable[[int], None]) -> None:
+            self._free_remains()
             with store.write_lock:
                 moment = memtable.order.moment(is_last=True)
             write_memtable(memtable, moment, builder, tick, deleted, part)
@@ -171,11 +197,11 @@ class Flusher:
         if not places:
             return None
         length = self._store.segment_length(memtable.segment)
-        size = sum(
-            len(entries[key][1])
-            for key, (sequence, _) in places.items()
-            if entries[key][0] == sequence
-        )
+        size = 0
+        for key, (sequence, _) in places.items():
+            entry = memtable.numbered(entries[key])
+            if entry[0] == sequence:
+                size += len(entry[1])
         if length is None or size < length * KEPT_SHARE:
             return None
         self._store.commit.wait(memtable.last_sequence)
@@ -214,6 +240,7 @@ class Flusher:
         length = store.segment_length(memtable.segment)
         if length is None:
             return None
+        is_small = length <= SMALL_ENTRY_BYTES * len(memtable.entries)
         return FlushJob(
             store.directory,
             portable(store.options),
@@ -222,6 +249,7 @@ class Flusher:
             memtable.first_sequence,
             memtable.last_sequence,
             deleted,
+            is_plain=is_small and not (deleted or memtable.intervals),
         )
 
     def _edit(self, version: Version, memtable: MemTable, tables: list[TableMeta]) -> VersionEdit:

@@ -87,9 +87,9 @@ class History:
 
 
 def _newer_key(memtable: MemTable, begun: int, keys: set[bytes]) -> bytes | None:
-    entries, intervals = memtable.entries, memtable.intervals
+    intervals = memtable.intervals
     for key in keys:
-        entry = entries.get(key)
+        entry = memtable.entry(key)
         if (entry is not None and entry[0] > begun) or (intervals and intervals.at(key) > begun):
             return key
     return None
@@ -104,6 +104,6 @@ def _newer_in_ranges(memtable: MemTable, begun: int, ranges: list[Range]) -> byt
         order = memtable.order
         for keys in order.slices(order.moment(), low, high, FIRST_KEYS):
             for key in keys:
-                if entries[key][0] > begun:
+                if memtable.numbered(entries[key])[0] > begun:
                     return key
     return None

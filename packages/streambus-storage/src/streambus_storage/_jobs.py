@@ -14,11 +14,12 @@ from typing import TYPE_CHECKING, Any
 from streambus_storage._cache import BlockCache
 from streambus_storage._kept_segment import InLog, KeptSegment
 from streambus_storage._keys import END_OF_KEYS
-from streambus_storage._memtable import MemTable
+from streambus_storage._memtable import MemTable, values_of
 from streambus_storage._merge import Source, merge
 from streambus_storage._names import segment_path, table_path
 from streambus_storage._open_files import OpenFiles
 from streambus_storage._options import LEVELS, FilterVerdict
+from streambus_storage._packed_runs import PackedRuns
 from streambus_storage._sstable_reader import Pending, Table
 from streambus_storage._table_builder import bytes_of
 from streambus_storage._view import Tables, resolve
@@ -27,7 +28,7 @@ from streambus_storage._wal_reader import fill, scan_segment
 from streambus_storage.errors import CorruptionError, StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from streambus_storage._compaction_choice import Merge
     from streambus_storage._filesystem import FileSystem
@@ -74,15 +75,16 @@ def write_memtable(
         tick(0)
         found = list(map(entries.__getitem__, keys))
         if intervals:
-            alive = [entry[0] > intervals.at(key) for key, entry in zip(keys, found, strict=True)]
+            numbered = zip(keys, map(memtable.numbered, found), strict=True)
+            alive = [entry[0] > intervals.at(key) for key, entry in numbered]
             found = [entry for entry, lives in zip(found, alive, strict=True) if lives]
             keys = [key for key, lives in zip(keys, alive, strict=True) if lives]
         if keys:
-            values: list[Any] = [entry[1] for entry in found]
+            values = values_of(found)
             if part is not None:
                 for at, key in enumerate(keys):
                     sequence, offset = memtable.places.get(key, (-1, 0))
-                    if sequence == found[at][0]:
+                    if sequence == memtable.numbered(found[at])[0]:
                         values[at] = InLog(values[at], offset, part)
             builder.add(keys, values)
 
@@ -196,6 +198,7 @@ class FlushJob:
         first_sequence: The memtable's first sequence number.
         last_sequence: The memtable's last sequence number.
         deleted: See `write_memtable`.
+        is_plain: The entries are small, and no range delete concerns them: see `PackedRuns`.
     """
 
     directory: str
@@ -205,6 +208,7 @@ class FlushJob:
     first_sequence: int
     last_sequence: int
     deleted: tuple[Range, ...] = ()
+    is_plain: bool = False
 
     def write(self, builder: TableBuilder, tick: Callable[[int], None]) -> None:
         """Read the segment back and hand its writes to a builder.
@@ -213,23 +217,37 @@ class FlushJob:
             CorruptionError: The segment does not hold what it should.
             OSError: Reading or writing failed.
         """
+        if self.is_plain:
+            runs = PackedRuns()
+            for record in self._records(tick):
+                runs.add(record.keys, record.values)
+            for keys, values in runs.slices():
+                tick(0)
+                builder.add(keys, values)
+            return
+        memtable = MemTable(self.segment, self.first_sequence)
+        for record in self._records(tick):
+            fill(memtable, record)
+        write_memtable(memtable, memtable.order.moment(), builder, tick, self.deleted)
+
+    def _records(self, tick: Callable[[int], None]) -> Iterator[WalRecord]:
+        """Yield the segment's writes; raises as `write`."""
         path = segment_path(self.directory, self.segment)
         file = self.options.file_system.open_read(path)
         try:
             data = file.read(0, self.length)
         finally:
             file.close()
-        memtable = MemTable(self.segment, self.first_sequence)
         seed = check_wal_header(data, self.segment, path)
+        last = self.first_sequence - 1
         for item in scan_segment(data, seed, self.first_sequence):
             if isinstance(item, WalRecord) and not item.is_mark:
-                fill(memtable, item)
+                yield item
+                last = item.last_sequence
                 tick(0)
-        del data
-        if memtable.last_sequence != self.last_sequence:
-            reason = f"its last write is {memtable.last_sequence}, not {self.last_sequence}"
+        if last != self.last_sequence:
+            reason = f"its last write is {last}, not {self.last_sequence}"
             raise CorruptionError(path, self.length, reason)
-        write_memtable(memtable, memtable.order.moment(), builder, tick, self.deleted)
 
     @property
     def clean(self) -> int:

@@ -4,7 +4,7 @@ Theory of operation: writers append new keys to a list; every `RUN_KEYS` of them
 run. Readers want the order over all runs, but mostly only for a few keys. So all keys are cut into
 spans of about `SPAN_KEYS`, at bounds drawn from a sample of the runs. A span is merged when it is
 first read, and kept. (200,000 random keys: the first reader pays a millisecond for the bounds, each
-span 0.3 ms once, and ten keys then take 3 µs.)
+span 0.5 ms once, and ten keys then take 3 µs.)
 
 Rules:
 
@@ -31,8 +31,11 @@ RUN_KEYS = 4096
 LATE_KEYS_MAX = 512
 """Sorted keys that are in no run: so many can be copied in half a microsecond."""
 
-SPAN_KEYS = 1024
-"""Keys of a span when its bounds are drawn: merging them takes 0.1 to 0.3 ms."""
+SPAN_KEYS = 2048
+"""Keys of a span when its bounds are drawn: merging them takes 0.2 to 0.5 ms.
+
+Shorter pieces of runs would cost more for each key: `list.sort` merges none below 32 to 64 keys.
+"""
 
 SPAN_GROWTH = 4
 """A span that has grown by this factor means that the bounds are out of date."""
@@ -117,17 +120,18 @@ class KeyOrder:
         """
         runs, late = moment
         keys: list[bytes] = []
-        begin, end = low, high
-        while begin < end and len(keys) < count:
-            first, stop, span = self._span(runs, begin, end, reverse=reverse)
-            more = _cut(span, begin, end, count - len(keys), reverse=reverse)
+        begin, end, left = low, high, count
+        while left and begin < end:
+            first, stop, span = self._span(runs, begin, end, reverse)
+            more = _cut(span, begin, end, left, reverse)
             if reverse:
                 keys, end = more + keys, first
             else:
                 keys, begin = keys + more, stop
-        if late and len(keys) == count:  # only nearer keys matter, and there is seldom one
+            left -= len(more)
+        if late and not left:  # only nearer keys matter, and there is seldom one
             low, high = (keys[0], high) if reverse else (low, keys[-1])
-        if late and (more := _cut(late, low, high, count, reverse=reverse)):
+        if late and (more := _cut(late, low, high, count, reverse)):
             keys = [*dict.fromkeys(sorted(keys + more))]  # a late key may be in a span by now
             return keys[-count:] if reverse else keys[:count]
         return keys
@@ -145,7 +149,7 @@ class KeyOrder:
             count = min(KEYS_MAX, count * 4)
 
     def _span(
-        self, runs: int, low: bytes, high: bytes, *, reverse: bool
+        self, runs: int, low: bytes, high: bytes, reverse: bool
     ) -> tuple[bytes, bytes, list[bytes]]:
         """Return bounds and keys of the first (or last) span that overlaps [low, high)."""
         while True:
@@ -182,7 +186,7 @@ class KeyOrder:
         return found
 
 
-def _cut(keys: list[bytes], low: bytes, high: bytes, count: int, *, reverse: bool) -> list[bytes]:
+def _cut(keys: list[bytes], low: bytes, high: bytes, count: int, reverse: bool) -> list[bytes]:
     """Return the first (or last) ``count`` of the sorted ``keys`` in [low, high)."""
     if reverse:
         stop = bisect_left(keys, high)

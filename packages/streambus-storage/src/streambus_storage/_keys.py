@@ -65,9 +65,9 @@ def as_bound(bound: Buffer) -> bytes:
         if not isinstance(bound, bytes | bytearray | memoryview):
             raise InvalidTypeError(f"a bound must be bytes-like, not {type(bound).__name__}")
         bound = bytes(bound)
-    if len(bound) > KEY_BYTES_MAX and bound < END_OF_KEYS:
-        return successor(bound[:KEY_BYTES_MAX])
-    return bound[: KEY_BYTES_MAX + 1]
+    if len(bound) <= KEY_BYTES_MAX:
+        return bound
+    return successor(bound[:KEY_BYTES_MAX]) if bound < END_OF_KEYS else END_OF_KEYS
 
 
 def as_range(start: Buffer | None, stop: Buffer | None) -> tuple[bytes, bytes]:

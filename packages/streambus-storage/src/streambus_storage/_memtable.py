@@ -9,6 +9,9 @@ Rules:
 
 - A version that a live snapshot may see is kept in a chain behind the newer one; all others
   are dropped when they are overwritten. The caller says how new the newest snapshot is.
+- A sequence number only orders a write against views, range deletes and `places`. Until the first
+  of them sets `is_numbered`, writes store their values bare. A bare value counts as the memtable's
+  first write: newer than all earlier memtables, and older than all that has a number.
 - Range deletes are an immutable `Intervals`, replaced as a whole **after** the points of the same
   batch are in. A reader that takes the intervals first and the dict second sees each key either
   before or after the batch.
@@ -25,19 +28,25 @@ from streambus_storage._intervals import Intervals
 from streambus_storage._key_order import RUN_KEYS, KeyOrder
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from streambus_storage._key_order import Moment
     from streambus_storage._remains import Remains
 
 ENTRY_OVERHEAD_BYTES = 200
-"""Python's overhead for an entry: two bytes headers (66), a tuple (56), dict and list slots."""
+"""Python's overhead for an entry: two bytes headers (66), `NUMBER_BYTES`, dict and list slots."""
+
+NUMBER_BYTES = 88
+"""The part of that overhead that a bare value saves: the tuple (56) and its number (32)."""
 
 RANGE_OVERHEAD_BYTES = 16_384
 """The size charged for a range delete: high, so that a memtable never holds many thousands."""
 
 Entry = tuple[Any, ...]
 """(sequence, value) or (sequence, value, older entry); a None value is a delete."""
+
+Stored = Entry | bytes
+"""An entry, or a bare value: see the module's rules."""
 
 
 class MemTable:
@@ -50,6 +59,7 @@ class MemTable:
         bytes: Approximate memory held.
         intervals: Range deletes.
         entries: Newest version of each key.
+        is_numbered: All further writes keep their sequence numbers; see the module's rules.
         order: The order of the keys.
         places: For some keys the sequence number of a version whose value may stay in the log, and
             where it begins in the segment.
@@ -57,11 +67,13 @@ class MemTable:
     """
 
     __slots__ = (
+        "_bare_count",
         "_range_deletes",
         "bytes",
         "entries",
         "first_sequence",
         "intervals",
+        "is_numbered",
         "last_sequence",
         "order",
         "places",
@@ -76,7 +88,9 @@ class MemTable:
         self.last_sequence = first_sequence - 1
         self.bytes = 0
         self.intervals = Intervals()
-        self.entries: dict[bytes, Entry] = {}
+        self.entries: dict[bytes, Stored] = {}
+        self.is_numbered = False
+        self._bare_count = 0
         self._range_deletes = 0
         self.places: dict[bytes, tuple[int, int]] = {}
         self.order = KeyOrder()
@@ -96,21 +110,29 @@ class MemTable:
             self.bytes
             - ENTRY_OVERHEAD_BYTES * (operations - ranges)
             - RANGE_OVERHEAD_BYTES * ranges
+            + NUMBER_BYTES * self._bare_count
         )
 
     def put(self, sequence: int, key: bytes, value: bytes | None, snapshot: int) -> None:
         """Store one version; ``snapshot`` is the newest live snapshot's sequence, or -1."""
         self.last_sequence = sequence  # before the entry: see `slices`
         entries = self.entries
-        if key in entries:
-            entries[key] = _over(entries[key], sequence, value, snapshot)
-        else:
+        size = len(key) + ENTRY_OVERHEAD_BYTES + (0 if value is None else len(value))
+        is_new = key not in entries
+        if value and not self.is_numbered:
+            entries[key] = value
+            size -= NUMBER_BYTES
+            self._bare_count += 1
+        elif is_new:
             entries[key] = (sequence, value)
+        else:
+            entries[key] = _over(self.numbered(entries[key]), sequence, value, snapshot)
+        self.bytes += size
+        if is_new:
             pending = self.order.pending
             pending.append(key)
             if len(pending) >= RUN_KEYS:
                 self.order.seal()
-        self.bytes += len(key) + ENTRY_OVERHEAD_BYTES + (0 if value is None else len(value))
 
     def put_columns(
         self, sequence: int, keys: list[bytes], values: list[bytes | None], size: int, snapshot: int
@@ -118,15 +140,21 @@ class MemTable:
         """Store a version for each key, consecutive sequence numbers; ``size``: encoded bytes."""
         entries = self.entries
         stop = sequence + len(keys)
-        fresh = dict(zip(keys, zip(range(sequence, stop), values, strict=True), strict=True))
-        if len(fresh) == len(keys) and entries.keys().isdisjoint(fresh):
+        bare_count = len(keys) if not self.is_numbered and all(values) else 0
+        stored: Iterable[Any] = values
+        if not bare_count:
+            stored = zip(range(sequence, stop), values, strict=True)
+        fresh = dict(zip(keys, stored, strict=True))
+        if len(fresh) == len(keys) and entries.keys().isdisjoint(keys):
+            size += ENTRY_OVERHEAD_BYTES * len(keys) - NUMBER_BYTES * bare_count
             self.last_sequence = stop - 1  # before the entries: see `slices`
             entries |= fresh
             pending = self.order.pending
             pending += keys
+            self.bytes += size
+            self._bare_count += bare_count
             if len(pending) >= RUN_KEYS:
                 self.order.seal()
-            self.bytes += size + ENTRY_OVERHEAD_BYTES * len(keys)
         else:
             for key, value in zip(keys, values, strict=True):
                 self.put(sequence, key, value, snapshot)
@@ -134,10 +162,20 @@ class MemTable:
 
     def delete_range(self, sequence: int, start: bytes, stop: bytes) -> None:
         """Delete the writes older than ``sequence`` in [start, stop)."""
+        self.is_numbered = True
         self.intervals = self.intervals.add(start, stop, sequence)
         self.bytes += len(start) + len(stop) + RANGE_OVERHEAD_BYTES
         self._range_deletes += 1
         self.last_sequence = max(self.last_sequence, sequence)
+
+    def numbered(self, stored: Stored) -> Entry:
+        """Return a stored value or entry as an entry."""
+        return (self.first_sequence, stored) if isinstance(stored, bytes) else stored
+
+    def entry(self, key: bytes) -> Entry | None:
+        """Return the newest version of ``key``, whatever range deletes say; None: there is none."""
+        stored = self.entries.get(key)
+        return None if stored is None else self.numbered(stored)
 
     def newest(self, key: bytes) -> tuple[bool, bytes | None]:
         """Return (known, value) of the newest version; (True, None): deleted here.
@@ -145,7 +183,7 @@ class MemTable:
         Lock-free: see the module's rules for the order of the two reads.
         """
         intervals = self.intervals
-        entry = self.entries.get(key)
+        entry = self.entry(key)
         if intervals.starts:
             deleted = intervals.at(key)
             if deleted > (-1 if entry is None else entry[0]):
@@ -156,7 +194,7 @@ class MemTable:
 
     def at(self, key: bytes, sequence: int, intervals: Intervals) -> tuple[bool, bytes | None]:
         """Return (known, value) as of ``sequence``, under the range deletes of that time."""
-        entry: Entry | None = self.entries.get(key)
+        entry = self.entry(key)
         while entry is not None and entry[0] > sequence:
             entry = entry[2] if len(entry) == 3 else None
         if intervals.starts and intervals.at(key) > (-1 if entry is None else entry[0]):
@@ -186,12 +224,12 @@ class MemTable:
             # Writers raise last_sequence before they store: if it is still low, nothing in
             # ``found`` is too new.
             if self.last_sequence <= sequence and not intervals.starts:
-                yield keys, [entry[1] for entry in found]
+                yield keys, values_of(found)
                 continue
             values: list[bytes | None] = []
             known: list[bytes] = []
             for key, newest in zip(keys, found, strict=True):
-                entry: Entry | None = newest
+                entry: Entry | None = self.numbered(newest)
                 while entry is not None and entry[0] > sequence:
                     entry = entry[2] if len(entry) == 3 else None
                 if entry is None:
@@ -200,6 +238,11 @@ class MemTable:
                 values.append(None if intervals and intervals.at(key) > entry[0] else entry[1])
             if known:
                 yield known, values
+
+
+def values_of(found: Iterable[Stored]) -> list[Any]:
+    """Return the newest value of each; None for a delete."""
+    return [stored if type(stored) is bytes else stored[1] for stored in found]
 
 
 def _over(old: Entry, sequence: int, value: bytes | None, snapshot: int) -> Entry:

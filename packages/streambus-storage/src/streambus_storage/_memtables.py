@@ -10,6 +10,7 @@ from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_storage._key_order import KEYS_MAX
+from streambus_storage._memtable import values_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -58,7 +59,7 @@ def merged(
         found = [owners[key].entries[key] for key in keys]
         # Writers raise last_sequence before they store: if it is still low, nothing is too new.
         if views[0].memtable.last_sequence <= sequence:
-            yield keys, [entry[1] for entry in found]
+            yield keys, values_of(found)
         else:
             known = [(key, value) for key in keys for value in _as_of(views, key, sequence)]
             if known:

@@ -96,7 +96,8 @@ class Readable:
     ) -> Scan[Pair]:
         """Return an iterator over the entries with start <= key < stop, in order of the keys.
 
-        The iterator shows the moment of this call, whatever is written meanwhile.
+        The iterator shows the moment of this call, whatever is written meanwhile. It reads each
+        value that it yields. `keys` reads no large value, and a `cursor` only those asked for.
 
         Args:
             start: First key; None: from the beginning.
@@ -112,8 +113,7 @@ class Readable:
             CorruptionError: While iterating: a block is damaged. It never looks like the end.
         """
         low, high = prefixed_bounds(self._prefix, start, stop, prefix)
-        shape = Shape(reverse, as_limit(limit), True, len(self._prefix))
-        return self._scan(low, high, shape)
+        return self._scan(low, high, (reverse, as_limit(limit), True, len(self._prefix)))
 
     def keys(
         self,
@@ -129,8 +129,7 @@ class Readable:
         Values of `Options.raw_value_bytes` and more are not read.
         """
         low, high = prefixed_bounds(self._prefix, start, stop, prefix)
-        shape = Shape(reverse, as_limit(limit), False, len(self._prefix))
-        return self._scan(low, high, shape)
+        return self._scan(low, high, (reverse, as_limit(limit), False, len(self._prefix)))
 
     def _scan(self, low: bytes, high: bytes, shape: Shape) -> Scan[Any]:
         """Return a scan of [low, high). A subclass may know a shorter way for a few entries."""
@@ -225,7 +224,7 @@ class Readable:
     def _edge(self, low: bytes, high: bytes, *, last: bool) -> Pair | None:
         """Return the first or the last entry in [low, high)."""
         capture = self._capture(low, high)
-        scan: Scan[Pair] = Scan(capture, low, high, Shape(last, 1, True, len(self._prefix)))
+        scan: Scan[Pair] = Scan(capture, low, high, (last, 1, True, len(self._prefix)))
         with scan:
             return next(scan, None)
 

@@ -6,6 +6,7 @@ A scan works on a view of its own. Each entry costs one step of a C iterator (`i
 
 from __future__ import annotations
 
+from copy import copy
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
@@ -56,18 +57,6 @@ class Release:
     __del__ = now
 
 
-class _NothingHeld(Release):
-    """For a scan that holds nothing. It can be shared, because it is never done."""
-
-    __slots__ = ()
-
-    def now(self) -> None:
-        """Do nothing."""
-
-
-NOTHING_HELD = _NothingHeld(lambda: None)
-
-
 class Sources(Protocol):
     """The input of a scan: a `View`, possibly with changes above it."""
 
@@ -97,20 +86,13 @@ class Capture(NamedTuple):
     note: Callable[[bytes, bytes], None] | None = None
 
 
-class Shape(NamedTuple):
-    """How entries come out of a scan.
+Shape = tuple[bool, int | None, bool, int]
+"""How entries come out of a scan: (reverse, limit, with values, skip).
 
-    Attributes:
-        reverse: From the greatest key to the least.
-        limit: The most entries to return; None: all.
-        values: With their values. Without, large values are not read.
-        skip: Length of a prefix that is left out of the keys.
-    """
-
-    reverse: bool = False
-    limit: int | None = None
-    values: bool = True
-    skip: int = 0
+Reverse: from the greatest key to the least. Limit: the most entries to return, or None. Without
+values, large ones are not read. Skip: the length of a prefix that is left out of the keys.
+A named tuple would add a twentieth to the time of a short scan.
+"""
 
 
 class Scan(Generic[Entry]):
@@ -127,21 +109,13 @@ class Scan(Generic[Entry]):
     def __init__(self, capture: Capture, start: bytes, stop: bytes, shape: Shape) -> None:
         """Use `LSMTree.scan` or `LSMTree.keys`."""
         self._release = capture.release
-        few = FEW_ENTRIES if shape.limit is None else shape.limit
-        slices = live(capture, start, stop, few, reverse=shape.reverse, values=shape.values)
-        if shape.limit is not None or capture.note is not None:
+        reverse, limit, with_values, _ = shape
+        few = FEW_ENTRIES if limit is None else limit
+        slices = live(capture, start, stop, few, reverse=reverse, values=with_values)
+        if limit is not None or capture.note is not None:
             slices = _bounded(slices, start, stop, shape, capture.note)
         self._pieces = _Pieces(slices, capture.release, shape)
         self._iterator: Iterator[Entry] = chain.from_iterable(self._pieces)
-
-    @classmethod
-    def of_few(cls, entries: Slice, shape: Shape, check: Callable[[], None]) -> Scan[Entry]:
-        """Return a scan of entries that were read; ``check`` raises if the tree is closed."""
-        scan = cls.__new__(cls)
-        scan._release = NOTHING_HELD
-        scan._pieces = _Pieces(_checked(entries, check), NOTHING_HELD, shape)
-        scan._iterator = chain.from_iterable(scan._pieces)
-        return scan
 
     def __iter__(self) -> Iterator[Entry]:
         """Return the fast iterator underneath: a for loop then runs without our code."""
@@ -182,10 +156,14 @@ class _Pieces:
     def check(self) -> None:
         """Raise the error that ended it, if one did."""
         if self._error is not None:
-            raise self._error
+            raise copy(self._error)
 
     def end(self, error: StorageError) -> None:
-        """Raise ``error`` from now on, and release the scan's sources."""
+        """Raise copies of ``error`` from now on, and release the scan's sources.
+
+        ``error`` itself must never be raised. Its frames would hold this object, and that cycle
+        would keep merged tables on the disk until a garbage collection.
+        """
         self._error = self._error or error
         self._slices = iter(())
 
@@ -202,25 +180,52 @@ class _Pieces:
             self._release.now()
             raise
         except StorageError as error:
-            self.end(error)
+            self.end(copy(error))
             raise
         except BaseException:  # a KeyboardInterrupt, say: the slices are lost
             self.end(ClosedError("the scan was interrupted"))
             raise
-        reverse, _, with_values, skip = self._shape
-        if skip:
-            keys = [key[skip:] for key in keys]
-        if not with_values:
-            return reversed(keys) if reverse else iter(keys)
-        if reverse:
-            return zip(reversed(keys), reversed(values), strict=True)
-        return zip(keys, values, strict=True)
+        return _entries(keys, values, self._shape)
 
 
-def _checked(entries: Slice, check: Callable[[], None]) -> Iterator[Slice]:
-    check()
-    if entries[0]:
-        yield entries
+def _entries(keys: list[bytes], values: list[Any], shape: Shape) -> Iterator[Any]:
+    """Return an iterator over a slice."""
+    reverse, _, with_values, skip = shape
+    if skip:
+        keys = [key[skip:] for key in keys]
+    if not with_values:
+        return reversed(keys) if reverse else iter(keys)
+    if reverse:
+        return zip(reversed(keys), reversed(values), strict=True)
+    return zip(keys, values)  # noqa: B905 - columns of one slice; the keyword costs 0.3 µs
+
+
+class ShortScan(Scan[Entry]):
+    """A scan whose entries were read already, so that it holds nothing of its tree."""
+
+    __slots__ = ("_check",)
+
+    def __init__(self, entries: Slice, shape: Shape, check: Callable[[], None]) -> None:
+        """``check`` raises if the tree is closed; it is asked before the first entry."""
+        self._iterator = _entries(entries[0], entries[1], shape)
+        self._check: Callable[[], None] | None = check
+
+    def __iter__(self) -> Iterator[Entry]:
+        if self._check is not None:
+            self._check()
+            self._check = None
+        return self._iterator
+
+    def __next__(self) -> Entry:
+        return next(iter(self))
+
+    def close(self) -> None:
+        """See `Scan.close`."""
+        self._iterator, self._check = iter(()), _refuse
+
+
+def _refuse() -> None:
+    raise ClosedError("the scan is closed")
 
 
 def _bounded(
@@ -230,8 +235,8 @@ def _bounded(
     shape: Shape,
     note: Callable[[bytes, bytes], None] | None,
 ) -> Iterator[Slice]:
-    """Yield up to ``shape.limit`` entries of the slices, and note how far the range was read."""
-    reverse, left = shape.reverse, shape.limit
+    """Yield the slices up to the limit of ``shape``, and note how far the range was read."""
+    reverse, left, _, _ = shape
     if left == 0:
         return
     for keys, values in slices:

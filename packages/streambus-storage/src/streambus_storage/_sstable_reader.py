@@ -20,6 +20,7 @@ from xxhash import xxh3_64_intdigest
 
 from streambus_storage._block import opened, unpack, unseal
 from streambus_storage._bloom import Filter, from_bytes
+from streambus_storage._cache import new_history
 from streambus_storage._data_block import MISSING, Columns, Missing, Packed, RawValue, StoredValue
 from streambus_storage._errors_io import translate, translated
 from streambus_storage._keys import successor
@@ -107,6 +108,7 @@ class Table:
         self._footer: Footer | None = None
         self._index: TableIndex | None = None
         self._last_keys: list[bytes] | None = None  # from the index: one step less for `get`
+        self._history = new_history(0)
         self._filter: Filter | None = None
         self._filter_known = False
 
@@ -231,6 +233,7 @@ class Table:
         with self._lock:
             if self._index is None:
                 self.blocks = [None] * len(index.offsets)
+                self._history = new_history(len(index.offsets))
                 self._last_keys = index.last_keys
                 self._index = index
         return self._index
@@ -253,21 +256,37 @@ class Table:
             CorruptionError: It is damaged.
             StorageIOError: It cannot be read.
         """
-        index = self._index or self.index()
+        if self._index is None:
+            self.index()
         block = self.blocks[number]
         if block is not None:
             block.used += 1
             return block
         self._cache.misses += 1
-        offset = index.offsets[number]
-        stored = self._stored(offset, index.lengths[number])
-        block = Packed(*opened(stored, self.path, offset), self.path, offset)
-        if not block.ends_with(index.last_keys[number]):
-            raise CorruptionError(self.path, offset, "a block does not end as the index says")
-        if len(block) <= SHORT_ROWS:
-            block = block.rows(0, len(block))
-        if keep:
-            self._cache.put(self, number, block)
+        block = self._packed(number)
+        return self._keep(number, block) if keep else block
+
+    def _missed(self, number: int) -> Packed | Columns:
+        """Read a block for a get or a short scan, and keep it if the cache admits it."""
+        block = self._packed(number)
+        if self._cache.admits(self._history, number, block.cost):
+            return self._keep(number, block)
+        return block
+
+    def _packed(self, number: int) -> Packed:
+        """Read and check a data block; raises as `block`."""
+        last_keys, offsets, lengths, _ = self._index or self.index()
+        offset, path = offsets[number], self.path
+        payload, size = opened(self._stored(offset, lengths[number]), path, offset)
+        block = Packed(payload, size, path, offset)
+        if not block.ends_with(last_keys[number]):
+            raise CorruptionError(path, offset, "a block does not end as the index says")
+        return block
+
+    def _keep(self, number: int, packed: Packed) -> Packed | Columns:
+        """Put a block into the cache, decoded if it is short; return it in that form."""
+        block = packed.rows(0, packed.count) if packed.count <= SHORT_ROWS else packed
+        self._cache.put(self, number, block)
         return block
 
     def check_frame(self) -> int:
@@ -298,9 +317,7 @@ class Table:
         """
         index = self.index()
         offset, length = index.offsets[number], index.lengths[number]
-        block = Packed(*opened(self._stored(offset, length), self.path, offset), self.path, offset)
-        if not block.ends_with(index.last_keys[number]):
-            raise CorruptionError(self.path, offset, "a block does not end as the index says")
+        block = self._packed(number)
         if len(block) != index.counts[number]:
             raise CorruptionError(self.path, offset, "a block has not as many keys as indexed")
         return block.rows(0, len(block)), length
@@ -330,7 +347,7 @@ class Table:
             bloom = self._filter if self._filter_known else self.filter()
             if bloom is not None and not bloom.may_hold(key):
                 return MISSING
-            block = self.block(number)
+            block = self._missed(number)
         else:
             block.used += 1
         return block.get(key)
@@ -368,24 +385,33 @@ class Table:
         values: list[StoredValue] = []
         is_plain = True
         if reverse:
-            for number in range(min(bisect_left(last_keys, high), len(last_keys) - 1), -1, -1):
-                block = self.block(number)
-                if end := len(block) if keys else block.row(high):
-                    part = block.rows(max(0, end - count + len(keys)), end)
-                    keys[:0], values[:0] = part.keys, part.values
-                    is_plain &= part.is_plain
-                    if len(keys) == count or keys[0] <= low:
-                        break
+            numbers = range(min(bisect_left(last_keys, high), len(last_keys) - 1), -1, -1)
         else:
-            for number in range(bisect_left(last_keys, low), len(last_keys)):
-                block = self.block(number)
+            numbers = range(bisect_left(last_keys, low), len(last_keys))
+        for number in numbers:
+            block = self.blocks[number]
+            if block is None:
+                block = self._missed(number)
+            else:
+                block.used += 1
+            if reverse:
+                end = block.count if keys else block.row(high)
+                if not end:
+                    continue
+                more, found, are_plain = block.lists(max(0, end - count + len(keys)), end)
+                keys, values = more + keys, found + values
+            else:
                 begin = 0 if keys else block.row(low)
-                part = block.rows(begin, min(begin + count - len(keys), len(block)))
-                keys += part.keys
-                values += part.values
-                is_plain &= part.is_plain
-                if len(keys) == count or keys[-1] >= high:
-                    break
+                end = begin + count - len(keys)
+                more, found, are_plain = block.lists(begin, min(end, block.count))
+                if keys:
+                    keys += more
+                    values += found
+                else:
+                    keys, values = more, found
+            is_plain &= are_plain
+            if len(keys) == count or (keys[0] <= low if reverse else keys[-1] >= high):
+                break
         if keys and (keys[0] < low or keys[-1] >= high):
             inside = slice(bisect_left(keys, low), bisect_left(keys, high))
             keys, values = keys[inside], values[inside]

@@ -80,7 +80,7 @@ class TableWriter:
         if not self.entries:
             self._lower = keys[0]
         self.entries += len(keys)
-        self._hashes.extend(map(hash_key, keys))
+        self._hashes.fromlist(list(map(hash_key, keys)))
         left_keys, left_values = self._left
         if left_keys:
             keys, values = left_keys + keys, left_values + values
@@ -89,14 +89,15 @@ class TableWriter:
     def _write_blocks(self, keys: list[bytes], values: list[Any], *, final: bool) -> None:
         """Cut entries into blocks and write them; what does not fill one waits, unless final."""
         raw_least = self._options.raw_value_bytes
-        if None in values:  # identity is compared first: fast
-            sizes = [0 if value is None else len(value) for value in values]
-        else:
-            sizes = list(map(len, values))
-        has_raw = max(sizes) >= raw_least
+        try:
+            sizes, has_deletes = list(map(len, values)), False
+        except TypeError:  # looking for None first would cost as much as the lengths
+            sizes, has_deletes = [0 if value is None else len(value) for value in values], True
+        longest = max(sizes)
+        has_raw = longest >= raw_least
         inline = [size if size < raw_least else 24 for size in sizes] if has_raw else sizes
         key_sizes = list(map(len, keys))
-        is_short = max(sizes) < min(raw_least, SHORT_BYTES) and None not in values
+        is_short = longest < min(raw_least, SHORT_BYTES) and not has_deletes
         is_short = is_short and max(key_sizes) < SHORT_BYTES
         ends = list(accumulate(map(add, inline, key_sizes)))
         raw_ends = list(accumulate(s if s >= raw_least else 0 for s in sizes)) if has_raw else []
@@ -133,7 +134,8 @@ class TableWriter:
                 self._file.append_parts(parts)
                 parts = []
             self._tick(len(stored))
-        self._tombstones += values[:begin].count(None)
+        if has_deletes:
+            self._tombstones += values[:begin].count(None)
         self._left = (keys[begin:], values[begin:])
         if parts:
             self._file.append_parts(parts)

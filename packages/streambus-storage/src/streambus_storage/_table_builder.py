@@ -41,8 +41,7 @@ def partitions(keys: list[bytes], partitioner: KeyPartitioner) -> Iterator[tuple
 
 def bytes_of(keys: list[bytes], values: list[Any]) -> int:
     """Return the size of keys and values."""
-    present = values if None not in values else [value for value in values if value is not None]
-    return sum(map(len, keys)) + sum(map(len, present))
+    return sum(map(len, keys)) + sum(map(len, filter(None, values)))
 
 
 class TableBuilder:

@@ -30,7 +30,7 @@ from streambus_storage._mapping import Mapping
 from streambus_storage._options import KEY_BYTES_MAX, VALUE_BYTES_MAX, Options
 from streambus_storage._prefixes import Divisible
 from streambus_storage._recovery import open_store
-from streambus_storage._scan import Capture, Scan
+from streambus_storage._scan import Capture, Scan, ShortScan
 from streambus_storage._scrubbing import Damage, Scrubbed, locate_damage, scrub_store
 from streambus_storage._snapshot import Snapshot
 from streambus_storage._sstable_reader import Pending, ValueLocation
@@ -334,7 +334,7 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
             else:
                 entry = memtable.entries.get(key)
                 if entry is not None:
-                    value = entry[1]
+                    value = entry if isinstance(entry, bytes) else entry[1]
                     return default if value is None else value
         table, found = state.tables.find(key)
         if type(found) is bytes:
@@ -412,7 +412,7 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
             except (Undecided, StorageError):  # the scan raises it where it comes to it
                 pass
             else:
-                return Scan.of_few(found, shape, self._check_open)
+                return ShortScan(found, shape, self._check_open)
         return super()._scan(low, high, shape)
 
     def _check_open(self) -> None:

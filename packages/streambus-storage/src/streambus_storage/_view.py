@@ -192,6 +192,8 @@ class View:
         self.sequence = sequence
         self.tables = state.tables
         active = state.active
+        for memtable in state.memtables:  # a reader beside a writer may still fill a frozen one
+            memtable.is_numbered = True
         self.memtables = [
             MemView(
                 memtable, memtable.intervals, memtable.order.moment(is_last=memtable is not active)

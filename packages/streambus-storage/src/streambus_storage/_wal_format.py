@@ -239,22 +239,26 @@ def decode_puts(
     Returns:
         The joined record; None: no run of at least two begins here.
     """
-    unpack, view, size = _WHOLE_PUT.unpack_from, memoryview(data), len(data)
+    unpack, size = _WHOLE_PUT.unpack_from, len(data)
     keys: list[bytes] = []
     values: list[bytes | None] = []
-    begin, newest, following = offset, 0, sequence
-    while offset + _WHOLE_PUT.size <= size and len(keys) < count_max:
+    begin, newest = offset, 0
+    head_bytes = _WHOLE_PUT.size
+    for following in range(sequence, sequence + count_max):
+        start = offset + head_bytes
+        if start > size:
+            break
         checksum, tag, length, found, durable, key_bytes = unpack(data, offset)
         end = offset + RECORD_HEADER_BYTES + length
-        split = offset + _WHOLE_PUT.size + key_bytes
-        if tag != _PUT_TAG or found != following or split > end or end > size:
+        split = start + key_bytes
+        if tag != _PUT_TAG or found != following or not split <= end <= size:
             break
-        if xxh3_64_intdigest(view[offset + 8 : end], seed) != checksum:
+        if xxh3_64_intdigest(data[offset + 8 : end], seed) != checksum:  # a view would cost more
             break
-        keys.append(data[offset + _WHOLE_PUT.size : split])
+        keys.append(data[start:split])
         values.append(data[split:end])
-        newest = max(newest, durable)
-        following += 1
+        if durable > newest:
+            newest = durable
         offset = end
     if len(keys) < 2:
         return None

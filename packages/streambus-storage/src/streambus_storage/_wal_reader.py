@@ -139,6 +139,7 @@ def apply_batch(
     snapshot: int,
 ) -> None:
     """Store a batch that has range deletes: points first, see the memtable's rules."""
+    memtable.is_numbered = True
     at = {position for position, _, _ in ranges}
     places = (place for place in range(len(keys) + len(ranges)) if place not in at)
     for place, key, value in zip(places, keys, values, strict=True):

@@ -9,7 +9,7 @@ Rules:
 
 - The helper only helps. The helper may fail to start, die, find damage, or be unable to import the
   key partitioner. The worker's thread then does the job, and raises any error.
-- It is started by the first large job, and ended when it has been idle for a while.
+- It is started for the first large job, and ended when it has been idle for a while.
 - It ends with its tree, however that ends: its input ends then.
 - One job at a time, and only from one worker.
 """
@@ -52,7 +52,8 @@ Entries, not bytes: what large values cost is system calls, which hold no interp
 _POLL_MS = 50
 _EXIT_SECONDS = 5.0
 _BOOTSTRAP = """\
-import os, signal, sys, time
+import gc, os, signal, sys, time
+gc.disable()  # spares the imports a twentieth of their time
 sys.path[:] = sys.argv[1:]
 due = 0.0
 
@@ -90,8 +91,10 @@ def _absolute(import_path: list[str]) -> list[str]:
 class Helper:
     """The helper process of one worker. Not thread-safe, but for `abandon`."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, meanwhile: Callable[[], None] = lambda: None) -> None:
+        """``meanwhile`` is called when the helper has been given a job."""
         self._store = store
+        self._meanwhile = meanwhile
         self._process: subprocess.Popen[bytes] | None = None
         self._unable = not (
             store.options.helper_processes
@@ -106,6 +109,12 @@ class Helper:
     def takes(self, entries: int) -> bool:
         """Report whether a job of so many entries should be given to `run`."""
         return not self._unable and entries >= LEAST_ENTRIES
+
+    def warm_up(self) -> None:
+        """Start the helper ahead of a job that it `takes`: importing takes a tenth of a second."""
+        with contextlib.suppress(OSError):  # the job will find out
+            self._start()
+        self._used = self._store.scheduler.now()
 
     def run(self, job: Job, cancelled: Callable[[], bool]) -> list[TableMeta] | None:
         """Run a job in the helper process.
@@ -140,6 +149,7 @@ class Helper:
         try:
             requests, answers = self._start()
             send(requests, request)
+            self._meanwhile()
             ready = select.poll()
             ready.register(answers, select.POLLIN)
             while True:

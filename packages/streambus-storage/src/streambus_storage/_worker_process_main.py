@@ -19,6 +19,7 @@ from streambus_storage._names import table_path
 from streambus_storage._pacer import YIELD_SECONDS, Pacer
 from streambus_storage._scheduler import ThreadScheduler
 from streambus_storage._table_builder import TableBuilder
+from streambus_storage._writeback import EagerFileSystem
 
 if TYPE_CHECKING:
     from streambus_storage._jobs import Job
@@ -104,8 +105,7 @@ def carry_out(job: Job, requests: int, answers: int) -> list[TableMeta]:
         number: int = pickle.loads(receive(requests))  # noqa: S301 - from our own parent
         return number, table_path(job.directory, number)
 
-    fs = job.options.file_system
-    builder = TableBuilder(fs, job.options, new_path, job.clean, pacer.tick)
+    builder = TableBuilder(EagerFileSystem(), job.options, new_path, job.clean, pacer.tick)
     job.write(builder, pacer.tick)
     return builder.finish()
 

@@ -56,6 +56,9 @@ FREEING_BYTES_MAX = 16_384
 It may use the reserve.
 """
 
+BULK_OPERATIONS = 256
+"""Batches of so many operations fill a memtable sooner than a helper process starts."""
+
 FINISH_ATTEMPTS = 3
 """An interrupted write is finished after so many more interruptions at most."""
 
@@ -118,6 +121,7 @@ class Writer:
                 else:
                     file.append_parts(put_parts(seed, sequence, durable, key, value))
                     if len(value) >= self._placed_bytes:
+                        active.is_numbered = True
                         active.places[key] = sequence, file.size - len(value)
                 active.put(sequence, key, value, store.newest_snapshot)
             except OSError as exc:
@@ -170,6 +174,7 @@ class Writer:
                 if ranges:
                     apply_batch(active, sequence, keys, values, ranges, snapshot)
                 else:
+                    active.is_numbered |= bool(placed)
                     active.put_columns(sequence, keys, values, size, snapshot)
                     if placed:
                         begin += RECORD_HEADER_BYTES
@@ -184,6 +189,8 @@ class Writer:
             last = store.last_sequence = sequence + operations - 1
         if ranges:
             self._housekeeper.sweep_soon()
+        if operations >= BULK_OPERATIONS:
+            self._flusher.expect(active)
         if active.bytes >= self._memtable_bytes:
             self._rotate_if_full()
         return last

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
 import os
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -121,7 +122,8 @@ class Scrubber:
         if not error.path.endswith(".sst"):
             return False
         if error.path not in self._met and all(path != error.path for path, _ in self.wounds):
-            self._met[error.path] = error
+            # A copy has no traceback: the reader's frames would keep merged tables on the disk.
+            self._met[error.path] = copy.copy(error)
             self._due.set()
         return True
 
