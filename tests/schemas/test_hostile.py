@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 import os
@@ -16,7 +17,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.schemas.worker import send
+from streambus_broker.errors import SchemaError
+from streambus_broker.schemas.contents import OTHERS_MAX
+from streambus_broker.schemas.judge import Judge
+from streambus_broker.schemas.worker import pack
 from tests.schemas.test_api import record
 
 if TYPE_CHECKING:
@@ -42,6 +46,19 @@ DEEP = 20_000
 def test_hostile_schemas_are_refused(rest: Rest, kind: str, text: str) -> None:
     assert rest.register("hostile", text, kind).code == 42201
     assert rest.register(f"fine-{kind}", record("a")).status == 200
+
+
+def test_an_error_names_the_imported_file_among_many() -> None:
+    others = [(f"a/{each}.proto", 'syntax = "proto3";') for each in range(OTHERS_MAX - 1)]
+    others.append(("a/bad.proto", 'syntax = "proto3"; message {'))
+    text = 'syntax = "proto3";' + "".join(f'import "{name}";' for name, _ in others)
+
+    async def read() -> None:
+        with contextlib.closing(Judge()) as judge:
+            await judge.ask(["PROTOBUF"], "read", "PROTOBUF", (text, others))
+
+    with pytest.raises(SchemaError, match=r"Invalid schema: a/bad\.proto:1:\d+: Expected message"):
+        asyncio.run(read())
 
 
 def test_a_worker_that_dies_is_replaced(broker: EmbeddedBroker, rest: Rest) -> None:
@@ -94,7 +111,8 @@ def test_a_worker_whose_broker_was_killed_does_not_work_for_ever() -> None:
         [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL
     ) as worker:
         assert worker.stdin is not None
-        send(worker.stdin, ["decode", schemas, [endless] * 200])  # type: ignore[arg-type]  # IO[bytes] is as good
+        worker.stdin.write(pack(["decode", schemas, [endless] * 200]))
+        worker.stdin.flush()
         try:
             assert worker.wait(60) == -signal.SIGALRM
         finally:

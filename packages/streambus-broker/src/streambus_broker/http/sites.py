@@ -11,6 +11,7 @@ A browser reaches ports on its own machine, and sends a login that it knows, whi
 
 from __future__ import annotations
 
+from functools import lru_cache
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
@@ -37,6 +38,7 @@ def host_of(request: Request) -> str:
         return ""
 
 
+@lru_cache(maxsize=16)
 def is_address(host: str) -> bool:
     """Whether a host is named by its address, or is this machine: no site can have such a name."""
     if host == "localhost" or host.endswith(".localhost"):

@@ -232,6 +232,8 @@ class Node:
 
     def adopt(self, changes: Changes, deleted: list[TopicRecord]) -> None:
         """Apply a change of the metadata to this broker."""
+        if changes.schemas is not None:
+            return  # a change of the schemas changes nothing else, and no job waits for one
         mine = self.config.node_id
         self.stir()
         self.fetch_sessions.brokers_changed(changes.brokers)

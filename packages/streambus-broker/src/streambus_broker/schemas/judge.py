@@ -7,13 +7,13 @@ while. Requests that arrive meanwhile wait for the next worker.
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import socket
 import subprocess
 import sys
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import SchemaError
-from streambus_broker.schemas.worker import DONE, INVALID, MISSING, receive, send
+from streambus_broker.schemas.worker import DONE, HEAD_BYTES, INVALID, MISSING, pack, unpack
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -38,6 +38,7 @@ class Judge:
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
+        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._turn = asyncio.Lock()
         self._idle: asyncio.TimerHandle | None = None
         self._waiting = 0
@@ -76,9 +77,9 @@ class Judge:
             self._idle.cancel()
         is_new = False
         while not is_new:  # a reused worker may have exited before this request
-            if self._process is None or self._process.poll() is not None:
+            if not self._is_running():
                 self.close()
-                self._process = await asyncio.get_running_loop().run_in_executor(None, _start)
+                await self._start()
                 is_new = True
             for kind in sorted(set(kinds) - self._loaded):
                 loaded = await self._exchange(["load", kind], LOAD_S)
@@ -91,22 +92,36 @@ class Judge:
                 return answer
         return [INVALID, f"it ended what reads schemas, or took more than {ANSWER_S:g} s"]
 
+    def _is_running(self) -> bool:
+        if self._process is None or self._streams is None:
+            return False
+        return self._process.poll() is None and not self._streams[1].is_closing()
+
+    async def _start(self) -> None:
+        """Start a worker, with a socket as its standard input and output."""
+        own, its = socket.socketpair()
+        with its:
+            self._streams = await asyncio.open_connection(sock=own)
+            self._process = await asyncio.get_running_loop().run_in_executor(None, _spawn, its)
+
     async def _exchange(self, request: Sequence[Any], limit_s: float) -> Any:
-        """Send a request and receive the answer, in a thread; None where the process ended."""
-        loop, process = asyncio.get_running_loop(), self._process
-        assert process is not None
-        late = loop.call_later(limit_s, process.kill)
+        """Send a request and receive the answer; None where the process ended."""
+        if self._process is None or self._streams is None:
+            return None
+        reader, writer = self._streams
+        late = asyncio.get_running_loop().call_later(limit_s, self._process.kill)
         try:
-            exchange = loop.run_in_executor(None, _exchange, process, request)
-            answer = await asyncio.shield(exchange)
+            writer.write(pack(request))
+            size = int.from_bytes(await reader.readexactly(HEAD_BYTES), "big")
+            return unpack(await reader.readexactly(size))
+        except (OSError, EOFError, ValueError):
+            self.close()
+            return None
         except asyncio.CancelledError:
             self.close()  # its answer would be matched to the next request
             raise
         finally:
             late.cancel()
-        if answer is None:
-            self.close()
-        return answer
 
     def close(self) -> None:
         """End the process, if there is one."""
@@ -118,27 +133,15 @@ class Judge:
         if process is not None:
             process.kill()
             process.wait()
-            for stream in (process.stdin, process.stdout):
-                assert stream is not None
-                with contextlib.suppress(OSError):
-                    stream.close()
+        streams, self._streams = self._streams, None
+        if streams is not None:
+            streams[1].transport.abort()
 
 
-def _start() -> subprocess.Popen[bytes]:
+def _spawn(channel: socket.socket) -> subprocess.Popen[bytes]:
     return subprocess.Popen(  # noqa: S603 - this program's own interpreter and modules
         [sys.executable, "-c", _START, str(LOAD_S), *sys.path],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
+        stdin=channel.fileno(),
+        stdout=channel.fileno(),
         stderr=subprocess.DEVNULL,
     )
-
-
-def _exchange(process: subprocess.Popen[bytes], request: Sequence[Any]) -> Any:
-    """Send and receive; None where the process has ended."""
-    assert process.stdin is not None
-    assert process.stdout is not None
-    try:
-        send(process.stdin, request)  # type: ignore[arg-type]  # IO[bytes] is as good
-        return receive(process.stdout)  # type: ignore[arg-type]  # as above
-    except (OSError, ValueError):
-        return None

@@ -8,6 +8,7 @@ one id to two schemas, or two ids to one.
 from __future__ import annotations
 
 import asyncio
+from functools import lru_cache
 from typing import TYPE_CHECKING, TypeVar
 
 from streambus_broker.errors import RefusedError, SchemaError, UncertainError
@@ -231,6 +232,7 @@ class Registry:
         Raises:
             SchemaError: As ``decide`` does, or the metadata cannot change now.
         """
+        decide = _once_a_revision(decide)
         if decide(self.schemas)[0] is not None:
             await author.pay()  # before the lock: other callers do not wait for this one's quota
         async with self._changing:
@@ -342,6 +344,12 @@ class Registry:
                 f' "{subject}": {"; ".join(found[:20])}'
             )
             raise SchemaError(409, detail)
+
+
+def _once_a_revision(decide: Decide[_T]) -> Decide[_T]:
+    """Keep a decision for as long as the schemas stay as they are."""
+    kept = lru_cache(maxsize=1)(lambda schemas, _revision: decide(schemas))
+    return lambda schemas: kept(schemas, schemas.revision)
 
 
 def _same(schemas: Schemas, subject: str, sent: Sent, digest: bytes) -> int | None:

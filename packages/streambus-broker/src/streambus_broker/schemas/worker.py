@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import resource
 import signal
 import sys
 from functools import lru_cache
@@ -24,7 +25,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
 DONE, INVALID, MISSING = 0, 1, 2
+HEAD_BYTES = 4
 MEMORY_BYTES_MAX = 2 * 1024**3
+_FILES_MAX = 2_048
 _PARSED_MAX = 200
 """Schemas that are kept as they were read."""
 
@@ -40,14 +43,15 @@ def main(limit_s: float) -> None:
     requests, answers = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # nothing else may write there
     while True:
-        request = receive(requests)
+        request = _receive(requests)
         if request is None:
             return
         task, *arguments = request
         _end_in(limit_s)
         answer = _answer(_TASKS[task], arguments)
         _end_in(0)
-        send(answers, answer)
+        answers.write(pack(answer))
+        answers.flush()
 
 
 def _answer(task: Callable[..., Any], arguments: Sequence[Any]) -> list[Any]:
@@ -68,31 +72,40 @@ def _end_in(seconds: float) -> None:
 
 
 def _limit() -> None:
-    """Take no more memory than a schema can need, and leave no memory on disk after a crash."""
-    with contextlib.suppress(ImportError, ValueError, OSError):  # not every system has this
-        import resource
+    """Take no more memory than a schema can need, and leave no memory on disk after a crash.
 
-        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-        resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
+    Each import of a Protobuf schema is an open file, so allow as many as the system does.
+    """
+    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    for limit, value in (
+        (resource.RLIMIT_CORE, 0),
+        (resource.RLIMIT_AS, MEMORY_BYTES_MAX),
+        (resource.RLIMIT_NOFILE, _FILES_MAX if files_max < 0 else min(files_max, _FILES_MAX)),
+    ):
+        with contextlib.suppress(ValueError, OSError):  # not every system has each limit
+            resource.setrlimit(limit, (value, value))
 
 
-def receive(stream: BinaryIO) -> Any:
+def _receive(stream: BinaryIO) -> Any:
     """Read one message; None at the end."""
-    head = stream.read(4)
-    if len(head) < 4:
+    head = stream.read(HEAD_BYTES)
+    if len(head) < HEAD_BYTES:
         return None
-    packed = stream.read(int.from_bytes(head, "big"))
-    return msgpack.unpackb(packed, use_list=False, strict_map_key=False)
+    return unpack(stream.read(int.from_bytes(head, "big")))
 
 
-def send(stream: BinaryIO, message: Any) -> None:
-    """Write one message.
+def unpack(body: bytes) -> Any:
+    """Decode the bytes behind a message's length."""
+    return msgpack.unpackb(body, use_list=False, strict_map_key=False)
+
+
+def pack(message: Any) -> bytes:
+    """Encode one message, with its length.
 
     JSON can hold half a character, which UTF-8 cannot: it goes as JSON writes it.
     """
-    packed = msgpack.packb(message, unicode_errors="backslashreplace")
-    stream.write(len(packed).to_bytes(4, "big") + packed)
-    stream.flush()
+    body: bytes = msgpack.packb(message, unicode_errors="backslashreplace")
+    return len(body).to_bytes(HEAD_BYTES, "big") + body
 
 
 # --- the tasks ---------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""Protobuf: schemas are compiled by Google's own compiler, out of a folder that holds only them.
+"""Protobuf: schemas are compiled by Google's own compiler, which sees no other files.
 
 Python's serializer sends descriptors in base64 instead of text, and Java's and Go's want text. So a
 descriptor is kept as the text that compiles to it (`protobuf_text`).
@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import base64
 import binascii
+import contextlib
 import os
 import re
 import sys
 import tempfile
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, BinaryIO
 
 import grpc_tools
 from google.protobuf import json_format, message_factory
@@ -27,7 +28,7 @@ from streambus_broker.schemas.formats.protobuf_text import to_text
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from google.protobuf.descriptor import Descriptor
 
@@ -133,31 +134,44 @@ def _descriptor(text: str) -> FileDescriptorProto | None:
 
 
 def _compile(text: str, others: Iterable[tuple[str, str]]) -> ProtobufSchema:
-    with tempfile.TemporaryDirectory(prefix="streambus-") as folder:
-        known = _CONFLUENT.items() if "confluent/" in f"{text}{others}" else ()
+    """Compile out of files without names: a folder on disk costs ten times the compiler's time."""
+    known = _CONFLUENT.items() if "confluent/" in f"{text}{others}" else ()
+    with contextlib.ExitStack() as stack:
+        paths = {}
         for name, content in (*known, *others, (MAIN, text)):
             if not _NAME.fullmatch(name) or ".." in name:
                 raise InvalidSchemaError(f"{name!r:.200} is no name to import: use a/b.proto")
             descriptor = _descriptor(content)
-            path = os.path.join(folder, name)
-            os.makedirs(os.path.dirname(path), exist_ok=True)
-            with open(path, "w", encoding="utf-8") as file:
-                file.write(content if descriptor is None else to_text(descriptor))
-        out = os.path.join(folder, "out")
-        arguments = ["protoc", f"-I{folder}", f"-I{_GOOGLE}", f"-o{out}", "--include_imports", MAIN]
-        said = _run(arguments, os.path.join(folder, "said"))
+            file = stack.enter_context(_nameless())
+            file.write((content if descriptor is None else to_text(descriptor)).encode())
+            file.seek(0)
+            paths[os.path.normpath(name)] = _path(file)
+        out = stack.enter_context(_nameless())
+        sources = [f"-I{name}={path}" for name, path in paths.items()]
+        said = _run(["protoc", *sources, f"-I{_GOOGLE}", f"-o{_path(out)}", "--include_imports", MAIN])
         if said is not None:
-            raise InvalidSchemaError(said)
-        with open(out, "rb") as file:
-            *imported, own = FileDescriptorSet.FromString(file.read()).file
+            raise InvalidSchemaError(_problems(said, {path: name for name, path in paths.items()}))
+        out.seek(0)
+        *imported, own = FileDescriptorSet.FromString(out.read()).file
     return ProtobufSchema(own, imported, text)
 
 
-def _run(arguments: list[str], path: str) -> str | None:
-    """Run the compiler in this process; return its error messages, or None."""
+def _nameless() -> BinaryIO:
+    """Open a file that ends with this process, in memory where the system can."""
+    if hasattr(os, "memfd_create"):
+        return open(os.memfd_create("schema"), "w+b")
+    return tempfile.TemporaryFile()
+
+
+def _path(file: BinaryIO) -> str:
+    return f"/dev/fd/{file.fileno()}"
+
+
+def _run(arguments: list[str]) -> str | None:
+    """Run the compiler in this process; return its output if it fails, or None."""
     sys.stderr.flush()
-    stderr = os.dup(2)
-    with open(path, "wb+") as said:
+    with _nameless() as said:
+        stderr = os.dup(2)
         os.dup2(said.fileno(), 2)
         try:
             code = _protoc_compiler.run_main([each.encode() for each in arguments])
@@ -167,9 +181,13 @@ def _run(arguments: list[str], path: str) -> str | None:
         if code == 0:
             return None
         said.seek(0)
-        text = said.read(4000).decode("utf-8", "replace")
-    text = text.replace(f"{os.path.dirname(path)}/", "").replace(f"{MAIN}:", "")
-    lines = [each for each in text.splitlines() if not _NOISE.match(each)]
+        return said.read(4000).decode("utf-8", "replace")
+
+
+def _problems(said: str, names: Mapping[str, str]) -> str:
+    """Give the compiler's first errors, with the files' names instead of their paths."""
+    said = re.sub(r"/dev/fd/\d+", lambda found: names.get(found[0], found[0]), said)
+    lines = [each for each in said.replace(f"{MAIN}:", "").splitlines() if not _NOISE.match(each)]
     return "; ".join(lines[:5]) or "the compiler refuses it"
 
 
