@@ -72,3 +72,15 @@ def test_the_moment_before_the_deletion_of_a_saved_topic_is_kept() -> None:
     manifest = ledger.draft((piece(1, 0, 5),))
     assert manifest is not None
     assert [each.time_ms for each in manifest.moments] == [1_000, 2_000]
+
+
+def test_a_new_leader_knows_all_commits_once_it_has_committed_what_it_inherited() -> None:
+    ledger, elected = Ledger(), {1: Leader(2, 1)}
+    ledger.heard([ends(1, 0, 10)])
+    assert ledger.knows_commits({1: Leader(1, 0)})
+    assert not ledger.knows_commits(elected)
+    assert not ledger.knows_commits({1: Leader(-1, 0)})
+    ledger.heard([PartitionEnds(1, 1, 0, 12, 15, (EpochStart(0, 0),))])
+    assert not ledger.knows_commits(elected)  # its predecessor may have committed up to 15
+    ledger.heard([PartitionEnds(1, 1, 0, 15, 20, (EpochStart(0, 0), EpochStart(1, 15)))])
+    assert ledger.knows_commits(elected)

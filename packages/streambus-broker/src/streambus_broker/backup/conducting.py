@@ -55,7 +55,7 @@ _ASK_S = 0.8
 _PAUSE_MS = 500
 """Commits of transactions wait at most so long for a moment."""
 _EXACT_S = 3.0
-"""For so long a moment is skipped if its pause has failed. After that, a moment matters more."""
+"""For so long moments that are not exact are skipped. After that they are noted, and marked."""
 _STORE_S = 60.0
 _FULL = 0
 """The token that asks for all partitions."""
@@ -100,7 +100,7 @@ class Conductor:
         self._leaders: dict[int, Leader] = {}
         self._state = b""
         self._index = -1
-        self._noted_s = node.loop.time()
+        self._inexact_s: float | None = None  # since when no moment could be exact
         self._swept = 0
         self._url = ""
         self._unchecked: list[SavedObject] = []
@@ -129,7 +129,7 @@ class Conductor:
         """Drop the backup's state: the next step reloads it from the bucket."""
         self.ledger = self._place = None
         self._tokens.clear()
-        self._index = -1
+        self._index, self._inexact_s = -1, None
 
     def begin(self, jobs: Jobs) -> None:
         """Begin this broker's part."""
@@ -146,18 +146,38 @@ class Conductor:
         if not self._conducts() or ledger is None:
             return
         # A leader that did not answer last time must not make commits wait again.
-        if not (self._see_leaders() <= self._tokens.keys() or await self._hear_all(ledger)):
+        is_known = self._see_leaders() <= self._tokens.keys() and ledger.knows_commits(self._leaders)
+        if not (is_known or await self._hear_all(ledger)):
             return
-        paused, ends_s = self._coordinators(), loop.time() + _PAUSE_MS / 1000
-        is_exact = await self._pause(paused, _PAUSE_MS)
+        # Only a broker that knew of its election before the pause has paused all its coordinators.
+        leaders, ends_s = self._leaders, loop.time() + _PAUSE_MS / 1000
+        is_exact = ledger.knows_commits(leaders)
+        paused = self._coordinators() if is_exact else set()
+        is_exact = await self._pause(paused, _PAUSE_MS) and is_exact
         if await self._hear_all(ledger) and self.ledger is ledger:
-            is_exact = is_exact and loop.time() < ends_s and self._coordinators() <= paused
-            now_ms = self._node.retention_now_ms()
-            if now_ms is not None and (is_exact or loop.time() > self._noted_s + _EXACT_S):
-                self._noted_s = loop.time()
-                if not ledger.note(now_ms, self._state, self._leaders):
-                    self._tokens.clear()
+            is_exact = is_exact and loop.time() < ends_s and self._leads_as(leaders)
+            self._note(ledger, is_exact=is_exact)
         await self._pause(paused, 0)
+
+    def _leads_as(self, leaders: Mapping[int, Leader]) -> bool:
+        """Whether no partition got another leader, and no coordinator was added."""
+        topic = self._node.state.topics.get(COORDINATION_TOPIC)
+        has_all = topic is None or all(each.partition_id in leaders for each in topic.partitions)
+        return has_all and all(leaders.get(key, now) == now for key, now in self._leaders.items())
+
+    def _note(self, ledger: Ledger, *, is_exact: bool) -> None:
+        """Note the ends as a moment, unless an exact one may follow soon."""
+        now_s, now_ms = self._node.loop.time(), self._node.retention_now_ms()
+        if is_exact:
+            self._inexact_s = None
+        elif self._inexact_s is None:
+            self._inexact_s = now_s
+        may_pass = self._inexact_s is not None and now_s < self._inexact_s + _EXACT_S
+        is_offline = any(each.broker_id < 0 for each in self._leaders.values())
+        if now_ms is None or (may_pass and not is_offline):
+            return
+        if not ledger.note(now_ms, self._state, self._leaders, is_exact=is_exact):
+            self._tokens.clear()
 
     def _see_leaders(self) -> set[int]:
         """Take in the present metadata; give the brokers that lead partitions."""

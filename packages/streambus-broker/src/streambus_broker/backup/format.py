@@ -135,11 +135,14 @@ class Moment(NamedTuple):
         time_ms: Milliseconds since 1970; later than the previous moment.
         ends: Partitions that changed since the moment before, by id.
         state: The metadata (`ClusterState.encode`); empty if unchanged since the previous moment.
+        is_exact: Whether each transaction counts in all of its partitions or in none. False where
+            a partition was offline or could not commit: it may lack its part of a transaction.
     """
 
     time_ms: int
     ends: dict[int, End]
     state: bytes
+    is_exact: bool = True
 
 
 class Standing(NamedTuple):
@@ -282,7 +285,7 @@ def _manifest(name: str, row: list[Any]) -> Manifest:
         before,
         tuple(anew),
         tuple(_saved_object(*each) for each in objects),
-        tuple(Moment(time_ms, _ends(ends), state) for time_ms, ends, state in moments),
+        tuple(Moment(time_ms, _ends(ends), *rest) for time_ms, ends, *rest in moments),
         None if standing is None else _standing(*standing),
     )
 

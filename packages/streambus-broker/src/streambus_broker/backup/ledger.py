@@ -58,6 +58,7 @@ class Ledger:
         self.ends: dict[int, End] = {}
         self.first_ms = self.last_ms = -1
         self._epochs: dict[int, LeaderEpochs] = {}  # of the logs in `ends`
+        self._inherited: dict[int, int] = {}  # where each leader's log ended when it was elected
         self._written: dict[int, End] = {}  # at the newest moment of a manifest
         self._written_state = b""
         self._noted = Moment(-1, {}, b"")  # the next moment names what differs from this one
@@ -129,6 +130,23 @@ class Ledger:
                 self._give_up(partition_id, told.log_start_offset)
             end = max(end, told.high_watermark, self.ends.get(partition_id, _EMPTY).end_offset)
             self.ends[partition_id] = End(told.leader_epoch, max(start, told.log_start_offset), end)
+            epochs = self._epochs[partition_id]
+            inherited = epochs.end_of(told.leader_epoch - 1, told.next_offset).end_offset
+            self._inherited[partition_id] = inherited
+
+    def knows_commits(self, leaders: Mapping[int, Leader]) -> bool:
+        """Whether these leaders have told ends that include every committed record.
+
+        A new leader learns late how much its predecessor had committed (KIP-207: the high
+        watermark lags). It knows once it has committed all records that it inherited.
+        """
+        return all(
+            broker_id >= 0
+            and (end := self.ends.get(partition_id)) is not None
+            and end.leader_epoch == epoch
+            and end.end_offset >= self._inherited[partition_id]
+            for partition_id, (broker_id, epoch) in leaders.items()
+        )
 
     def _compare(self, told: PartitionEnds) -> None:
         """Forget the records that a leader's log has lost, saved ones and unsaved ones."""
@@ -153,7 +171,9 @@ class Ledger:
         self._forget_saved(partition_id)
         self._keep_pending(())
 
-    def note(self, time_ms: int, state: bytes, leaders: Mapping[int, Leader]) -> bool:
+    def note(
+        self, time_ms: int, state: bytes, leaders: Mapping[int, Leader], *, is_exact: bool = True
+    ) -> bool:
         """Note a moment, if all leaders have told where their partitions end.
 
         A partition without a leader enters the moment as far as it is saved.
@@ -162,6 +182,7 @@ class Ledger:
             time_ms: The time.
             state: The metadata now.
             leaders: The leader of every partition; those without a leader have broker -1.
+            is_exact: As `Moment.is_exact`.
 
         Returns:
             Whether there is a moment. If not, the leaders have to report all partitions again.
@@ -181,16 +202,17 @@ class Ledger:
         noted, newest_ms = self._noted, max(self._noted.time_ms, self.last_ms)
         changed = {key: end for key, end in ends.items() if noted.ends.get(key) != end}
         news = state if state != noted.state else b""
-        is_due = bool(news or changed) or time_ms >= newest_ms + QUIET_MS
+        is_new = bool(news or changed) or is_exact > noted.is_exact
+        is_due = is_new or time_ms >= newest_ms + QUIET_MS
         if len(self._pending) < PENDING_MAX and is_due:
             time_ms = max(time_ms, newest_ms + 1)  # the clock may have been set back
-            self._pending.append(Moment(time_ms, changed, news))
-            self._noted = Moment(time_ms, ends, state)
+            self._pending.append(Moment(time_ms, changed, news, is_exact))
+            self._noted = Moment(time_ms, ends, state, is_exact)
         return True
 
     def _lose(self, partition_id: int) -> None:
         """Stop waiting for a partition's unsaved records: no leader has them."""
-        del self._epochs[partition_id]
+        del self._epochs[partition_id], self._inherited[partition_id]
         self._give_up(partition_id, self.ends.pop(partition_id).end_offset)
 
     def _give_up(self, partition_id: int, offset: int) -> None:

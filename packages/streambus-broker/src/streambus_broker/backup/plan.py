@@ -59,6 +59,7 @@ class Plan(NamedTuple):
         parts: Their partitions, by id.
         objects: The objects to read, in order, each with only the pieces that are needed.
         size_bytes: The total size of these pieces.
+        exact_ms: The newest moment up to this one with whole transactions only; -1 for none.
     """
 
     time_ms: int
@@ -67,6 +68,7 @@ class Plan(NamedTuple):
     parts: dict[int, Part]
     objects: PackedObjects
     size_bytes: int
+    exact_ms: int
 
 
 class Planner:
@@ -82,7 +84,7 @@ class Planner:
         self._void_before: dict[int, int] = {}  # by partition: how many objects are void
         self._ends: dict[int, End] = {}
         self._metadata = b""
-        self._first_ms = self._last_ms = -1
+        self._first_ms = self._last_ms = self._exact_ms = -1
         self._count = 0  # objects that the moment may need
         self._void_then: dict[int, int] = {}
         self._passed = False
@@ -111,6 +113,8 @@ class Planner:
             self._ends.update(moment.ends)
             self._metadata = moment.state or self._metadata
             self._last_ms = moment.time_ms
+            if moment.is_exact:
+                self._exact_ms = moment.time_ms
             self._count = len(self._objects)
             self._void_then = dict(self._void_before)
         return True
@@ -157,7 +161,7 @@ class Planner:
             if record.partition_id in self._ends
         }
         objects, size_bytes = self._needed(parts)
-        return Plan(self._last_ms, self._metadata, topics, parts, objects, size_bytes)
+        return Plan(self._last_ms, self._metadata, topics, parts, objects, size_bytes, self._exact_ms)
 
     def _needed(self, parts: dict[int, Part]) -> tuple[PackedObjects, int]:
         """The pieces of these partitions, without a gap, and their total size."""

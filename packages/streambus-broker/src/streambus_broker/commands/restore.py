@@ -73,6 +73,8 @@ def restore(
         typer.echo(f"records  {plan.size_bytes / 1024**2:.1f} MiB in {len(plan.objects)} objects")
         for name, new in sorted(names.items()):
             typer.echo(f"  {name}" + (f" as {new}" if new != name else ""))
+        if plan.exact_ms != plan.time_ms:
+            typer.echo(_inexact(plan))
         if no_retention:
             plan = without_retention(plan)
         else:
@@ -86,6 +88,17 @@ def restore(
         with asyncio.Runner(loop_factory=event_loop) as runner:
             runner.run(_restore(place, plan, names, brokers))
     typer.echo(f"restored in {time.monotonic() - began_s:.1f} s")
+
+
+def _inexact(plan: Plan) -> str:
+    """Warn of a moment that may hold a part of a transaction, and name the last one that cannot."""
+    choice = "no earlier moment is better"
+    if plan.exact_ms >= 0:
+        choice = f"for whole transactions give --at '{when(plan.exact_ms)}'"
+    return (
+        "warning  a partition was offline or stuck at this moment, and may lack its last records\n"
+        f"         and its part of a transaction; {choice}"
+    )
 
 
 def _time_of(text: str) -> int:

@@ -53,7 +53,7 @@ class Coordinators:
         self.on_read: Callable[[Coordinator], object] | None = None
         self._node = node
         self.markers = markers
-        self.commits = Commits(node, self._serving)
+        self.commits = Commits(node, self._all_loaded)
         self._by_partition: dict[int, Coordinator] = {}
         self._loading: dict[int, asyncio.Task[None]] = {}
         self._played: dict[int, Playback] = {}  # replays of the partitions that this broker follows
@@ -116,6 +116,17 @@ class Coordinators:
         if self._loading:
             await asyncio.wait(list(self._loading.values()))
         return self._serving()
+
+    async def _all_loaded(self) -> list[Coordinator]:
+        """As `all`, but for those that a restore is filling: these have decided nothing.
+
+        Raises:
+            RefusedError: A coordinator that belongs here does not serve.
+        """
+        topic = self._node.state.topics.get(COORDINATION_TOPIC)
+        if topic is None or topic.overrides.get("importing"):
+            return []
+        return [await self.loaded(number) for number in self._led()]
 
     def _serving(self) -> list[Coordinator]:
         return [each for each in self._by_partition.values() if each.loaded and each.in_office]

@@ -8,12 +8,13 @@ and the markers of earlier commits arrive first. Aborts go on: a restore aborts 
 from __future__ import annotations
 
 import asyncio
+import math
 from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from streambus_broker.coordinators.coordinator import Coordinator
     from streambus_broker.partitions.node import Node
@@ -26,10 +27,10 @@ class Commits:
 
     Args:
         node: This broker.
-        serving: Gives its coordinators.
+        serving: Gives its coordinators, once all have read their logs.
     """
 
-    def __init__(self, node: Node, serving: Callable[[], list[Coordinator]]) -> None:
+    def __init__(self, node: Node, serving: Callable[[], Awaitable[list[Coordinator]]]) -> None:
         self._node = node
         self._serving = serving
         self._allowed = asyncio.Event()
@@ -50,8 +51,8 @@ class Commits:
     async def pause(self, duration_s: float) -> bool:
         """Begin a pause; say whether the earlier commits were finished within half of it.
 
-        A commit that is older than the pause is long waits for an offline partition. It is left
-        out, or every pause would take that long.
+        A commit that is older than the pause is long may wait for an unreachable partition. The
+        pause fails at once then, or every pause would take that long.
         """
         self.resume()
         self._allowed.clear()
@@ -59,20 +60,23 @@ class Commits:
         since_ms = self._node.own_time_ms() - int(duration_s * 1000)
         try:
             async with asyncio.timeout(duration_s / 2):
-                for coordinator in self._serving():
-                    await _finished(coordinator, since_ms)
+                coordinators = await self._serving()
+                if any(each.transactor.oldest_commit_ms() < since_ms for each in coordinators):
+                    return False
+                for coordinator in coordinators:
+                    await _finished(coordinator)
         except (TimeoutError, RefusedError):
             return False
         return True
 
 
-async def _finished(coordinator: Coordinator, since_ms: int) -> None:
-    """Wait until the partitions have the markers of a coordinator's recent commits.
+async def _finished(coordinator: Coordinator) -> None:
+    """Wait until the partitions have the markers of a coordinator's commits.
 
     Raises:
         RefusedError: The coordinator's log cannot commit.
     """
-    while coordinator.transactor.is_committing(since_ms):  # noqa: ASYNC110 - once a second, briefly
+    while coordinator.transactor.oldest_commit_ms() < math.inf:  # noqa: ASYNC110 - briefly
         await asyncio.sleep(_TURN_S)
     # Kafka's next transaction has the same id. A restored coordinator that still had markers to
     # send would commit its records, too.

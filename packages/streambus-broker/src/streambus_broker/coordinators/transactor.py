@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -338,15 +339,16 @@ class Transactor:
 
     # --- outcomes ------------------------------------------------------------------------------
 
-    def is_committing(self, since_ms: int) -> bool:
-        """Whether a partition lacks the marker of a commit that was decided since a time."""
-        return any(
-            each.partition_id not in self._told.get(transaction_id, ())
+    def oldest_commit_ms(self) -> float:
+        """When the oldest commit was decided whose marker a partition lacks; infinite for none."""
+        lacking = (
+            value.ended_ms
             for transaction_id in self.known.unsettled
             if (value := self.known.by_id[transaction_id]).state is State.COMMITTED
-            and value.ended_ms >= since_ms
             for each in value.partitions
+            if each.partition_id not in self._told.get(transaction_id, ())
         )
+        return min(lacking, default=math.inf)
 
     def _store(self, entries: Sequence[Entry]) -> None:
         """Store a decision; once it is committed, the partitions are told."""
