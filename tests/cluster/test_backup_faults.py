@@ -219,3 +219,41 @@ def test_a_restore_that_the_target_refuses_raises_the_refusal() -> None:
                 )
 
     site.run(program)
+
+
+@pytest.mark.parametrize("cut", ["during", "after"])
+def test_a_power_cut_of_the_target_loses_no_restored_record(cut: str) -> None:
+    """A restore syncs each partition only at its end."""
+    old, new = Site(0, brokers=1), Site(1, brokers=1)
+    values = [b"%d" % number for number in range(100)]
+
+    async def live() -> None:
+        async with old.connected():
+            await old.admin.create_topic(TOPIC, partitions=1)
+            await old.admin.start_backup(URL)
+            for value in values:
+                await old.write(value)
+                await asyncio.sleep(3)
+            await asyncio.sleep(LOSS_S_MAX)
+
+    def imported() -> int:
+        broker = new.machines[1].broker
+        log = broker.node.logs.get((TOPIC, 0)) if broker else None
+        return log.next_offset if log else 0
+
+    async def restore() -> list[bytes | None]:
+        place = Place(URL, old.bucket, None)
+        plan = await planned(place, NEWEST_MS)
+        async with new.connected():
+            restoring = restore_cluster(place, plan, new.admin, new.importer, lambda _: None)
+            task = asyncio.create_task(restoring)
+            while cut == "during" and imported() < len(values) // 2:
+                await asyncio.sleep(0.0001)
+            if cut == "after":
+                await task
+            await new.power_cut()
+            await task
+            return await new.values()
+
+    old.run(live, limit_s=600)
+    assert new.run(restore) == values

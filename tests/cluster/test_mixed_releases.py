@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
+import sys
 from typing import TYPE_CHECKING
 
 import pytest
@@ -15,6 +16,7 @@ from streambus_client import Admin
 from tests.client.test_command_line import streambus
 from tests.cluster.loading import TOPIC, Loads
 from tests.repository.conftest import ROOT
+from tests.repository.test_distributions import UV, run
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -26,9 +28,30 @@ EARLIER_LEVEL = 1
 PARTITIONS = 3
 
 
+def installed(sources: Path, folder: Path) -> tuple[str, ...]:
+    """Build a broker's wheels, and install them into a new environment.
+
+    Returns:
+        The command prefix that puts that environment's Python in the place of this one.
+    """
+    wheels, python = folder / "wheels", folder / "venv" / "bin" / "python"
+    for name in ("broker", "client", "protocol", "raft", "storage"):
+        build = (sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", wheels)
+        run(*build, cwd=sources / "packages" / f"streambus-{name}")
+    run(*UV, "venv", "--quiet", "--python", sys.executable, folder / "venv", cwd=folder)
+    run(*UV, "pip", "install", "--quiet", "--python", python, *wheels.iterdir(), cwd=folder)
+    return "env", "-u", "PYTHONPATH", "sh", "-c", 'shift; exec "$0" "$@"', str(python)
+
+
+@pytest.fixture(scope="module")
+def new(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
+    """The command prefix that runs a broker from the wheels of this release."""
+    return installed(ROOT, tmp_path_factory.mktemp("new"))
+
+
 @pytest.fixture(scope="module")
 def earlier(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
-    """The command prefix that runs a broker from the earlier sources."""
+    """The command prefix that runs a broker from the wheels of the earlier release."""
     git = shutil.which("git")
     found = git and subprocess.run(
         [git, "cat-file", "-e", f"{EARLIER}^{{commit}}"], cwd=ROOT, capture_output=True, check=False
@@ -36,15 +59,15 @@ def earlier(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
     if not git or not found or found.returncode:
         pytest.skip(f"this clone does not reach back to commit {EARLIER}: fetch its whole history")
     folder = tmp_path_factory.mktemp("earlier")
-    packed = subprocess.run(
-        [git, "archive", EARLIER, "packages"], cwd=ROOT, capture_output=True, check=True
-    )
+    packed = subprocess.run([git, "archive", EARLIER], cwd=ROOT, capture_output=True, check=True)
     subprocess.run(["tar", "-x", "-C", folder], input=packed.stdout, check=True)
-    return "env", "PYTHONPATH=" + ":".join(map(str, sorted(folder.glob("packages/*/src"))))
+    return installed(folder, folder)
 
 
 @pytest.mark.timeout(300)
-def test_an_upgrade_and_its_way_back_fail_no_send(tmp_path: Path, earlier: tuple[str, ...]) -> None:
+def test_an_upgrade_and_its_way_back_fail_no_send(
+    tmp_path: Path, earlier: tuple[str, ...], new: tuple[str, ...]
+) -> None:
     prefixes = {node: [*earlier] for node in (1, 2, 3)}
     cluster = ClusterProcesses(str(tmp_path), local_addresses(3), TOPIC, prefixes=prefixes)
 
@@ -71,7 +94,7 @@ def test_an_upgrade_and_its_way_back_fail_no_send(tmp_path: Path, earlier: tuple
         with Admin(cluster.address) as admin:
             admin.create_topic(TOPIC, partitions=PARTITIONS, replication_factor=3)
         with Loads(cluster.address, PARTITIONS) as loads:
-            replace_all((), loads)
+            replace_all(new, loads)
             assert status() == (EARLIER_LEVEL, [f"1 to {LEVEL_MAX}"] * 3)
             replace_all(earlier, loads)
             assert status() == (-1, [None] * 3)

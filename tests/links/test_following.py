@@ -10,7 +10,7 @@ import pytest
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.links.planning import check_patterns, matches
-from streambus_client import AsyncConsumer, AsyncProducer, TopicPartition
+from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
 from streambus_client.errors import BrokerError, LinkNotFoundError
 from tests.links.sites import COMPACTED, LINK, TOPIC, Site, linked, two_sites
 
@@ -276,3 +276,31 @@ def test_patterns_match_as_in_a_shell() -> None:
         assert matches(name, [pattern]) == fnmatchcase(name, pattern), (pattern, name)
     with pytest.raises(RefusedError, match="at most"):
         check_patterns("*" * 1000)
+
+
+@two_sites()
+async def test_a_silent_source_is_blamed_at_once(east: Site, west: Site) -> None:
+    await west.disconnect(east)
+    async with AsyncAdmin(west.address, random=west.random, request_timeout_ms=10_000) as admin:
+        with pytest.raises(BrokerError, match="the source cannot be used"):
+            await admin.create_link(LINK, east.address)
+
+
+@two_sites()
+async def test_health_names_a_blocked_link_and_backup(east: Site, west: Site) -> None:
+    async def failed() -> set[str]:
+        await asyncio.sleep(15)
+        [health] = await west.admin.health()
+        assert health.ready
+        return {each.name for each in health.components if each.status == "failed"}
+
+    await linked(east, west, b"a")
+    await west.admin.start_backup("s3://bucket/west")
+    assert not await failed()
+    await west.disconnect(east)
+    west.bucket.failing = 1.0
+    assert await failed() == {"backup", "links"}
+    west.heal()
+    west.bucket.failing = 0.0
+    await asyncio.sleep(60)
+    assert not await failed()

@@ -25,3 +25,13 @@ def test_malformed_metadata_is_refused_before_it_enters_the_log() -> None:
                 admin.begin_restore(msgpack.packb(row))
         broker.restart()
         assert admin.create_topic("t")
+
+
+@pytest.mark.parametrize("next_partition_id", ["text", None, 1.5, 0, 2**63])
+def test_a_counter_that_fails_at_the_next_topic_is_refused(next_partition_id: object) -> None:
+    row = msgpack.unpackb(ClusterState().encode())
+    row[2][1] = next_partition_id
+    with EmbeddedBroker() as broker, Admin(broker.address) as admin:
+        with pytest.raises(BrokerError, match="the saved metadata"):
+            admin.begin_restore(msgpack.packb(row))
+        assert admin.create_topic("t")

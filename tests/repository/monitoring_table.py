@@ -301,7 +301,8 @@ TABLE = (
     Row(
         CLUSTER, "Age of the backup", "s",
         (("max by (job) (streambus_backup_age_seconds)", "saved"),
-         ("max by (job) (streambus_backup_verified_age_seconds)", "verified")),
+         ("max by (job) (streambus_backup_verified_age_seconds)", "verified"),
+         ("max by (job) (streambus_backup_restored_age_seconds)", "restored")),
         (
             Alarm(
                 "StreambusBackupBehind", "max by (job) (streambus_backup_age_seconds) > 60",
@@ -310,7 +311,7 @@ TABLE = (
             ),
             Alarm(
                 "StreambusBackupFails", "max by (job) (streambus_backup_failing) == 1",
-                "5m", True, "The backup of {{ $labels.job }} cannot be written, or is damaged.",
+                "5m", True, "The backup of {{ $labels.job }} cannot be written or restored.",
                 "streambus backup status names the cause.",
             ),
         ),

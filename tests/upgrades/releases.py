@@ -2,7 +2,7 @@
 
 The earlier release is this one without its newest level. It founds clusters and registers at the
 level before, and it fails on a command of the newest level. ``test_mixed_releases`` runs the real
-earlier sources instead, as processes.
+earlier wheels instead, as processes.
 """
 
 from __future__ import annotations

@@ -530,6 +530,8 @@ class Broker:
                 failing_jobs=self.jobs.failing,
                 security_problems=problems(node),
                 damage=None if self.scrubber is None else self.scrubber.problem,
+                backup_problem=self.conductor.problem,
+                link_problem=self.links.problem,
             )
         )
 

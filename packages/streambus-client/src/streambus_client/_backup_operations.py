@@ -29,6 +29,8 @@ class BackupStatus:
             None before they have.
         problem: why the backup is blocked; None while it runs.
         behind: committed records that are not saved yet, by topic; None while that is unknown.
+        restored_ms: the newest moment that the controller has restored as a rehearsal; None before
+            it has.
     """
 
     url: str
@@ -38,6 +40,7 @@ class BackupStatus:
     verified_ms: int | None
     problem: str | None
     behind: dict[str, int | None]
+    restored_ms: int | None = None
 
 
 def alter_backup(
@@ -64,6 +67,7 @@ def alter_backup(
         _known(answer.verified_ms),
         answer.problem,
         {each.topic: _known(each.behind_records) for each in answer.topics},
+        _known(answer.restored_ms),
     )
 
 

@@ -82,7 +82,7 @@ def import_position(
     session: Session, partition: TopicPartition, deadline: float
 ) -> Operation[ImportPosition]:
     """Ask a partition's leader how far the import is."""
-    return (yield from _ask(session, partition, b"", _ASKS, _ASKS, b"", -1, -1, False, deadline))
+    return (yield from _ask(session, partition, b"", _ASKS, _ASKS, b"", -1, -1, deadline))
 
 
 def import_batches(
@@ -95,6 +95,7 @@ def import_batches(
     source_epoch: int,
     topic_id: bytes,
     verbatim: bool,
+    sync: bool,
     deadline: float,
 ) -> Operation[ImportPosition]:
     """Append batches at their own offsets; skip batches that the log already has."""
@@ -110,8 +111,9 @@ def import_batches(
             _bytes_of("batches", batches),
             whole_number("log_start", log_start, -1, INT_64_MAX),
             whole_number("source_epoch", source_epoch, -1, INT_32_MAX),
-            flag_of("verbatim", verbatim),
             deadline,
+            verbatim=flag_of("verbatim", verbatim),
+            sync=flag_of("sync", sync),
         )
     )
 
@@ -132,8 +134,10 @@ def _ask(
     batches: bytes,
     log_start: int,
     source_epoch: int,
-    verbatim: bool,
     deadline: float,
+    *,
+    verbatim: bool = False,
+    sync: bool = True,
 ) -> Operation[ImportPosition]:
     [partition] = partitions_of([partition])
     timeout_ms = int(session.options.request_timeout_s * 1000)
@@ -148,6 +152,7 @@ def _ask(
         batches,
         timeout_ms,
         verbatim,
+        sync,
     )
     check = partial(_check_batches, batches)
     answer = yield from at_leader(session, partition, request, _code, deadline, on_failure=check)

@@ -177,8 +177,8 @@ APIS: dict[int, Api] = {
         Api(
             ApiKey.ABORT_TRANSACTION, 0, 0, tm.AbortTransactionRequest, tm.AbortTransactionResponse
         ),
-        Api(ApiKey.IMPORT, 0, 1, om.ImportRequest, om.ImportResponse),
-        Api(ApiKey.BACKUP, 0, 0, bm.BackupRequest, bm.BackupResponse),
+        Api(ApiKey.IMPORT, 0, 2, om.ImportRequest, om.ImportResponse),
+        Api(ApiKey.BACKUP, 0, 1, bm.BackupRequest, bm.BackupResponse),
         Api(ApiKey.RESTORE, 0, 0, bm.RestoreRequest, bm.RestoreResponse),
         Api(ApiKey.AUTHENTICATE, 0, 0, lm.AuthenticateRequest, lm.AuthenticateResponse),
         Api(ApiKey.ALTER_USER, 0, 0, lm.AlterUserRequest, lm.AlterUserResponse),

@@ -4,8 +4,10 @@ The controller asks every leader where its partitions end, and has it save the n
 Operators send `BackupRequest` and `RestoreRequest`.
 """
 
+from typing import Annotated
+
 from streambus_protocol._operation_messages import EpochStart
-from streambus_protocol._shape import Int32, Int64, UInt16, UInt32
+from streambus_protocol._shape import Int32, Int64, Since, UInt16, UInt32
 from streambus_protocol._tuples import NamedTuple
 
 
@@ -160,6 +162,7 @@ class BackupResponse(NamedTuple):
     Times are milliseconds since 1970, -1 where there is none. ``first_ms`` and ``last_ms``: the
     oldest and the newest moment that can be restored. ``verified_ms``: the newest moment of which
     the brokers have read a part back. ``problem``: why the backup is blocked.
+    ``restored_ms``: the newest moment that the controller has restored as a rehearsal.
     """
 
     error: UInt16
@@ -171,6 +174,7 @@ class BackupResponse(NamedTuple):
     verified_ms: Int64
     problem: str | None
     topics: tuple[BackupTopic, ...]
+    restored_ms: Annotated[Int64, Since(1)] = -1
 
 
 class RestoreRequest(NamedTuple):

@@ -5,6 +5,7 @@
                ── then ──────────► manifest N: these objects, these moments    `ledger`, `format`
 
     manifests ──► plan ──► IMPORT into an empty cluster, byte for byte         `plan`, `restoring`
+    controller ── every hour ────► the same, into a scratch broker             `rehearsing`
 
 Rules:
     1. Objects are only created, never changed. Manifests are numbered without a gap, and each one

@@ -1,6 +1,6 @@
 """The controller's part of a backup: collect end offsets, request saves, write manifests.
 
-Two jobs run on every broker, and are active only on the controller of a cluster with a backup. All
+Its jobs run on every broker, and are active only on the controller of a cluster with a backup. All
 their state is in the bucket: a new controller reads the last manifests and continues.
 """
 
@@ -18,6 +18,7 @@ from streambus_broker.backup.format import (
 )
 from streambus_broker.backup.ledger import Leader, Ledger
 from streambus_broker.backup.place import opener
+from streambus_broker.backup.rehearsing import LOOK_S, Rehearsals
 from streambus_broker.backup.saving import Saving
 from streambus_broker.backup.tidying import fold, let_go
 from streambus_broker.errors import BackupError
@@ -106,11 +107,21 @@ class Conductor:
         self._unchecked: list[SavedObject] = []
         self._failed: dict[SavedObject, str] = {}  # checked again until they pass
         self._unreadable: str | None = None
+        self._rehearsals = Rehearsals(node, "")
+        self._is_real = open_store is None  # no other process can open a simulated store
 
     @property
     def problem(self) -> str | None:
         """Why the backup is blocked, or why its last check failed; None if all is well."""
-        return self._problem or self._unreadable or next(iter(self._failed.values()), None)
+        if self._node.state.backup is None or not self._quorum.is_controller:
+            return None
+        damage = self._unreadable or next(iter(self._failed.values()), None)
+        return self._problem or damage or self._rehearsals.problem
+
+    @property
+    def restored_ms(self) -> int:
+        """The newest moment that this broker has restored as a rehearsal; -1 for none."""
+        return self._rehearsals.restored_ms
 
     def _conducts(self) -> bool:
         """Whether this broker is the controller of a cluster with a backup."""
@@ -123,6 +134,7 @@ class Conductor:
             self._forget()
             self._url, self._unchecked, self._failed, self._unreadable = backup.url, [], {}, None
             self.last_ms = self.verified_ms = -1
+            self._rehearsals = Rehearsals(self._node, backup.url)
         return True
 
     def _forget(self) -> None:
@@ -137,6 +149,9 @@ class Conductor:
         jobs.every(SAVE_S, "backup", self.save)
         jobs.every(CHECK_S, "backup_check", self.check)
         jobs.every(TIDY_S, "backup_tidy", self.tidy)
+        interval_ms = self._node.config.backup_rehearsal_ms
+        if self._is_real and interval_ms >= 0:
+            jobs.every(min(LOOK_S, interval_ms / 1000), "backup_rehearsal", self.rehearse)
 
     # --- moments -------------------------------------------------------------------------------
 
@@ -146,7 +161,9 @@ class Conductor:
         if not self._conducts() or ledger is None:
             return
         # A leader that did not answer last time must not make commits wait again.
-        is_known = self._see_leaders() <= self._tokens.keys() and ledger.knows_commits(self._leaders)
+        is_known = self._see_leaders() <= self._tokens.keys() and ledger.knows_commits(
+            self._leaders
+        )
         if not (is_known or await self._hear_all(ledger)):
             return
         # Only a broker that knew of its election before the pause has paused all its coordinators.
@@ -351,6 +368,15 @@ class Conductor:
             self._swept = await let_go(place, now_ms - backup.keep_ms, self._swept)
 
     # --- testing -------------------------------------------------------------------------------
+
+    async def rehearse(self) -> None:
+        """Now and then: restore the newest moment into a scratch broker.
+
+        Raises:
+            BackupError, OSError: That has failed.
+        """
+        if self._conducts() and self.last_ms >= 0:
+            await self._rehearsals.rehearse_if_due()
 
     async def check(self) -> None:
         """Now and then: have leaders read some of the newest objects back, and compare them.

@@ -161,7 +161,9 @@ class Planner:
             if record.partition_id in self._ends
         }
         objects, size_bytes = self._needed(parts)
-        return Plan(self._last_ms, self._metadata, topics, parts, objects, size_bytes, self._exact_ms)
+        return Plan(
+            self._last_ms, self._metadata, topics, parts, objects, size_bytes, self._exact_ms
+        )
 
     def _needed(self, parts: dict[int, Part]) -> tuple[PackedObjects, int]:
         """The pieces of these partitions, without a gap, and their total size."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import aclosing
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import (
@@ -72,6 +73,20 @@ async def history(place: Place) -> AsyncGenerator[History, None]:
         for task in reading:
             task.cancel()
         await asyncio.gather(*reading, return_exceptions=True)
+
+
+async def read_planner(place: Place, at_ms: int) -> Planner:
+    """Read the manifests that a restore to a time needs.
+
+    Raises:
+        DamagedObjectError, OSError: As for `history`.
+    """
+    planner = Planner(at_ms)
+    async with aclosing(history(place)) as found:
+        async for manifest, counts in found:
+            if not planner.take(manifest, counts=counts):
+                break
+    return planner
 
 
 async def _read(place: Place, where: Mark | int) -> list[tuple[Manifest, bytes]]:

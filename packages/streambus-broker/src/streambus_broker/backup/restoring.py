@@ -1,7 +1,7 @@
 """Restore a planned moment: a whole backup into an empty cluster, or topics into any cluster.
 
 The log of each partition is the checkpoint, as for every import: a restore that was killed resumes
-when it is run again.
+when it is run again. So only the last request of a partition waits for the disk.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from streambus_broker.backup.sending import REQUEST_BYTES_MAX, Chunk, Sending
 from streambus_broker.backup.settled import Settled
 from streambus_broker.backup.transactions import OpenTransactions
 from streambus_client import TopicPartition
+from streambus_client.errors import ImportConflictError
 from streambus_protocol import (
     COORDINATION_TOPIC,
     check_batch,
@@ -27,7 +28,14 @@ from streambus_protocol import (
 from streambus_protocol.errors import ProtocolError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
+    from collections.abc import (
+        AsyncGenerator,
+        AsyncIterator,
+        Awaitable,
+        Callable,
+        Iterable,
+        Iterator,
+    )
 
     from streambus_broker.backup.place import Place
     from streambus_broker.backup.plan import Part, Plan
@@ -120,8 +128,21 @@ class PartitionRestore:
             end=end,
             log_start=self._end.start_offset,
             verbatim=self._whole,
+            sync=False,
         )
         self._position = end
+
+    async def sync(self) -> None:
+        """Wait until all of the log is on disk, also what an earlier restore has imported."""
+        if end := self._position:
+            start = self._end.start_offset
+            await self._importer.append(
+                self._where, start=end, end=end, log_start=start, verbatim=self._whole
+            )
+
+    async def has_lost(self) -> bool:
+        """Whether the log ends before the batches that it has taken."""
+        return (await self._importer.position(self._where)).next_offset < self._position
 
     async def add(self, batches: bytes, count: int) -> None:
         """Append batches behind the saved ones, in their last epoch, with so many records."""
@@ -161,15 +182,34 @@ async def restore_records(
         ClientError: The target does not take the records.
         OSError: The backup cannot be read.
     """
-    partitions = {
-        partition_id: PartitionRestore(
-            importer, TopicPartition(names[part.topic], part.number), part, whole=whole
-        )
-        for partition_id, part in plan.parts.items()
-    }
+    while True:
+        partitions = {
+            partition_id: PartitionRestore(
+                importer, TopicPartition(names[part.topic], part.number), part, whole=whole
+            )
+            for partition_id, part in plan.parts.items()
+        }
+        try:
+            await _import(place, plan, partitions, whole=whole, told=told)
+        except ImportConflictError:
+            if not any([await each.has_lost() for each in partitions.values()]):
+                raise  # else a broker of the target had a power cut: go on where its logs end
+        else:
+            return
+
+
+async def _import(
+    place: Place,
+    plan: Plan,
+    partitions: dict[int, PartitionRestore],
+    *,
+    whole: bool,
+    told: Callable[[int], None],
+) -> None:
+    """Import what the target's logs lack, and sync them."""
     groups = GroupEnds(plan.parts, plan.time_ms)
     transactions = OpenTransactions(plan.parts, plan.time_ms)
-    await _begin(partitions.values())
+    await _for_each(partitions.values(), PartitionRestore.begin)
     async with _task_group() as tasks, aclosing(_bodies(place, plan.objects)) as bodies:
         sending = Sending(tasks)
         async for saved, body in bodies:
@@ -185,6 +225,7 @@ async def restore_records(
         for partition in partitions.values():
             for chunk in partition.rest():
                 await sending.put(partition.append, chunk)
+    await _for_each(partitions.values(), PartitionRestore.sync)
     for partition_id, batches, count in [
         *groups.corrections(),
         *transactions.markers(groups.shards.values()),
@@ -192,13 +233,15 @@ async def restore_records(
         await partitions[partition_id].add(batches, count)
 
 
-async def _begin(partitions: Iterable[PartitionRestore]) -> None:
-    """Ask where each log ends, for a limited number of partitions at a time."""
+async def _for_each(
+    partitions: Iterable[PartitionRestore], ask: Callable[[PartitionRestore], Awaitable[None]]
+) -> None:
+    """Make a request for each partition, a limited number at a time."""
     waiting = iter(partitions)
 
     async def work() -> None:
         for each in waiting:
-            await each.begin()
+            await ask(each)
 
     async with _task_group() as tasks:
         for _ in range(_ASKED_AT_ONCE):

@@ -6,6 +6,7 @@ import asyncio
 import datetime as dt
 import os
 import random
+import time
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, NoReturn
@@ -14,7 +15,7 @@ import typer
 
 from streambus_broker.backup.place import opener
 from streambus_broker.backup.reading import stretches, verify
-from streambus_broker.commands.certificates import SERVERS, Brokers
+from streambus_broker.commands.certificates import SERVERS, Brokers, TimeoutS
 from streambus_broker.commands.output import Output, OutputOption, write_json
 from streambus_broker.config.table import INT64_MAX, MIB, MINUTE_MS, parse_setting, setting
 from streambus_broker.errors import BrokerError, SettingError
@@ -27,6 +28,8 @@ if TYPE_CHECKING:
     from streambus_client import BackupStatus
 
 EXIT_FAILED, EXIT_EXISTS, EXIT_CHECK_FAILED = 1, 6, 8
+_TIMEOUT_S = 40.0
+"""Longer than the controller waits for a store, so that its answer names the cause."""
 
 
 @dataclass(frozen=True)
@@ -58,13 +61,14 @@ def start(
         str, typer.Option(metavar="BYTES", help="Limit per broker and second: 50MiB. [no limit]")
     ] = "",
     brokers: Brokers = SERVERS,
+    timeout_s: TimeoutS = _TIMEOUT_S,
 ) -> None:
     """Start saving all committed records continuously.
 
     The brokers do that by themselves, with the credentials of their own environment. Losing the
     whole cluster then costs the last ten seconds at most. Called again, it changes URL or options.
     """
-    with _admin(brokers) as admin:
+    with _admin(brokers, timeout_s) as admin:
         status = admin.start_backup(
             url,
             keep_ms=_quantity("keep_ms", keep, "--keep"),
@@ -74,17 +78,24 @@ def start(
 
 
 @app.command()
-def stop(brokers: Brokers = SERVERS) -> None:
+def stop(
+    brokers: Brokers = SERVERS,
+    timeout_s: TimeoutS = _TIMEOUT_S,
+) -> None:
     """Stop the backup; the data saved so far stays."""
-    with _admin(brokers) as admin:
+    with _admin(brokers, timeout_s) as admin:
         admin.stop_backup()
     typer.echo("nothing is saved from now on; what was saved stays where it is")
 
 
 @app.command()
-def status(output: OutputOption = Output.table, brokers: Brokers = SERVERS) -> None:
+def status(
+    output: OutputOption = Output.table,
+    brokers: Brokers = SERVERS,
+    timeout_s: TimeoutS = _TIMEOUT_S,
+) -> None:
     """Show how far the cluster is saved; ends with 8 while something keeps it from going on."""
-    with _admin(brokers) as admin:
+    with _admin(brokers, timeout_s) as admin:
         found = admin.backup_status()
     if not found.url:
         _fail("this cluster has no backup; `streambus backup start URL` begins one")
@@ -93,7 +104,7 @@ def status(output: OutputOption = Output.table, brokers: Brokers = SERVERS) -> N
             {
                 "url": found.url, "keep_ms": found.keep_ms, "first_ms": found.first_ms,
                 "last_ms": found.last_ms, "verified_ms": found.verified_ms,
-                "problem": found.problem, "behind": found.behind,
+                "restored_ms": found.restored_ms, "problem": found.problem, "behind": found.behind,
             },
             output,
         )  # fmt: skip
@@ -108,21 +119,29 @@ def _show(found: BackupStatus) -> None:
     can_restore = found.last_ms is not None
     span = f"{when(found.first_ms)} to {when(found.last_ms)}" if can_restore else "nothing yet"
     typer.echo(f"restore   {span}")
-    typer.echo(
-        f"verified  {'nothing yet' if found.verified_ms is None else when(found.verified_ms)}"
-    )
+    for label, time_ms in (("verified", found.verified_ms), ("rehearsed", found.restored_ms)):
+        typer.echo(f"{label:9} {'nothing yet' if time_ms is None else _with_age(time_ms)}")
     for topic, count in found.behind.items():
         if count != 0:
             behind = "not known yet" if count is None else f"{count} records behind"
             typer.echo(f"{topic:30}  {behind}")
 
 
+def _with_age(time_ms: int) -> str:
+    age = dt.timedelta(seconds=max(0, round(time.time() - time_ms / 1000)))
+    return f"{when(time_ms)}, {age} ago"
+
+
 @app.command(name="list")
 def list_moments(
-    url: Url = "", key: Key = "", output: OutputOption = Output.table, brokers: Brokers = SERVERS
+    url: Url = "",
+    key: Key = "",
+    output: OutputOption = Output.table,
+    brokers: Brokers = SERVERS,
+    timeout_s: TimeoutS = _TIMEOUT_S,
 ) -> None:
     """List the times that can be restored; between them there was no backup."""
-    place = open_backup(url, key, brokers)
+    place = open_backup(url, key, brokers, timeout_s)
     with reading(place):
         found = asyncio.run(stretches(place))
     if output is not Output.table:
@@ -141,9 +160,10 @@ def verify_backup(
     ] = 100.0,
     key: Key = "",
     brokers: Brokers = SERVERS,
+    timeout_s: TimeoutS = _TIMEOUT_S,
 ) -> None:
     """Read the backup, and check every byte; ends with 8 if something is damaged or missing."""
-    place = open_backup(url, key, brokers)
+    place = open_backup(url, key, brokers, timeout_s)
     with reading(place):
         found = asyncio.run(verify(place, sample / 100, random.SystemRandom(), lambda _: None))
     for problem in found.problems:
@@ -174,14 +194,14 @@ def key(
 # --- shared with `streambus restore` -----------------------------------------------------------
 
 
-def open_backup(url: str, key_file: str, brokers: str) -> Place:
+def open_backup(url: str, key_file: str, brokers: str, timeout_s: float) -> Place:
     """Open the backup at a URL, or the cluster's own backup if no URL is given.
 
     Raises:
         typer.Exit: It cannot be opened.
     """
     if not url:
-        with _admin(brokers) as admin:
+        with _admin(brokers, timeout_s) as admin:
             url = admin.backup_status().url
         if not url:
             _fail("this cluster has no backup: name the URL of one")
@@ -216,8 +236,8 @@ def when(time_ms: int | None) -> str:
     return moment.isoformat(sep=" ", timespec="milliseconds")
 
 
-def _admin(brokers: str) -> Admin:
-    return Admin(brokers, security=Security.chosen(), request_timeout_ms=40_000)
+def _admin(brokers: str, timeout_s: float) -> Admin:
+    return Admin(brokers, security=Security.chosen(), request_timeout_ms=timeout_s * 1000)
 
 
 def _quantity(name: str, text: str, option: str) -> int | None:

@@ -36,6 +36,11 @@ Brokers = Annotated[
         help="Servers to begin with.",
     ),
 ]
+TimeoutS = Annotated[
+    float,
+    typer.Option("--timeout", min=0.1, metavar="SECONDS", help="Give a request up after so long."),
+]
+TIMEOUT_S = 30.0
 DEFAULT_DATA_DIR = Path("streambus-data")
 
 
@@ -82,6 +87,7 @@ def rotate(
         bool, typer.Option("--force", help="Drop them without asking the brokers.")
     ] = False,
     brokers: Brokers = SERVERS,
+    timeout_s: TimeoutS = TIMEOUT_S,
 ) -> None:
     """Switch to a new certificate authority, without a restart or lost connections.
 
@@ -96,7 +102,7 @@ def rotate(
         former = Authority.load(folder)
         authority = former.alone() if drop else former.succeeded()
         if drop and not force:
-            _check_renewed(authority, brokers)
+            _check_renewed(authority, brokers, timeout_s)
         write_files(folder, authority.files())
         renew_folder(authority, folder)
     except (BrokerError, ClientError, OSError) as exc:
@@ -107,7 +113,7 @@ def rotate(
         typer.echo("renew all users before `rotate --drop`; brokers get theirs within ten minutes")
 
 
-def _check_renewed(authority: Authority, servers: str) -> None:
+def _check_renewed(authority: Authority, servers: str, timeout_s: float) -> None:
     """See that every broker shows a certificate that this authority alone accepts.
 
     Raises:
@@ -117,7 +123,7 @@ def _check_renewed(authority: Authority, servers: str) -> None:
     """
     from streambus_broker.security.presented import is_accepted
 
-    with Admin(servers, security=Security.chosen()) as admin:
+    with Admin(servers, security=Security.chosen(), request_timeout_ms=timeout_s * 1000) as admin:
         known = admin.cluster().brokers
     late = [str(each.node_id) for each in known if not is_accepted(authority, each.host, each.port)]
     if late:
@@ -133,6 +139,7 @@ def token(
     ],
     minutes: Annotated[int, typer.Option(min=1, help="For how long it counts.")] = 30,
     brokers: Brokers = SERVERS,
+    timeout_s: TimeoutS = TIMEOUT_S,
 ) -> None:
     """Make a token with which new brokers join: each gets a certificate for it, once.
 
@@ -144,7 +151,9 @@ def token(
     except ValueError as exc:
         raise typer.BadParameter(f"{numbers!r} is no list of numbers", param_hint="ID") from exc
     try:
-        with Admin(brokers, security=Security.from_profile()) as admin:
+        with Admin(
+            brokers, security=Security.from_profile(), request_timeout_ms=timeout_s * 1000
+        ) as admin:
             made = admin.new_join_token(chosen, lasts_s=minutes * 60)
     except ClientError as exc:
         _fail(str(exc))
@@ -157,6 +166,7 @@ def token(
 def revoke(
     owner: Annotated[str, typer.Argument(metavar="USER|ID@", help="A user, or a broker: 3@.")],
     brokers: Brokers = SERVERS,
+    timeout_s: TimeoutS = TIMEOUT_S,
 ) -> None:
     """Refuse every certificate that a user or a broker has by now, and end its connections.
 
@@ -164,7 +174,9 @@ def revoke(
     """
     name, is_broker, _ = owner.partition("@")
     try:
-        with Admin(brokers, security=Security.from_profile()) as admin:
+        with Admin(
+            brokers, security=Security.from_profile(), request_timeout_ms=timeout_s * 1000
+        ) as admin:
             admin.revoke_certificates(name, "broker" if is_broker else "user")
     except ClientError as exc:
         _fail(str(exc))

@@ -26,13 +26,13 @@ _WIDE = {
 }
 
 
-def check_cluster(servers: str, security: Security) -> Iterator[Checked]:
+def check_cluster(servers: str, security: Security, timeout_s: float) -> Iterator[Checked]:
     """Ask a cluster who may enter, who may do more than most, and how its brokers are.
 
     Raises:
         ClientError: No broker answers, or the caller is no administrator.
     """
-    with Admin(servers, security=security, request_timeout_ms=_ASK_MS) as admin:
+    with Admin(servers, security=security, request_timeout_ms=timeout_s * 1000) as admin:
         brokers = admin.cluster().brokers
         grants = admin.alter_grants()
         components = [(each.node_id, one) for each in admin.health() for one in each.components]

@@ -6,13 +6,12 @@ import asyncio
 import datetime as dt
 import sys
 import time
-from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from streambus_broker.backup.plan import NEWEST_MS, NoMomentError, Planner
-from streambus_broker.backup.reading import history
+from streambus_broker.backup.plan import NEWEST_MS, NoMomentError
+from streambus_broker.backup.reading import read_planner
 from streambus_broker.backup.topics import (
     choose,
     restore_cluster,
@@ -20,7 +19,7 @@ from streambus_broker.backup.topics import (
     without_retention,
 )
 from streambus_broker.commands.backup import Key, open_backup, reading, when
-from streambus_broker.commands.certificates import SERVERS, Brokers
+from streambus_broker.commands.certificates import SERVERS, Brokers, TimeoutS
 from streambus_broker.doors import event_loop
 from streambus_broker.errors import BackupError
 from streambus_client import AsyncAdmin, AsyncImporter, Security, parse_time
@@ -29,7 +28,7 @@ if TYPE_CHECKING:
     from streambus_broker.backup.place import Place
     from streambus_broker.backup.plan import Plan
 
-_TIMEOUT_MS = 120_000
+_TIMEOUT_S = 120.0
 _TELL_S = 1.0
 _HEAP_BYTES = 31 * 1024 * 1024
 
@@ -54,6 +53,7 @@ def restore(
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
     key: Key = "",
     brokers: Brokers = SERVERS,
+    timeout_s: TimeoutS = _TIMEOUT_S,
 ) -> None:
     """Bring a cluster back as it was at a moment, all partitions and groups alike.
 
@@ -64,7 +64,7 @@ def restore(
     if target and not topic:
         raise typer.BadParameter("needs --topic", param_hint="--as")
     at_ms = _time_of(at)
-    place = open_backup(url, key, brokers)
+    place = open_backup(url, key, brokers, timeout_s)
     with reading(place):
         plan, names = asyncio.run(_plan(place, at_ms, topic, target))
         count = len(plan.topics)
@@ -86,7 +86,7 @@ def restore(
         _confirm(f"Restore this into {brokers}?", yes=yes)
         began_s = time.monotonic()
         with asyncio.Runner(loop_factory=event_loop) as runner:
-            runner.run(_restore(place, plan, names, brokers))
+            runner.run(_restore(place, plan, names, brokers, timeout_s * 1000))
     typer.echo(f"restored in {time.monotonic() - began_s:.1f} s")
 
 
@@ -137,11 +137,7 @@ async def _plan(place: Place, at_ms: int, pattern: str, target: str) -> tuple[Pl
         BackupError: There is no such moment, or no such topic.
         BrokerError, OSError: The backup is damaged or cannot be read.
     """
-    planner = Planner(at_ms)
-    async with aclosing(history(place)) as found:
-        async for manifest, counts in found:
-            if not planner.take(manifest, counts=counts):
-                break
+    planner = await read_planner(place, at_ms)
     try:
         if not pattern:
             return planner.plan(), {}
@@ -158,7 +154,9 @@ async def _plan(place: Place, at_ms: int, pattern: str, target: str) -> tuple[Pl
         raise BackupError(place.url, f"cannot be restored so: {error}", remedy) from error
 
 
-async def _restore(place: Place, plan: Plan, names: dict[str, str], brokers: str) -> None:
+async def _restore(
+    place: Place, plan: Plan, names: dict[str, str], brokers: str, timeout_ms: float
+) -> None:
     """Carry a plan out, and tell every second how far that is."""
     done_bytes, told_s = 0, time.monotonic()
 
@@ -167,7 +165,7 @@ async def _restore(place: Place, plan: Plan, names: dict[str, str], brokers: str
         done_bytes += size_bytes
         if time.monotonic() - told_s >= _TELL_S:
             told_s = time.monotonic()
-            share = 100 * done_bytes // max(1, plan.size_bytes)
+            share = min(100, 100 * done_bytes // max(1, plan.size_bytes))
             typer.echo(f"{done_bytes / 1024**2:.0f} MiB, {share} %", err=True)
 
     # After freeing one large block, glibc reuses smaller ones instead of returning them to the
@@ -175,8 +173,8 @@ async def _restore(place: Place, plan: Plan, names: dict[str, str], brokers: str
     bytes(_HEAP_BYTES)
     security = Security.chosen()
     async with (
-        AsyncAdmin(brokers, security=security, request_timeout_ms=_TIMEOUT_MS) as admin,
-        AsyncImporter(brokers, security=security, request_timeout_ms=_TIMEOUT_MS) as importer,
+        AsyncAdmin(brokers, security=security, request_timeout_ms=timeout_ms) as admin,
+        AsyncImporter(brokers, security=security, request_timeout_ms=timeout_ms) as importer,
     ):
         if names:
             await restore_topics(place, plan, admin, importer, names, told)

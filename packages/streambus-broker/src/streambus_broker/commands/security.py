@@ -12,6 +12,7 @@ import typer
 from streambus_broker.commands.certificates import (
     SERVERS,
     Brokers,
+    TimeoutS,
     found_authority,
     renew,
     revoke,
@@ -138,6 +139,7 @@ def check(
     profile: Profile = "default",
     output: OutputOption = Output.table,
     brokers: Brokers = SERVERS,
+    timeout_s: TimeoutS = 1.5,
 ) -> None:
     """Find security gaps: on this machine, and in the cluster if it runs.
 
@@ -156,7 +158,7 @@ def check(
     found = [each for folder in folders for each in check_folder(folder, now)]
     found += [*check_data(data_dir), *check_password(Security.folder_of(profile))]
     try:
-        found += check_cluster(brokers, Security.from_profile(profile))
+        found += check_cluster(brokers, Security.from_profile(profile), timeout_s)
     except ClientError as error:
         typer.echo(f"streambus security: the cluster was not looked at: {error}", err=True)
     if output is not Output.table:

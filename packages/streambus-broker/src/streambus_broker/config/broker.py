@@ -212,6 +212,16 @@ class BrokerConfig:
         "file with the key of encrypted backups, as `streambus backup key` makes it, the same on"
         " each broker; empty leaves them plain",
     )
+    backup_rehearsal_ms: int = setting(
+        HOUR_MS,
+        "time in ms between two restores by which the controller tests the backup",
+        minimum=1_000,
+        maximum=365 * DAY_MS,
+        unlimited=True,
+    )
+    backup_rehearsal_bytes: int = setting(
+        128 * MIB, "bytes of records that such a restore takes", minimum=MIB, maximum=INT64_MAX
+    )
     link_profiles: str = setting(
         "",
         "folder with a client profile for each secured cluster that links copy from; empty for"

@@ -38,6 +38,11 @@ def backup_metrics(broker: BrokerView) -> Iterator[Metric]:
             "Age of the newest moment of which a part was read back and compared.",
             conductor.verified_ms,
         ),
+        (
+            "streambus_backup_restored_age_seconds",
+            "Age of the newest moment that was restored as a rehearsal.",
+            conductor.restored_ms,
+        ),
     ):
         if time_ms >= 0:
             yield GaugeMetricFamily(name, text, value=max(0, now_ms - time_ms) / 1000)

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller.link_records import DRAINING, FOLLOWING, REWINDING, SEALED
+from streambus_broker.controller.link_records import DRAINING, FOLLOWING, REWINDING, SEALED, STOPPED
 from streambus_broker.errors import RefusedError
 from streambus_broker.links.conducting import Round, moved_elsewhere, plan_for
 from streambus_broker.links.planning import MISSING, Link
@@ -127,6 +128,19 @@ class RunningLink:
                 self._node.server.unexpected(ApiKey.LINK_FETCH, error)
                 self._note(repr(error))
             await asyncio.sleep(RETRY_S)
+
+    @property
+    def obstacle(self) -> str | None:
+        """The first reason why the link, or one of its topics, is not copied here."""
+        copies = ((name, each.copy) for name, each in self._node.state.topics.items())
+        stopped = (
+            f"topic {name!r} has stopped: see `streambus link status {self._name}`"
+            for name, copy in copies
+            if copy is not None and copy.link == self._name and copy.state == STOPPED
+        )
+        taken = (f"topic {name!r}: {why}" for name, why in self.conflicts.items())
+        failing = (each.problem for each in self.led.values() if each.problem)
+        return self.problem or next(chain(stopped, taken, failing), None)
 
     def _note(self, problem: str | None) -> None:
         if problem is not None and self.problem is None:

@@ -133,7 +133,8 @@ def missing_batches(
 async def import_batches(node: Node, replica: Replica, request: ImportRequest) -> None:
     """Append the batches of a request, and return once they are committed.
 
-    Batches that the log already has are skipped.
+    Batches that the log already has are skipped. A request without ``sync`` waits for followers
+    only: the importer notices what a power cut has taken, because the log ends too early.
 
     Raises:
         RefusedError: This broker does not accept the batches now, or they conflict with the log.
@@ -156,6 +157,8 @@ async def import_batches(node: Node, replica: Replica, request: ImportRequest) -
     left = missing_batches(batches, start, log.next_offset, there, verbatim=request.verbatim)
     end = LogEnd(request.end_offset, request.source_epoch)
     await append_imported(node, replica, left, end, stop_s, verbatim=request.verbatim)
+    if not (request.sync or leading_of(node, replica)[0].followers):
+        return  # most batches reach the disk once then, in a table, and not in the tree's log too
     await _committed(node, replica, request.end_offset, stop_s)
     if request.log_start_offset > log.earliest_offset:
         shorten(node, log, min(request.log_start_offset, log.high_watermark))

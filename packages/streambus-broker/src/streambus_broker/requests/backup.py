@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.metadata import MetadataQuorum
 
 _KEEP_MS_MIN = 60_000
+_PARTITION_ID_MAX = 2**62
 
 
 class BackupApi:
@@ -96,7 +97,7 @@ class BackupApi:
         url, keep_ms, _ = state.backup
         return BackupResponse(
             0, None, url, keep_ms, first_ms, last_ms, conductor.verified_ms, conductor.problem,
-            topics,
+            topics, conductor.restored_ms,
         )  # fmt: skip
 
     # --- restore -------------------------------------------------------------------------------
@@ -130,11 +131,28 @@ def _rehearse(state: ClusterState, command: Restore) -> None:
     try:
         trial.adopt(trial.judge(state.index + 1, command))
         trial.load(trial.encode())
+        _check_numbers(trial)
     except RefusedError:
         raise
     except Exception as exc:  # the caller has chosen these bytes, so any error is possible
         detail = f"the saved metadata cannot be applied: {exc!r}"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail) from exc
+
+
+def _check_numbers(state: ClusterState) -> None:
+    """Check the numbers that only later commands compute with.
+
+    Raises:
+        ValueError: One is no number, or partitions would share an id.
+    """
+    ids = [record.partition_id for topic in state.topics.values() for record in topic.partitions]
+    counters = (state.cluster.next_partition_id, state.schemas.revision, state.schemas.next_id)
+    limits = [each for quota in state.quotas.values() for each in quota.values()]
+    for each in (*ids, *counters, *limits, *state.settings.values(), *state.revoked.values()):
+        if not isinstance(each, int):
+            raise ValueError(f"{each!r:.60} stands where a number belongs")
+    if len(set(ids)) < len(ids) or not max(ids, default=0) < counters[0] < _PARTITION_ID_MAX:
+        raise ValueError("its partitions do not have one id each, below the next free id")
 
 
 def _opened(metadata: bytes) -> tuple[str, ...]:

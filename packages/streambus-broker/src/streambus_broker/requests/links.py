@@ -45,6 +45,13 @@ class LinksApi:
         self._doors = doors
         self._jobs: Jobs | None = None
 
+    @property
+    def problem(self) -> str | None:
+        """Why this broker's part of a link does not go on; None while all do."""
+        links = {} if self.service is None else self.service.running
+        found = (f"link {name}: {why}" for name, each in links.items() if (why := each.obstacle))
+        return next(found, None)
+
     def begin(self, jobs: Jobs) -> None:
         """Look at the links after each change of the metadata."""
         self._jobs = jobs

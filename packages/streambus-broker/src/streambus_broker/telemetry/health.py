@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 LOOP_LAG_BAD_S = 1.0
 RECORDS = "records"
+_BESIDE_SERVING = (RECORDS, "backup", "links")
+"""These may fail while the broker serves all other requests."""
 
 
 class Facts(NamedTuple):
@@ -37,6 +39,8 @@ class Facts(NamedTuple):
         untold: Which partition has not heard for long how a transaction has ended; None for none.
         failing_jobs: Background work that does not succeed at present → why.
         security_problems: Problems with certificates and the audit log.
+        backup_problem: Why the backup that this broker directs is blocked; None for no reason.
+        link_problem: Why this broker's part of a link does not go on; None for no reason.
     """
 
     uptime_ms: int
@@ -54,6 +58,8 @@ class Facts(NamedTuple):
     failing_jobs: Mapping[str, str] = MappingProxyType({})
     security_problems: tuple[str, ...] = ()
     damage: str | None = None
+    backup_problem: str | None = None
+    link_problem: str | None = None
 
 
 class Component(NamedTuple):
@@ -85,10 +91,11 @@ def judge(facts: Facts) -> Health:
         _security(facts),
         _cluster(facts),
         _transactions(facts),
+        Component("backup", "failed" if facts.backup_problem else "ok", facts.backup_problem),
+        Component("links", "failed" if facts.link_problem else "ok", facts.link_problem),
     )
     live = facts.loop_turned_s_ago < 10 * LOOP_LAG_BAD_S
-    # Where some records are lost, all others are still served.
-    ready = live and all(part.status != "failed" or part.name == RECORDS for part in components)
+    ready = live and all(e.status != "failed" or e.name in _BESIDE_SERVING for e in components)
     return Health(live, ready, facts.uptime_ms, components)
 
 

@@ -82,6 +82,7 @@ class Importer(Client):
         source_epoch: int = -1,
         topic_id: bytes = b"",
         verbatim: bool = False,
+        sync: bool = True,
     ) -> ImportPosition:
         """Append batches that have their offsets; they are committed when this returns.
 
@@ -100,6 +101,8 @@ class Importer(Client):
             topic_id: the topic's id when the import began; empty accepts any topic of this name.
             verbatim: the batches come from a backup, and keep their producers, transactions and
                 leader epochs; only in a cluster that is restored.
+            sync: if False, a partition with one replica does not wait for its disk, and a power
+                cut may shorten it. The last call must sync, even without batches.
 
         Raises:
             ImportConflictError: the log ends elsewhere or holds other records, or the topic was
@@ -121,6 +124,7 @@ class Importer(Client):
                 source_epoch,
                 topic_id,
                 verbatim,
+                sync,
                 self._deadline(),
             )
         )

@@ -148,7 +148,9 @@ def _compile(text: str, others: Iterable[tuple[str, str]]) -> ProtobufSchema:
             paths[os.path.normpath(name)] = _path(file)
         out = stack.enter_context(_nameless())
         sources = [f"-I{name}={path}" for name, path in paths.items()]
-        said = _run(["protoc", *sources, f"-I{_GOOGLE}", f"-o{_path(out)}", "--include_imports", MAIN])
+        said = _run(
+            ["protoc", *sources, f"-I{_GOOGLE}", f"-o{_path(out)}", "--include_imports", MAIN]
+        )
         if said is not None:
             raise InvalidSchemaError(_problems(said, {path: name for name, path in paths.items()}))
         out.seek(0)

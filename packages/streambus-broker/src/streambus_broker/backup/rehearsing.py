@@ -1,0 +1,94 @@
+"""The controller restores its backup now and then: a backup counts once it was restored.
+
+Another process does the work (``commands/rehearsal.py``), so the broker's requests do not wait for
+it. That process restores the newest moment into a broker of its own: all the metadata, and as many
+records as `backup_rehearsal_bytes` allows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+import subprocess
+import sys
+from typing import TYPE_CHECKING
+
+from streambus_broker.errors import BackupError
+
+if TYPE_CHECKING:
+    from streambus_broker.partitions.node import Node
+
+LOOK_S = 60.0
+_AGAIN_S = 600.0
+"""A rehearsal that has failed is repeated after this time, at the latest."""
+_LIMIT_S = 6 * 3600.0
+_FOLDER = "rehearsal"
+_START = """\
+import sys
+sys.path[:] = sys.argv[2:]
+from streambus_broker.commands.rehearsal import main
+main(sys.argv[1])
+"""
+
+
+class Rehearsals:
+    """The rehearsals of one backup by one controller.
+
+    Args:
+        node: This broker.
+        url: The backup's folder or bucket.
+
+    Attributes:
+        restored_ms: The newest moment that was restored; -1 for none.
+        problem: Why the last rehearsal has failed; None if it has not.
+    """
+
+    def __init__(self, node: Node, url: str) -> None:
+        self.restored_ms = -1
+        self.problem: str | None = None
+        self._node = node
+        self._url = url
+        self._due_s = 0.0
+
+    async def rehearse_if_due(self) -> None:
+        """Restore the newest moment, unless the last rehearsal is recent.
+
+        Raises:
+            BackupError: The restore has failed.
+            OSError: No process can be started.
+        """
+        config, loop = self._node.config, self._node.loop
+        if loop.time() < self._due_s:
+            return
+        folder = os.path.join(config.data_dir, _FOLDER)
+        task = [self._url, config.backup_key, folder, config.backup_rehearsal_bytes]
+        answer = await _run(json.dumps(task), folder)
+        interval_s = config.backup_rehearsal_ms / 1000
+        if answer.isdecimal():
+            self.restored_ms, self.problem = int(answer), None
+            self._due_s = loop.time() + interval_s
+            return
+        self.problem = f"the rehearsal of a restore has failed: {answer}"
+        self._due_s = loop.time() + min(interval_s, _AGAIN_S)
+        raise BackupError(self._url, self.problem, "`streambus backup verify` names any damage")
+
+
+async def _run(task: str, folder: str) -> str:
+    """Run the process; give its answer: the moment, or why it has failed."""
+    with subprocess.Popen(  # noqa: S603, ASYNC220 - this program's own modules; once an hour
+        [sys.executable, "-c", _START, task, *sys.path],
+        stdin=subprocess.PIPE,  # it ends when this is closed, so also with a broker that is killed
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
+    ) as process:
+        assert process.stdout is not None
+        late = asyncio.get_running_loop().call_later(_LIMIT_S, process.kill)
+        try:
+            answer: bytes = await asyncio.to_thread(process.stdout.read)
+        finally:
+            late.cancel()
+            process.kill()
+    await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
+    return answer.decode(errors="replace").strip() or "its process has ended without an answer"

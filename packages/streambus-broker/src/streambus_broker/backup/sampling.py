@@ -1,0 +1,64 @@
+"""Shrinks the plan of a restore to a number of bytes, for a rehearsal. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from streambus_broker.backup.format import PackedObjects
+from streambus_protocol import COORDINATION_TOPIC
+
+if TYPE_CHECKING:
+    from random import Random
+
+    from streambus_broker.backup.plan import Part, Plan
+
+
+def sampled(plan: Plan, bytes_max: int, random: Random) -> Plan:
+    """Keep all metadata, and the records of partitions in random order while they fit.
+
+    The first partition that does not fit keeps a random stretch of its log, and the rest stay
+    empty. A stretch has whole pieces, so it may be larger by a piece at each end.
+    """
+    windows = _windows(plan, bytes_max, random)
+    parts: dict[int, Part] = {}
+    objects, size_bytes = PackedObjects(), 0
+    passed: Counter[int] = Counter()
+    for saved in plan.objects:
+        pieces = []
+        for piece in saved.pieces:
+            key = piece.partition_id
+            first, stop = windows.get(key, (0, 0))
+            before, passed[key] = passed[key], passed[key] + piece.length
+            if before < stop and passed[key] > first:
+                whole = plan.parts[key].end
+                start = max(whole.start_offset, piece.base_offset)
+                start = parts[key].end.start_offset if key in parts else start
+                end = min(whole.end_offset, piece.next_offset)
+                parts[key] = plan.parts[key]._replace(
+                    end=whole._replace(start_offset=start, end_offset=end)
+                )
+                pieces.append(piece)
+                size_bytes += piece.length
+        if pieces:
+            objects.append(saved._replace(pieces=tuple(pieces)))
+    return plan._replace(parts=parts, objects=objects, size_bytes=size_bytes)
+
+
+def _windows(plan: Plan, bytes_max: int, random: Random) -> dict[int, tuple[int, int]]:
+    """Choose the range of each partition's saved bytes that is restored."""
+    sizes: Counter[int] = Counter()
+    for saved in plan.objects:
+        for piece in saved.pieces:
+            sizes[piece.partition_id] += piece.length
+    windows, left = {}, bytes_max
+    for key in random.sample(sorted(sizes), len(sizes)):
+        taken = min(left, sizes[key])
+        if not taken:
+            continue
+        # Entries of the coordination log build on the earlier ones.
+        is_chain = plan.parts[key].topic == COORDINATION_TOPIC
+        first = 0 if is_chain else random.randint(0, sizes[key] - taken)
+        windows[key] = (first, first + taken)
+        left -= taken
+    return windows

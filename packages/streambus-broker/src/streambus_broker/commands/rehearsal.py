@@ -1,0 +1,111 @@
+"""The process in which a controller rehearses a restore (`streambus_broker.backup.rehearsing`).
+
+It takes the steps of ``streambus restore`` against a new broker in a scratch folder, and reads the
+records back. That broker has a certificate authority of its own, so nobody else can connect.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+import sys
+import threading
+from pathlib import Path
+from random import SystemRandom
+from typing import TYPE_CHECKING
+
+from streambus_broker.backup.place import opener
+from streambus_broker.backup.plan import NEWEST_MS
+from streambus_broker.backup.reading import read_planner
+from streambus_broker.backup.sampling import sampled
+from streambus_broker.backup.topics import restore_cluster, without_retention
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.errors import BackupError
+from streambus_broker.security.authority import Authority, write_files
+from streambus_broker.security.principal import BROKER, USER
+from streambus_client import AsyncAdmin, AsyncImporter, Security, TopicPartition
+from streambus_protocol import COORDINATION_TOPIC, check_batch, iterate_batches
+
+if TYPE_CHECKING:
+    from streambus_broker.backup.place import Place
+    from streambus_broker.backup.plan import Plan
+
+_TIMEOUT_MS = 600_000
+"""The process has the lowest priority, and a busy machine leaves it little time."""
+_ROOM_FACTOR, _ROOM_BYTES = 3, 256 * 1024**2
+"""The free space that a rehearsal needs: so many times its records, and so many bytes more."""
+
+
+def main(task: str) -> None:
+    """Rehearse; write the restored moment, or the reason for a failure, to standard output."""
+    url, key_file, folder, bytes_max = json.loads(task)
+    os.nice(19)
+    threading.Thread(target=_end_with_broker, args=(folder,), daemon=True).start()
+    try:
+        answer = str(rehearse(opener(key_file, None)(url), Path(folder), bytes_max))
+    except Exception as error:  # noqa: BLE001 - any failure would be that of a real restore, too
+        answer = str(error) or repr(error)
+    sys.stdout.write(answer)
+
+
+def _end_with_broker(folder: str) -> None:
+    os.read(0, 1)
+    shutil.rmtree(folder, ignore_errors=True)
+    os._exit(1)
+
+
+def rehearse(place: Place, folder: Path, bytes_max: int) -> int:
+    """Restore the newest moment into a broker in a folder, which is emptied first; give its time.
+
+    Raises:
+        BrokerError, ClientError, OSError: The restore has failed, or there is no room for it.
+    """
+    whole = asyncio.run(read_planner(place, NEWEST_MS)).plan()
+    plan = without_retention(sampled(whole, bytes_max, SystemRandom()))
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir(mode=0o700)
+    if shutil.disk_usage(folder).free < _ROOM_FACTOR * plan.size_bytes + _ROOM_BYTES:
+        raise BackupError(str(folder), "has no room", "lower `backup_rehearsal_bytes`")
+    security = _secure(folder)
+    with EmbeddedBroker(data_dir=str(folder)) as broker:
+        asyncio.run(_restore(place, plan, broker.address, security))
+    return plan.time_ms
+
+
+def _secure(folder: Path) -> Security:
+    """Write the certificates of a broker with this data directory; give its administrator's."""
+    authority = Authority.found()
+    for name, pair in (
+        ("broker", authority.issue(BROKER, "1", ["127.0.0.1"])),
+        ("client", authority.issue(USER, "admin")),
+    ):
+        files = {f"{name}.key": pair.key, f"{name}.crt": pair.certificate}
+        write_files(folder / "security", files | {"ca.crt": authority.trusted})
+    return Security.from_profile(str(folder / "security"))
+
+
+async def _restore(place: Place, plan: Plan, address: str, security: Security) -> None:
+    """Restore a plan, and read every partition back.
+
+    Raises:
+        BackupError: A partition ends too early.
+    """
+    async with (
+        AsyncAdmin(address, security=security, request_timeout_ms=_TIMEOUT_MS) as admin,
+        AsyncImporter(address, security=security, request_timeout_ms=_TIMEOUT_MS) as importer,
+    ):
+        await restore_cluster(place, plan, admin, importer, lambda _: None)
+        await admin.list_groups()  # the coordinators read their logs
+        for topic, number, (_, offset, end) in plan.parts.values():
+            if topic == COORDINATION_TOPIC:
+                continue
+            where = TopicPartition(topic, number)
+            while (found := await importer.read(where, offset)).next_offset > offset:
+                offset = found.next_offset
+                for _, batch in iterate_batches(found.batches):
+                    check_batch(batch)
+            if (await importer.position(where)).next_offset < end:
+                problem = f"restores {topic}[{number}] without its records up to offset {end}"
+                raise BackupError(place.url, problem, "begin another backup")
