@@ -175,7 +175,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The backup of {{ $labels.job }} cannot be written, or is damaged."
+          summary: "The backup of {{ $labels.job }} cannot be written or restored."
           description: "streambus backup status names the cause."
       - alert: StreambusFilesRunOut
         expr: "process_open_fds{job=\"streambus\"} / process_max_fds > 0.9"
