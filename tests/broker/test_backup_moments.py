@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import zlib
+
+import msgpack
+
 from streambus_broker.backup.conducting import behind
+from streambus_broker.backup.format import End, Manifest, Moment, decode_manifest, encode_manifest
 from streambus_broker.backup.ledger import Leader, Ledger
 from streambus_protocol import EpochStart, PartitionEnds, SavedObject, SavedPiece
 
@@ -84,3 +89,12 @@ def test_a_new_leader_knows_all_commits_once_it_has_committed_what_it_inherited(
     assert not ledger.knows_commits(elected)  # its predecessor may have committed up to 15
     ledger.heard([PartitionEnds(1, 1, 0, 15, 20, (EpochStart(0, 0), EpochStart(1, 15)))])
     assert ledger.knows_commits(elected)
+
+
+def test_the_mark_of_a_moment_is_stored_where_an_earlier_release_ignores_it() -> None:
+    moments = (Moment(1, {1: End(0, 0, 5)}, b"state", is_exact=False), Moment(2, {}, b""))
+    manifest = Manifest(0, b"", (), (), moments, None)
+    body = encode_manifest(manifest)
+    assert decode_manifest("manifest", body) == manifest
+    stored = msgpack.unpackb(zlib.decompress(body), strict_map_key=False)[5]
+    assert stored == [[1, {1: [0, 0, 5], 0: [0, 0, 0]}, b"state"], [2, {}, b""]]

@@ -52,7 +52,7 @@ def test_a_rehearsal_restores_the_newest_moment_and_notices_a_lost_object(tmp_pa
         admin.start_backup(str(folder))
         status = status_when(admin, lambda now: now.restored_ms or now.problem)
         assert status.problem is None
-        assert " ago" in ran(broker, "backup", "status").stdout.partition("rehearsed")[2]
+        assert b" ago" in ran(broker, "backup", "status").stdout.partition(b"rehearsed")[2]
         plan = asyncio.run(planned(opener(str(key), None)(str(folder)), NEWEST_MS))
         oldest = next(iter(plan.objects))
         (folder / oldest.name).unlink()

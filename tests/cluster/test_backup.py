@@ -212,3 +212,9 @@ def test_each_damaged_or_missing_object_is_named(past: Past) -> None:
         assert name in problem, (seed, name, bit)
         [problem] = problems({key: each for key, each in objects.items() if key != name})
         assert name in problem, (seed, name)
+
+
+def test_the_smallest_sample_reads_an_object(past: Past) -> None:
+    past.bucket.answers_s = 0
+    place = Place(URL, past.bucket, None)
+    assert asyncio.run(verify(place, 1e-9, Random(0), lambda _: None)).objects == 1

@@ -97,6 +97,38 @@ def test_bad_sectors_over_adjacent_batches_are_mended(tmp_path: Path, size_bytes
         assert all(tree[key] == value for key, value in stored.items())
 
 
+def test_adjacent_damage_in_two_tables_is_mended(tmp_path: Path) -> None:
+    """The repair of each place reads the batches beside it, and so meets the other place."""
+    values = [b"%05d" % number * 1_000 for number in range(6)]
+    with running_cluster(tmp_path, **OFTEN, block_cache_bytes=0) as cluster:
+        with Admin(cluster.bootstrap) as admin:
+            admin.create_topic("t", partitions=1, replication_factor=3)
+        broker = cluster.broker(cluster.record("t")[0])
+        tree, scrubber = broker.data_tree, broker.scrubber
+        assert scrubber is not None
+        tree.pause_compaction()
+        with Producer(cluster.bootstrap) as producer:
+            for value in values:
+                producer.send("t", value)
+                tree.flush()
+        stored = dict(tree.scan(prefix=partition_prefix(broker.node.logs["t", 0].partition_id)))
+        places = [
+            (str(path), position)
+            for path in Path(tree.path).glob("*.sst")
+            for value in values[2:4]
+            if (position := path.read_bytes().find(value)) >= 0
+        ]
+        assert len({path for path, _ in places}) == 2
+
+        def flip_both() -> None:
+            for place in places:
+                flip(*place)
+
+        broker.node.loop.call_soon_threadsafe(flip_both)  # no repair runs between the two
+        wait_until(lambda: scrubber.mended > 0 and not scrubber.wounds, "the damage is mended")
+        assert all(tree[key] == value for key, value in stored.items())
+
+
 def test_other_records_than_the_leaders_are_replaced(tmp_path: Path) -> None:
     """Each batch is sound by itself: only the comparison tells."""
     with running_cluster(tmp_path, **OFTEN) as cluster:

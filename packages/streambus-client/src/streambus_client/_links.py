@@ -120,10 +120,8 @@ def alter_link(
         None if profile is None else text_of("profile", profile),
     )
     done_code = ErrorCode.UNKNOWN_LINK if action == "delete" else None
-    # The controller may wait for the source. Short attempts would blame the controller for that.
-    is_quick = action in ("delete", "cancel", "promote_now")
     yield from at_controller(
-        session, request, f"link {name!r}", _code, deadline, done_code, repeatable=is_quick
+        session, request, f"link {name!r}", _code, deadline, done_code, repeatable=True
     )
 
 

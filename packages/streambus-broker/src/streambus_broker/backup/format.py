@@ -201,6 +201,8 @@ class PackedObjects:
         return (_saved_object(*msgpack.unpackb(row)) for row in self._rows)
 
 
+_NOT_EXACT = 0
+"""This id of no partition marks a moment among its ends, where an earlier release ignores it."""
 STANDING_EVERY = 128
 """Manifests in a volume: nobody could list or read all of them one by one."""
 
@@ -241,12 +243,12 @@ def manifest_name(number: int) -> str:
 
 def encode_manifest(manifest: Manifest) -> bytes:
     """The body of a manifest's object."""
-    return zlib.compress(msgpack.packb([FORMAT_VERSION, *manifest]), 1)
+    return zlib.compress(msgpack.packb(_row(manifest)), 1)
 
 
 def encode_volume(manifests: Sequence[tuple[Manifest, bytes]]) -> bytes:
     """The body of a volume: manifests, each with its digest."""
-    rows = [[digest, FORMAT_VERSION, *manifest] for manifest, digest in manifests]
+    rows = [[digest, *_row(manifest)] for manifest, digest in manifests]
     return zlib.compress(msgpack.packb(rows), 1)
 
 
@@ -275,6 +277,20 @@ def decode_manifest(name: str, body: bytes | memoryview) -> Manifest:
         raise DamagedObjectError(name, f"is no manifest: {exc}") from exc
 
 
+def _row(manifest: Manifest) -> list[Any]:
+    moments = [
+        (time_ms, ends if is_exact else {**ends, _NOT_EXACT: End(0, 0, 0)}, state)
+        for time_ms, ends, state, is_exact in manifest.moments
+    ]
+    number, before, anew, objects, _, standing = manifest
+    return [FORMAT_VERSION, number, before, anew, objects, moments, standing]
+
+
+def _moment(time_ms: int, ends: dict[int, list[int]], state: bytes) -> Moment:
+    is_exact = ends.pop(_NOT_EXACT, None) is None
+    return Moment(time_ms, _ends(ends), state, is_exact)
+
+
 def _manifest(name: str, row: list[Any]) -> Manifest:
     version, *fields = row
     if version != FORMAT_VERSION:
@@ -285,7 +301,7 @@ def _manifest(name: str, row: list[Any]) -> Manifest:
         before,
         tuple(anew),
         tuple(_saved_object(*each) for each in objects),
-        tuple(Moment(time_ms, _ends(ends), *rest) for time_ms, ends, *rest in moments),
+        tuple(_moment(*each) for each in moments),
         None if standing is None else _standing(*standing),
     )
 

@@ -155,6 +155,7 @@ async def verify(
     problems: list[str] = []
     chosen, old = PackedObjects(), PackedObjects()
     planner, has_moment, size_bytes = Planner(NEWEST_MS), False, 0
+    left_out: SavedObject | None = None  # the newest object, unless it is chosen
     try:
         async for manifest, counts in history(place):
             planner.take(manifest, counts=counts)
@@ -171,10 +172,15 @@ async def verify(
                     old.append(each)
                 elif random.random() < share:
                     chosen.append(each)
+                    left_out = None
+                else:
+                    left_out = each
         if has_moment and not problems:
             problems += _unplannable(planner)
     except (DamagedObjectError, OSError) as error:
         problems.append(str(error))
+    if left_out is not None:  # a sample of a small backup may be empty, and would find nothing
+        chosen.append(left_out)
     waiting = iter(chosen)
 
     async def look() -> None:

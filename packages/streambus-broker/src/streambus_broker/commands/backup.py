@@ -147,6 +147,8 @@ def list_moments(
     if output is not Output.table:
         write_json([each._asdict() for each in found], output)
         return
+    if not found:
+        typer.echo("streambus backup: it has no whole moment yet", err=True)
     for each in found:
         size_mib = each.saved_bytes / 1024**2
         typer.echo(f"{when(each.first_ms)}  to  {when(each.last_ms)}  {size_mib:10.1f} MiB saved")

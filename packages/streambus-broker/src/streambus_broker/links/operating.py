@@ -19,7 +19,7 @@ from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.links.conducting import finish_all, plan_for, why_not_whole
 from streambus_broker.links.lag import UNKNOWN
 from streambus_broker.links.planning import Link, check_patterns, matches
-from streambus_broker.links.source import TIMEOUT_S, Listing, open_source
+from streambus_broker.links.source import Listing, open_source
 from streambus_client import ClientError
 from streambus_protocol import (
     CopyDescription,
@@ -43,6 +43,8 @@ LINKS_MAX = 64
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 _TOPIC_PATTERN = re.compile(r"[A-Za-z0-9._*-]{1,249}")
 _NEW = LinkRecord("", ("*",), ("*",), "")
+_SOURCE_S = 2.5
+"""Shorter than a client's first attempt, or it would blame the controller for a silent source."""
 _AT_ONCE = "`--now` promotes the copies as they are"
 
 
@@ -186,7 +188,7 @@ async def _draining(node: Node, link: Link) -> LinkRecord:
 async def _ask(node: Node, record: LinkRecord, request: LinkTopicsRequest) -> LinkTopicsResponse:
     try:
         async with open_source(node, record) as client:
-            return await client.ask(request, LinkTopicsResponse, TIMEOUT_S)
+            return await client.ask(request, LinkTopicsResponse, _SOURCE_S)
     except ClientError as error:
         raise _invalid(f"the source cannot be used: {error}") from error
 

@@ -163,8 +163,7 @@ class Scrubber:
             if os.path.dirname(damage.path) == self._meta.path:
                 await self._renew_metadata()
             else:
-                await self._mender.mend(damage, wound.source)
-                await self._let_go(damage)
+                await self._let_go(await self._mend_records(damage, wound.source))
         except (NotMendedError, StorageError, RaftError) as error:
             if isinstance(error, ClosedError):
                 return
@@ -181,6 +180,26 @@ class Scrubber:
         self._logger.info(
             "scrub", "damage mended", path=damage.path, offset=damage.offset, reason=damage.reason
         )
+
+    async def _mend_records(self, damage: Damage, source: int | None) -> Damage:
+        """Repair a range together with any damage next to it; give the range that was repaired.
+
+        A repair reads the batches on both sides. So two adjacent places would block each other.
+
+        Raises:
+            NotMendedError, StorageError: As for `Mender.mend`.
+        """
+        while True:
+            try:
+                await self._mender.mend(damage, source)
+            except CorruptionError as error:
+                beside = await self._aside(self._node.store.tree.locate_damage, error)
+                if beside is None or (damage.start <= beside.start and beside.stop <= damage.stop):
+                    raise
+                start, stop = min(damage.start, beside.start), max(damage.stop, beside.stop)
+                damage = damage._replace(start=start, stop=stop)
+            else:
+                return damage
 
     async def _let_go(self, damage: Damage) -> None:
         """Merge the damaged table, so that its file is deleted and other merges can resume."""

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from streambus_client import ClusterMember, TopicPartition
+from streambus_client import Admin, ClusterMember, TopicPartition
 from streambus_client._cli import _cluster_changes as changing
 from streambus_client._cli import _upgrading as upgrading
 from streambus_client._cli._admin import admin_of
@@ -136,6 +136,13 @@ def health(
     say(f"healthy: {len(healths)} broker(s), {cluster.partition_count} partition(s)")
 
 
+def _backup_problems(admin: Admin) -> list[str]:
+    with suppress(ClientError):  # the caller may not see the backup, or the brokers know of none
+        if problem := admin.backup_status().problem:
+            return [f"the backup: {problem}"]
+    return []
+
+
 def _partitions_that(found: Sequence[TopicPartition], one: str, many: str) -> list[str]:
     """Describe a problem of partitions; if there are many, name only the first ones."""
     if len(found) <= _NAMED_MAX:
@@ -203,7 +210,7 @@ def check(
     """List troubled partitions, compare replicas.
 
     Compares the committed records of all replicas, epoch by epoch and byte by byte. Ends with exit
-    code 8 if a partition or a link needs attention, or replicas differ.
+    code 8 if a partition, a link or the backup needs attention, or replicas differ.
     """
     rows: list[dict[str, object]] = []
     problems, compared, compared_bytes = 0, 0, 0
@@ -214,7 +221,7 @@ def check(
             if not topic or each.topic in topic:
                 problems += each.problem != "reassigning"
                 rows.append({**asdict(each), "broker": None, "offset": None})
-        for problem in link_problems(admin, topic):
+        for problem in (*link_problems(admin, topic), *([] if topic else _backup_problems(admin))):
             problems += 1
             say(problem)
         names = [] if quick else topic or [each.name for each in admin.list_topics()]
