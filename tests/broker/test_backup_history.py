@@ -13,7 +13,7 @@ from streambus_broker.backup.format import DATA, STANDING_EVERY, VOLUMES, End, M
 from streambus_broker.backup.ledger import Leader
 from streambus_broker.backup.place import Place
 from streambus_broker.backup.plan import NEWEST_MS, NoMomentError, Planner
-from streambus_broker.backup.reading import history, verify
+from streambus_broker.backup.reading import history, read_planner, verify
 from streambus_broker.backup.tidying import GRACE_MS, fold, let_go
 from streambus_broker.controller.records import PartitionRecord, TopicRecord
 from streambus_broker.controller.state import ClusterState
@@ -90,6 +90,21 @@ def test_a_missing_volume_before_the_horizon_is_found() -> None:
 
     [problem] = asyncio.run(problems())
     assert "the offsets 0 to 127 of t[0] are in no object" in problem
+
+
+def test_a_rehearsal_plans_with_the_newest_volumes_alone() -> None:
+    bucket = SimulatedBucket(Random(1))
+    bucket.answers_s = 0
+    place, count = Place("s3://b", bucket, None), 2 * STANDING_EVERY + 5
+
+    async def offsets(volumes_max: int) -> tuple[int, int, int]:
+        await write_history(place, count)
+        await fold(place)
+        plan = (await read_planner(place, NEWEST_MS, volumes_max)).plan(recent=True)
+        return plan.parts[1].end.start_offset, plan.parts[1].end.end_offset, len(plan.objects)
+
+    assert asyncio.run(offsets(2)) == (0, count, count)
+    assert asyncio.run(offsets(1)) == (STANDING_EVERY, count, count - STANDING_EVERY)
 
 
 def test_a_plan_takes_little_memory_for_each_piece() -> None:

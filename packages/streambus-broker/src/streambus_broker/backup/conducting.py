@@ -18,7 +18,7 @@ from streambus_broker.backup.format import (
 )
 from streambus_broker.backup.ledger import Leader, Ledger
 from streambus_broker.backup.place import opener
-from streambus_broker.backup.rehearsing import LOOK_S, Rehearsals
+from streambus_broker.backup.rehearsing import LOOK_S, Rehearsals, clear
 from streambus_broker.backup.saving import Saving
 from streambus_broker.backup.tidying import fold, let_go
 from streambus_broker.errors import BackupError
@@ -150,6 +150,8 @@ class Conductor:
         jobs.every(CHECK_S, "backup_check", self.check)
         jobs.every(TIDY_S, "backup_tidy", self.tidy)
         interval_ms = self._node.config.backup_rehearsal_ms
+        if self._is_real:
+            jobs.begin(clear(self._node))
         if self._is_real and interval_ms >= 0:
             jobs.every(min(LOOK_S, interval_ms / 1000), "backup_rehearsal", self.rehearse)
 

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 from streambus_broker.backup.format import PackedObjects
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.errors import BrokerError
-from streambus_protocol import NamedTuple
+from streambus_protocol import COORDINATION_TOPIC, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from streambus_broker.backup.format import End, Manifest
+    from streambus_broker.backup.format import End, Manifest, Saved
     from streambus_broker.controller.records import TopicRecord
 
 NEWEST_MS = 1 << 62
@@ -88,6 +88,7 @@ class Planner:
         self._count = 0  # objects that the moment may need
         self._void_then: dict[int, int] = {}
         self._passed = False
+        self._saved_before: dict[int, Saved] = {}  # by manifests before the first that counts
 
     def take(self, manifest: Manifest, *, counts: bool = True) -> bool:
         """Take in the next manifest; say whether later ones may matter.
@@ -99,7 +100,7 @@ class Planner:
         standing = manifest.standing
         if counts and standing is not None and self._first_ms < 0:
             self._ends = dict(standing.ends)
-            self._metadata = standing.state
+            self._metadata, self._saved_before = standing.state, standing.saved
         for partition_id in manifest.anew:
             self._void_before[partition_id] = len(self._objects)
         for saved in manifest.objects:
@@ -139,11 +140,12 @@ class Planner:
         state.load(self._metadata)
         return state
 
-    def plan(self, chosen: Iterable[str] | None = None) -> Plan:
+    def plan(self, chosen: Iterable[str] | None = None, *, recent: bool = False) -> Plan:
         """Build the plan of the restore.
 
         Args:
             chosen: Names of topics; None for all, and the brokers' own.
+            recent: Leave out the records of manifests before the first one that counts.
 
         Raises:
             NoMomentError: The time lies before the first moment, or behind the last one.
@@ -160,10 +162,24 @@ class Planner:
             for number, record in enumerate(topic.partitions)
             if record.partition_id in self._ends
         }
+        if recent:
+            parts = self._recent(parts)
         objects, size_bytes = self._needed(parts)
         return Plan(
             self._last_ms, self._metadata, topics, parts, objects, size_bytes, self._exact_ms
         )
+
+    def _recent(self, parts: dict[int, Part]) -> dict[int, Part]:
+        """Let logs begin behind their earlier records; a coordination log is whole or left out."""
+        found = {}
+        for key, part in parts.items():
+            before = None if key in self._void_then else self._saved_before.get(key)
+            start = min(before.next_offset, part.end.end_offset) if before else 0
+            if start <= part.end.start_offset:
+                found[key] = part
+            elif part.topic != COORDINATION_TOPIC:
+                found[key] = part._replace(end=part.end._replace(start_offset=start))
+        return found
 
     def _needed(self, parts: dict[int, Part]) -> tuple[PackedObjects, int]:
         """The pieces of these partitions, without a gap, and their total size."""

@@ -42,8 +42,10 @@ class History(NamedTuple):
     counts: bool
 
 
-async def history(place: Place) -> AsyncGenerator[History, None]:
+async def history(place: Place, volumes_max: int = 0) -> AsyncGenerator[History, None]:
     """Read all manifests in order, some ahead: out of volumes, and the newest ones singly.
+
+    With ``volumes_max`` the history begins so many volumes before its end.
 
     Raises:
         DamagedObjectError: A manifest or a volume is corrupt, or does not follow the one before it.
@@ -52,6 +54,9 @@ async def history(place: Place) -> AsyncGenerator[History, None]:
     horizons = await place.marks(HORIZONS)
     horizon = horizons[-1].number if horizons else 0
     volumes = await place.marks(VOLUMES)
+    if 0 < volumes_max < len(volumes):
+        volumes = volumes[-volumes_max:]
+        horizon = max(horizon, volumes[0].number)
     numbers = await place.manifest_numbers(volumes[-1].number + STANDING_EVERY if volumes else 0)
     places: list[Mark | int] = [*volumes, *numbers]
     reading: list[asyncio.Task[list[tuple[Manifest, bytes]]]] = []
@@ -75,14 +80,14 @@ async def history(place: Place) -> AsyncGenerator[History, None]:
         await asyncio.gather(*reading, return_exceptions=True)
 
 
-async def read_planner(place: Place, at_ms: int) -> Planner:
-    """Read the manifests that a restore to a time needs.
+async def read_planner(place: Place, at_ms: int, volumes_max: int = 0) -> Planner:
+    """Read the manifests that a restore to a time needs; ``volumes_max`` as for `history`.
 
     Raises:
         DamagedObjectError, OSError: As for `history`.
     """
     planner = Planner(at_ms)
-    async with aclosing(history(place)) as found:
+    async with aclosing(history(place, volumes_max)) as found:
         async for manifest, counts in found:
             if not planner.take(manifest, counts=counts):
                 break

@@ -10,11 +10,11 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import shutil
 import subprocess
 import sys
 from typing import TYPE_CHECKING
 
+from streambus_broker.backup.format import STANDING_EVERY
 from streambus_broker.errors import BackupError
 
 if TYPE_CHECKING:
@@ -24,7 +24,8 @@ LOOK_S = 60.0
 _AGAIN_S = 600.0
 """A rehearsal that has failed is repeated after this time, at the latest."""
 _LIMIT_S = 6 * 3600.0
-_FOLDER = "rehearsal"
+_VOLUMES_MAX, _PIECES_MAX = 256, 500_000
+"""Bounds for the history that is planned, about a day: a plan holds all its pieces in memory."""
 _START = """\
 import sys
 sys.path[:] = sys.argv[2:]
@@ -62,9 +63,14 @@ class Rehearsals:
         config, loop = self._node.config, self._node.loop
         if loop.time() < self._due_s:
             return
-        folder = os.path.join(config.data_dir, _FOLDER)
-        task = [self._url, config.backup_key, folder, config.backup_rehearsal_bytes]
-        answer = await _run(json.dumps(task), folder)
+        partitions = sum(len(topic.partitions) for topic in self._node.state.topics.values())
+        volumes = max(1, min(_VOLUMES_MAX, _PIECES_MAX // STANDING_EVERY // max(1, partitions)))
+        folder = _folder_of(self._node)
+        task = [self._url, config.backup_key, folder, config.backup_rehearsal_bytes, volumes]
+        try:
+            answer = await _run(json.dumps(task))
+        finally:
+            await clear(self._node)
         interval_s = config.backup_rehearsal_ms / 1000
         if answer.isdecimal():
             self.restored_ms, self.problem = int(answer), None
@@ -75,7 +81,19 @@ class Rehearsals:
         raise BackupError(self._url, self.problem, "`streambus backup verify` names any damage")
 
 
-async def _run(task: str, folder: str) -> str:
+def _folder_of(node: Node) -> str:
+    return os.path.join(node.config.data_dir, "rehearsal")
+
+
+async def clear(node: Node) -> None:
+    """Delete the scratch broker's folder: after a rehearsal, and at the start after a power cut."""
+    if os.path.isdir(folder := _folder_of(node)):  # noqa: ASYNC240 - cheaper than a thread
+        import shutil  # loads the compression libraries, which a start does not need
+
+        await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
+
+
+async def _run(task: str) -> str:
     """Run the process; give its answer: the moment, or why it has failed."""
     with subprocess.Popen(  # noqa: S603, ASYNC220 - this program's own modules; once an hour
         [sys.executable, "-c", _START, task, *sys.path],
@@ -90,5 +108,4 @@ async def _run(task: str, folder: str) -> str:
         finally:
             late.cancel()
             process.kill()
-    await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
     return answer.decode(errors="replace").strip() or "its process has ended without an answer"

@@ -40,11 +40,11 @@ _ROOM_FACTOR, _ROOM_BYTES = 3, 256 * 1024**2
 
 def main(task: str) -> None:
     """Rehearse; write the restored moment, or the reason for a failure, to standard output."""
-    url, key_file, folder, bytes_max = json.loads(task)
+    url, key_file, folder, *limits = json.loads(task)
     os.nice(19)
     threading.Thread(target=_end_with_broker, args=(folder,), daemon=True).start()
     try:
-        answer = str(rehearse(opener(key_file, None)(url), Path(folder), bytes_max))
+        answer = str(rehearse(opener(key_file, None)(url), Path(folder), *limits))
     except Exception as error:  # noqa: BLE001 - any failure would be that of a real restore, too
         answer = str(error) or repr(error)
     sys.stdout.write(answer)
@@ -56,13 +56,15 @@ def _end_with_broker(folder: str) -> None:
     os._exit(1)
 
 
-def rehearse(place: Place, folder: Path, bytes_max: int) -> int:
+def rehearse(place: Place, folder: Path, bytes_max: int, volumes_max: int) -> int:
     """Restore the newest moment into a broker in a folder, which is emptied first; give its time.
+
+    It takes up to ``bytes_max`` of the records that the newest ``volumes_max`` volumes name.
 
     Raises:
         BrokerError, ClientError, OSError: The restore has failed, or there is no room for it.
     """
-    whole = asyncio.run(read_planner(place, NEWEST_MS)).plan()
+    whole = asyncio.run(read_planner(place, NEWEST_MS, volumes_max)).plan(recent=True)
     plan = without_retention(sampled(whole, bytes_max, SystemRandom()))
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(mode=0o700)
