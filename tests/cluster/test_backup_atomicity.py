@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from streambus_broker.backup.plan import Plan
+    from streambus_protocol import BatchHeader
 
 PARTITIONS, PRODUCERS, WRITING_S = 3, 4, 8
 UNEVEN = Faults(latency_max_s=0.02)
@@ -76,7 +77,8 @@ async def saved_numbers(place: Place, plan: Plan) -> Counter[bytes | None]:
     """How often each number is in a moment, by the markers in its partitions."""
     found: Counter[bytes | None] = Counter()
     for partition_id, part in plan.parts.items():
-        settled, batches = Settled(), []
+        settled = Settled()
+        batches: list[tuple[BatchHeader, memoryview]] = []
         for saved in plan.objects:
             body = await place.read(saved.name, saved.digest)
             for piece in (each for each in saved.pieces if each.partition_id == partition_id):

@@ -313,8 +313,10 @@ class ImportRequest(NamedTuple):
     ``log_start_offset``: drop the records before it; -1 drops nothing. ``source_epoch``: the leader
     epoch in the source before ``end_offset``; -1 for none. ``batches``: concatenated, each with its
     own ``base_offset`` and without a producer. ``verbatim``: the batches are those of a backup, and
-    keep producer, transaction and epoch. Without ``sync``, a partition with one replica answers
-    before it has synced, and drops no records; a later request with ``sync`` does both.
+    keep producer, transaction and epoch.
+
+    Without ``sync``, a partition with one replica answers before it has synced, and drops no
+    records. A later request with ``sync`` does both.
     """
 
     topic: str
