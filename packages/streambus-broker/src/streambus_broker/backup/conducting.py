@@ -163,9 +163,8 @@ class Conductor:
         if not self._conducts() or ledger is None:
             return
         # A leader that did not answer last time must not make commits wait again.
-        is_known = self._see_leaders() <= self._tokens.keys() and ledger.knows_commits(
-            self._leaders
-        )
+        has_heard = self._see_leaders() <= self._tokens.keys()
+        is_known = has_heard and ledger.knows_commits(self._leaders)
         if not (is_known or await self._hear_all(ledger)):
             return
         # Only a broker that knew of its election before the pause has paused all its coordinators.

@@ -101,6 +101,7 @@ class Judge:
         """Start a worker, with a socket as its standard input and output."""
         own, its = socket.socketpair()
         with its:
+            its.setblocking(True)  # the program may have set a default timeout for sockets
             self._streams = await asyncio.open_connection(sock=own)
             self._process = await asyncio.get_running_loop().run_in_executor(None, _spawn, its)
 
