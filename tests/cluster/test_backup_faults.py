@@ -245,14 +245,18 @@ def test_a_power_cut_of_the_target_loses_no_restored_record(cut: str) -> None:
         place = Place(URL, old.bucket, None)
         plan = await planned(place, NEWEST_MS)
         async with new.connected():
-            restoring = restore_cluster(place, plan, new.admin, new.importer, lambda _: None)
-            task = asyncio.create_task(restoring)
+            await new.admin.begin_restore(plan.metadata)
+            names = {TOPIC: TOPIC}
+            task = asyncio.create_task(
+                restore_records(place, plan, new.importer, names, whole=True, told=lambda _: None)
+            )
             while cut == "during" and imported() < len(values) // 2:
                 await asyncio.sleep(0.0001)
             if cut == "after":
                 await task
             await new.power_cut()
             await task
+            await new.admin.end_restore(plan.metadata)
             return await new.values()
 
     old.run(live, limit_s=600)
