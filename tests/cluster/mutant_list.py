@@ -77,6 +77,7 @@ _DURABILITY = [
         '"""\n    if written.cuts != self._cuts:\n        return False',
         '"""',
         "a sync from before a truncation counts for what came in the place of the truncated",
+        "tests/cluster/test_replica_log.py",
     ),
     Mutant(
         "end-of-later-append-is-synced",
@@ -298,6 +299,7 @@ _ELECTION = [
         "if leading is None or replica.stored.log.leader_epoch != record.leader_epoch:",
         "if leading is None:",
         "a re-elected leader keeps its old state",
+        "tests/cluster/test_epoch_jump.py",
     ),
     Mutant(
         "reassignment-ends-too-early",
@@ -306,6 +308,7 @@ _ELECTION = [
         "set(record.adding) <= set(record.in_sync):",
         "set(record.adding) <= set(record.replicas):",
         "those that leave are dropped before the added ones have caught up",
+        "tests/cluster/test_state.py::test_a_move_adds_waits_for_them_and_drops_the_others",
     ),
 ]
 
@@ -399,6 +402,7 @@ _LOGS = [
         "if position.leader_epoch != log.leader_epoch:",
         "if False:",
         "a leader serves followers of another epoch",
+        "tests/cluster/test_forged.py::test_a_stale_epoch_is_refused",
     ),
     Mutant(
         "old-session-undoes-new",
@@ -416,6 +420,7 @@ _LOGS = [
         "if answer.partition_id in self._changed:",
         "if False:",
         "an answer to a position that was left is carried out",
+        "tests/cluster/test_follower.py",
     ),
     Mutant(
         "answer-of-old-epoch-appended",
@@ -424,6 +429,7 @@ _LOGS = [
         "if known is None or known.leader_epoch != answer.leader_epoch:",
         "if known is None:",
         "an answer of an earlier leader epoch is carried out",
+        "tests/cluster/test_follower.py",
     ),
 ]
 

@@ -36,6 +36,7 @@ LEASES = [
         "self.until_s = max(self.until_s, asked_s + lasts_s * (1 - DRIFT))",
         "self.until_s = max(self.until_s, asked_s + lasts_s)",
         "a lease is as long as the broker timeout, although clocks may run apart",
+        "tests/cluster/test_lease.py",
     ),
     Mutant(
         "lease-by-the-wall-clock",
@@ -68,6 +69,7 @@ LEASES = [
         "if self._epochs.get(broker_id) != epoch:",
         "if broker_id not in self._ends_s:",
         "a restarted broker is fenced for its previous process's silence",
+        "tests/cluster/test_living.py",
     ),
     Mutant(
         "cut-off-is-taken-for-dead",
@@ -100,6 +102,7 @@ LEASES = [
         "self.lease.shortened(node.steady_s(), self._control.office.own_lease_s)",
         "pass",
         "a new controller keeps the longer lease that its predecessor granted",
+        "tests/regressions/test_a_late_grant_does_not_outlast_the_office.py",
     ),
 ]
 
@@ -111,6 +114,7 @@ MOVES = [
         "moved = election.with_in_sync(moved, record.in_sync)",
         "moved = election.with_in_sync(moved, (*record.in_sync, *adding))",
         "a replica counts as in sync from the moment that it is added",
+        "tests/cluster/test_state.py::test_a_move_adds_waits_for_them_and_drops_the_others",
     ),
     Mutant(
         "moves-leave-too-few",
@@ -119,6 +123,7 @@ MOVES = [
         "return max(0, need - len(after.in_sync))",
         "return 0",
         "a reassignment ends, or is called off, with too few of the rest in sync",
+        "tests/cluster/test_reassignment.py",
     ),
     Mutant(
         "asked-for-does-not-count-yet",
@@ -136,5 +141,6 @@ MOVES = [
         "if self.knows_latest:\n        self._remove_records([partition_id])",
         "self._remove_records([partition_id])",
         "a broker that starts deletes what left it once, though it has come back since",
+        "tests/cluster/test_past.py",
     ),
 ]

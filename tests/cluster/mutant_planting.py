@@ -6,9 +6,13 @@ import contextlib
 import functools
 import importlib
 import inspect
+import io
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from types import CodeType, FunctionType
 from typing import TYPE_CHECKING, Any
+
+import pytest
 
 from tests.support.seeded_bugs import patched
 
@@ -17,6 +21,9 @@ if TYPE_CHECKING:
     from types import ModuleType
 
     from tests.support.seeded_bugs import Mutant
+
+PYTEST_OPTIONS = ("-q", "-W", "ignore::pytest.PytestAssertRewriteWarning")
+"""Planting imports modules that pytest would rewrite."""
 
 
 def _named(module: str) -> ModuleType:
@@ -71,6 +78,31 @@ def planted(mutant: Mutant) -> Iterator[None]:
     finally:
         for (function, _), code in zip(changes, before, strict=True):
             function.__code__ = code
+
+
+def failure_with(mutant: Mutant, test: str) -> str:
+    """Run a test with the bug, in a process of its own; give why it fails, or an empty text."""
+    with ProcessPoolExecutor(1, max_tasks_per_child=1) as pool:
+        return pool.submit(_run_with, mutant, test).result()
+
+
+class _Failure:
+    """A plugin that keeps why a test's body failed; a broken fixture proves nothing."""
+
+    reason = ""
+
+    def pytest_runtest_makereport(self, call: pytest.CallInfo[None]) -> None:
+        error = call.excinfo
+        if call.when == "call" and error and not error.errisinstance(pytest.skip.Exception):
+            self.reason = error.exconly().partition("\n")[0]
+
+
+def _run_with(mutant: Mutant, test: str) -> str:
+    apply(mutant)
+    failure = _Failure()
+    with contextlib.redirect_stdout(io.StringIO()):
+        pytest.main(["-x", *PYTEST_OPTIONS, test], [failure])
+    return failure.reason
 
 
 def _codes(code: CodeType) -> Iterator[tuple[str, CodeType]]:

@@ -3,7 +3,8 @@
 Each mutant is the broker with one change to one module's source, made while scenarios run in a
 process of its own. The simulator, running seed after seed, has to notice it within 60 CPU seconds.
 It may find a broken guarantee, a cluster that cannot settle, or an error that nobody handles. The
-list is in ``mutant_list``.
+list is in ``mutant_list``. A mutant that needs a rarer coincidence names a test instead, which has
+to fail with it.
 
 With ``--tries K`` there are K independent tries of each, including recorded tries. A mutant is
 given up as soon as it cannot come to 95 % any more. Each try goes into the record,
@@ -21,7 +22,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from tests.cluster.mutant_list import MUTANTS
-from tests.cluster.mutant_planting import source_of
+from tests.cluster.mutant_planting import failure_with, source_of
 from tests.cluster.mutant_tries import Record, Tried, attempt
 
 if TYPE_CHECKING:
@@ -97,6 +98,11 @@ def main(arguments: list[str]) -> int:
         source_of(mutant.module)  # before anything changes
     part, parts = map(int, options.part.split("/"))
     for mutant in ([by_name[name] for name in options.names] or MUTANTS)[part - 1 :: parts]:
+        if mutant.test is not None:
+            reason = failure_with(mutant, mutant.test)
+            print(f"{'by its test':25}  {mutant.name}: {reason or 'SURVIVED':.100}", flush=True)
+            missed += [] if reason else [mutant.name]
+            continue
         if options.tries is None:
             tried = Tried("", [attempt(mutant, options.first, options.cpu)])
         else:

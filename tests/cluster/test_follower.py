@@ -61,7 +61,8 @@ def test_an_answer_of_another_epoch_is_dropped() -> None:
     session = session_of(1)
     session.follow(1, 4, 10, 2, 10)
     session.request(0.0)
-    assert session.received((data_of(1, epoch=3, batches=b"..."),), 0.0) == []
+    for _ in ("the request of the old epoch", "that of the new one"):
+        assert session.received((data_of(1, epoch=3, batches=b"..."),), 0.0) == []
 
 
 def test_an_answer_to_a_request_from_before_the_log_was_moved_is_dropped() -> None:

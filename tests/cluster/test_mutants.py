@@ -10,6 +10,7 @@ from tests.cluster.mutant_list import MUTANTS
 from tests.cluster.mutant_planting import changed_functions
 from tests.cluster.mutant_tries import Record, Try, attempt
 from tests.cluster.mutants import misses_max
+from tests.repository.conftest import ROOT
 from tests.support.seeded_bugs import Mutant
 
 if TYPE_CHECKING:
@@ -19,6 +20,9 @@ if TYPE_CHECKING:
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_seeded_bug_changes_a_function(mutant: Mutant) -> None:
     assert changed_functions(mutant)
+    if mutant.test is not None:
+        file, _, name = mutant.test.partition("::")
+        assert f"def {name}" in (ROOT / file).read_text("utf-8")
 
 
 def test_names_are_unique() -> None:

@@ -1,6 +1,6 @@
 """A lease that another controller had granted came when its broker was the controller by then.
 
-Found by reading. A controller acts within half a session of its own, because its successor waits no
+Found by reading. A controller acts within half a timeout of its own, because its successor waits no
 longer. The late answer to its last keepalive as an ordinary broker gave it a whole one again.
 """
 
@@ -13,12 +13,13 @@ import pytest
 from streambus_broker.controller.lease import DRIFT
 from tests.cluster.calm import CalmCluster
 
-_LATE_S = 0.2  # a quarter of a session
+_LATE_S = 0.2  # a quarter of the broker timeout
 _WATCHED_S = 0.5
 
 
 @pytest.mark.parametrize("seed", range(1, 5))
-def test_what_another_controller_granted_counts_no_more(seed: int) -> None:
+@pytest.mark.parametrize("late_s", [0.0, _LATE_S], ids=["granted before", "granted after"])
+def test_what_another_controller_granted_counts_no_more(seed: int, late_s: float) -> None:
     cluster = CalmCluster(seed)
     loop = cluster.simulation.loop
 
@@ -29,7 +30,7 @@ def test_what_another_controller_granted_counts_no_more(seed: int) -> None:
         assert former.broker is not None
         assert heir.broker is not None
         group, registration = heir.broker.quorum, heir.broker.registration
-        cluster.simulation.network.slow(former.name, heir.name, _LATE_S)
+        cluster.simulation.network.slow(former.name, heir.name, late_s)
         await asyncio.sleep(1.0)
         handing = asyncio.ensure_future(
             former.broker.quorum.server.transfer_leadership(heir.node_id)

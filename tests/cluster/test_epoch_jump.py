@@ -1,0 +1,34 @@
+"""A snapshot can show a leader that it leads again, without the time in which it did not."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from streambus_broker.controller.election import with_leader
+from streambus_client import AsyncAdmin
+from tests.cluster.calm import CalmCluster
+
+
+def test_a_leader_that_was_elected_again_leads_in_the_new_epoch() -> None:
+    cluster = CalmCluster(1)
+
+    async def script() -> None:
+        await cluster.ready()
+        async with AsyncAdmin(cluster.hosts.bootstrap) as admin:
+            await admin.create_topic("t", partitions=1)
+        nodes = [host.node for host in cluster.hosts.all if host.node is not None]
+        await cluster.until(lambda: all(("t", 0) in each.logs for each in nodes), "the topic")
+        [node] = (each for each in nodes if each.logs["t", 0].leads)
+        topic = node.state.topics["t"]
+        [record] = topic.partitions
+        replica = node.replicas[record.partition_id]
+        former = replica.leading
+
+        again = with_leader(with_leader(record, record.replicas[-1]), record.leader)
+        node.state.topics["t"] = replace(topic, partitions=(again,))
+        node.adopt_all()
+
+        assert replica.leading not in (None, former)
+        assert replica.stored.log.leader_epoch == record.leader_epoch + 2
+
+    cluster.run(script)
