@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group_requests import GroupRequest
+from streambus_broker.kafka.lanes import ID_FROM, ID_TO, make_lane
 from streambus_broker.kafka.offsets_topic import may_name_it, renamed
 from streambus_broker.kafka.parts import Refused, split
 from streambus_broker.kafka.produce import has_failed
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_broker.kafka.groups import KafkaGroups
+    from streambus_broker.kafka.lanes import Lane
     from streambus_broker.kafka.table import Served
     from streambus_broker.kafka.translation import Translation
     from streambus_broker.partitions.node import Node
@@ -124,6 +126,22 @@ class KafkaCall(Call):
         return b""
 
 
+class LaneCall(KafkaCall):
+    """A request that a lane has translated."""
+
+    __slots__ = ("_lane",)
+
+    def __init__(self, connection: Connection, lane: Lane, frame: bytes) -> None:
+        super().__init__(connection, lane.header, lane.translation, len(frame))
+        self.correlation_id = int.from_bytes(frame[ID_FROM:ID_TO], signed=True)
+        self._lane = lane
+
+    def answered(self, found: Any) -> bytes:
+        """Build the answer."""
+        usual = None if self.throttle_ms else self._lane.answer(found, self.correlation_id)
+        return usual or super().answered(found)
+
+
 class TokenCall(KafkaCall):
     """A login's message without a header, and its answer without one."""
 
@@ -154,6 +172,7 @@ class KafkaConnection(Connection):
         "_node",
         "_order",
         "_pipeline",
+        "lanes",
         "speaks_tokens",
     )
     offers_binding = False
@@ -166,6 +185,7 @@ class KafkaConnection(Connection):
         self._pipeline = pipeline
         self._decoder = kafka.FrameDecoder(node.server.handshake_bytes_max)
         self._order: deque[KafkaCall | _Ready] = deque()
+        self.lanes: dict[bytes, Lane | None] = {}  # by the bytes of API and version
         self._crowded = False
         self._mechanism = ""  # as SaslHandshake has chosen it
         self.speaks_tokens = False  # the login's messages come without headers
@@ -196,23 +216,8 @@ class KafkaConnection(Connection):
     def _serve(self, frame: Any) -> bytes | None:
         """Serve one request; its answer leaves through `flush`."""
         started_ns = perf_counter_ns()
-        try:
-            header = TOKEN_HEADER if self.speaks_tokens else kafka.read_request_header(frame)
-            if header.api_key == API_VERSIONS:
-                response, version = answer_versions(header.api_version)
-                answer = kafka.encode_response(response, version, header.correlation_id)
-                self._order.append(_Ready(answer))
-                stats = self._pipeline.stats_of("kafka_api_versions")
-            elif header.api_key == SASL_HANDSHAKE:
-                stats = self._choose_mechanism(frame, header)
-            elif not (self.ready or is_login(header.api_key)) and self.server.wants_login(self):
-                detail = "a client of Kafka has to log in: security.protocol=SASL_SSL"
-                self.server.close_for(self, "no_login", detail)
-                return None
-            else:
-                stats = self._translate(frame, header)
-        except ProtocolError as error:
-            self.server.garbage(self, error)
+        stats = self._take_lane(frame) or self._take_general_way(frame)
+        if stats is None:
             return None
         if not self.ready:
             self.greet()
@@ -224,6 +229,42 @@ class KafkaConnection(Connection):
         stats.buckets[took_ns.bit_length()] += 1
         return None
 
+    def _take_lane(self, frame: bytes) -> ApiStats | None:
+        """Serve a request that repeats the last one; None where it does not."""
+        lane = self.lanes.get(frame[:ID_FROM])
+        native = lane.native(frame) if lane is not None and self.ready else None
+        if lane is None or native is None:
+            return None
+        call = LaneCall(self, lane, frame)
+        self._order.append(call)
+        try:
+            call.frame = self._pipeline.pass_on(call, native)
+        except Exception as error:  # noqa: BLE001 - one bad request costs nobody else anything
+            self._refuse(call, error, lane.stats)
+        if len(self.server.due) == 1:  # one waiting consumer delays the acknowledgement little
+            self.server.answer_due()
+        return lane.stats
+
+    def _take_general_way(self, frame: bytes) -> ApiStats | None:
+        """Serve any request; None where it has ended the connection."""
+        try:
+            header = TOKEN_HEADER if self.speaks_tokens else kafka.read_request_header(frame)
+            if header.api_key == API_VERSIONS:
+                response, version = answer_versions(header.api_version)
+                answer = kafka.encode_response(response, version, header.correlation_id)
+                self._order.append(_Ready(answer))
+                return self._pipeline.stats_of("kafka_api_versions")
+            if header.api_key == SASL_HANDSHAKE:
+                return self._choose_mechanism(frame, header)
+            if not (self.ready or is_login(header.api_key)) and self.server.wants_login(self):
+                detail = "a client of Kafka has to log in: security.protocol=SASL_SSL"
+                self.server.close_for(self, "no_login", detail)
+                return None
+            return self._translate(frame, header)
+        except ProtocolError as error:
+            self.server.garbage(self, error)
+            return None
+
     def _choose_mechanism(self, frame: bytes, header: kafka.RequestHeader) -> ApiStats:
         """Answer SaslHandshake.
 
@@ -232,6 +273,7 @@ class KafkaConnection(Connection):
         """
         if header.api_version not in (0, 1):
             raise ProtocolError(f"SaslHandshake is not served in version {header.api_version}")
+        self.lanes.clear()
         self._mechanism = kafka.decode_request(frame, header).mechanism
         response = choose(self, self._mechanism)
         self.speaks_tokens = header.api_version == 0 and not response.error_code
@@ -289,19 +331,24 @@ class KafkaConnection(Connection):
                 translation.check()
                 self._pipeline.count_time(self, began_s)
                 call.frame = self._pipeline.pass_on(call, translation.native, translation.named)
+                if call.api in _RECORD_APIS and not (refused or is_renamed or call.meter):
+                    self.lanes[frame[:ID_FROM]] = make_lane(translation, header, frame, stats)
                 if call.frame is None:
                     translation.release()
-        except RefusedError as error:
-            stats.errors += 1
-            call.frame = call.refusal(error.code, error.detail)
-        except ProtocolError as error:
-            stats.errors += 1
-            call.frame = call.refusal(error.code, str(error))
         except Exception as error:  # noqa: BLE001 - one bad request costs nobody else anything
-            stats.errors += 1
+            self._refuse(call, error, stats)
+        return stats
+
+    def _refuse(self, call: KafkaCall, error: Exception, stats: ApiStats) -> None:
+        """Answer a request that has failed as a whole."""
+        stats.errors += 1
+        if isinstance(error, RefusedError):
+            call.frame = call.refusal(error.code, error.detail)
+        elif isinstance(error, ProtocolError):
+            call.frame = call.refusal(error.code, str(error))
+        else:
             self.server.unexpected(call.api, error)
             call.frame = call.refusal(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
-        return stats
 
     def _refusals(self, served: Served, refused: Refused, version: int) -> Callable[[Any], Any]:
         """Answer the refused half of a request, to be put into the other half's response."""

@@ -80,9 +80,9 @@ class FetchTranslation(Translation):
                 try:
                     if offsets is not None:
                         batches, next_offset = offsets.translate(batches)
-                    records = _records(batches)
+                    records = kafka_records(batches)
                     if next_offset >= 0:
-                        records += _records(_skip_to(next_offset))
+                        records += kafka_records(_skip_to(next_offset))
                 except BatchError as damage:
                     error, records = damage.code, b""
                 stable_offset = watermark
@@ -127,7 +127,12 @@ def _skip_to(next_offset: int) -> bytes:
     return encode_batch([b""], base_timestamp_ms=0, flags=_CONTROL, base_offset=next_offset - 1)
 
 
-def _records(batches: bytes) -> bytes:
+def kafka_records(batches: bytes) -> bytes:
+    """Turn stored batches into Kafka's.
+
+    Raises:
+        BatchError: One of them is damaged.
+    """
     if not batches:
         return b""
     pieces = [unwrap_record_batch(view, verify=False) for _, view in iterate_batches(batches)]

@@ -36,6 +36,7 @@ from streambus_protocol.kafka.messages.produce import (
 )
 
 if TYPE_CHECKING:
+    from streambus_broker.log.partition import PartitionLog
     from streambus_broker.partitions.node import Node
     from streambus_protocol.kafka import RecordBatchHeader
 
@@ -55,6 +56,11 @@ class ProduceTranslation(Translation):
         self.is_silent = request.acks == ACKS_NONE
         self._refused: dict[tuple[int, int], tuple[KafkaErrorCode, str]] = {}
         self._firsts: dict[tuple[str, int], Stream] = {}
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether the answer follows from the native one alone; known after `check`."""
+        return not (self._refused or self._firsts or self.is_silent)
 
     def check(self) -> None:
         """Unpack and validate the batches, now that the caller may write to their topics."""
@@ -85,16 +91,8 @@ class ProduceTranslation(Translation):
             BatchError: It is not exactly one good batch.
             RefusedError: It would overtake its producer's first batch.
         """
-        if not records:
-            raise UnsupportedBatchError("a partition without a batch")
-        header = read_record_batch_header(records)
-        if header.size != len(records):
-            raise UnsupportedBatchError("a partition takes one batch from each request")
-        stored = wrap_record_batch(records)
         log = self.node.logs.get((topic, partition))
-        if log is not None and self.node.config.kafka_check_records:
-            limit = _EXPANSION_MAX * log.settings.max_message_bytes
-            check_produced_records(records, decompressed_bytes_max=limit)
+        header, stored = checked_batch(self.node, log, records)
         producer_id = header.producer_id
         if producer_id >= 0 and (log is None or log.producers.epoch_of(producer_id) < 0):
             stream = Stream(topic, partition, producer_id, header.producer_epoch)
@@ -174,6 +172,26 @@ class ProduceTranslation(Translation):
         count = sum(len(topic.partition_data) for topic in self.request.topic_data)
         self._refused.clear()
         return [(code, detail, -1, -1, -1)] * count
+
+
+def checked_batch(
+    node: Node, log: PartitionLog | None, records: memoryview | None
+) -> tuple[RecordBatchHeader, bytes]:
+    """Validate a partition's batch; give Kafka's header, and the batch as it is stored.
+
+    Raises:
+        BatchError: It is not exactly one good batch.
+    """
+    if not records:
+        raise UnsupportedBatchError("a partition without a batch")
+    header = read_record_batch_header(records)
+    if header.size != len(records):
+        raise UnsupportedBatchError("a partition takes one batch from each request")
+    stored = wrap_record_batch(records)
+    if log is not None and node.config.kafka_check_records:
+        limit = _EXPANSION_MAX * log.settings.max_message_bytes
+        check_produced_records(records, decompressed_bytes_max=limit)
+    return header, stored
 
 
 def _failed(partition: int, code: KafkaErrorCode, detail: str | None) -> PartitionProduceResponse:

@@ -69,7 +69,7 @@ class ProduceLane:
 
 def remember_produce(call: Call, request: ProduceRequest, replica: Replica) -> None:
     """Remember what a request of one batch begins with, if it ends with the batch."""
-    if call.connection.server.lane_generation < 0 or call.meter is not None:
+    if not call.body or call.connection.server.lane_generation < 0 or call.meter is not None:
         return
     batch = request.partitions[0].batch
     size = len(batch)
@@ -156,7 +156,7 @@ class FetchLane:
 
 def remember_fetch(call: Call, request: FetchRequest, log: PartitionLog) -> None:
     """Remember a request of one partition, if the place of its offset is beyond doubt."""
-    if call.connection.server.lane_generation < 0 or call.meter is not None:
+    if not call.body or call.connection.server.lane_generation < 0 or call.meter is not None:
         return
     [wanted] = request.partitions
     body = call.body

@@ -1,0 +1,253 @@
+"""Fast lanes for Kafka's clients: a request that repeats the last one is not translated again.
+
+A client that writes or reads one partition sends the same bytes again and again. Only the
+correlation id differs, and the batch or the offset. A lane keeps the translation of such a request,
+and a stencil of its usual answer. The native request still passes the pipeline.
+
+Rules:
+
+- A lane ends with its partition, and when a rule changes (`DataServer.lane_generation`).
+- Every unusual request is left to the general way, and every unusual answer to the translation.
+- A test holds lanes and translations to the same answers.
+"""
+
+from __future__ import annotations
+
+import struct
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.kafka.fetch import FetchTranslation, kafka_records
+from streambus_broker.kafka.produce import ProduceTranslation, checked_batch
+from streambus_broker.requests.fetch import NO_REPLICA
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    FetchPartition,
+    FetchRequest,
+    ProducePartition,
+    ProduceRequest,
+    ProtocolError,
+    kafka,
+)
+from streambus_protocol.errors import BatchError
+
+if TYPE_CHECKING:
+    from streambus_broker.kafka.translation import Translation
+    from streambus_broker.log.partition import PartitionLog
+    from streambus_broker.network.connection import ApiStats
+
+ID_FROM, ID_TO = 4, 8
+"""Where a request has its correlation id. Its API and version stand before that."""
+_NUMBERS = struct.Struct(">qqq")
+_MARKS = (0x7FFF_0000_7FFF_0001,) * 3
+"""Stand-ins for the three numbers that change from answer to answer."""
+_HEAD, _POSITION, _OFFSET = struct.Struct(">ii"), struct.Struct(">iiq"), struct.Struct(">q")
+_LENGTH_BYTES_MAX = 4
+_LAST_TAGS = b"\0\0\0"
+"""In flexible versions, the empty tags of the last partition, its topic, and the message."""
+_VERSION_MIN = 5
+"""Answers of older versions lack the log start offset."""
+_new_tuple = tuple.__new__
+
+
+class Lane:
+    """What a connection keeps of its last request of one partition.
+
+    Attributes:
+        translation: That request's. It makes the unusual answers.
+        header: That request's header.
+        stats: The counters of its API.
+    """
+
+    def __init__(
+        self,
+        translation: Translation,
+        header: kafka.RequestHeader,
+        log: PartitionLog,
+        stats: ApiStats,
+    ) -> None:
+        self.translation = translation
+        self.header = header
+        self.stats = stats
+        self._log = log
+        self._node = translation.node
+        self._key = (log.topic, log.partition)
+        self._generation = self._node.server.lane_generation
+        self._is_flexible = kafka.APIS[header.api_key].is_flexible(header.api_version)
+        self._tags = _LAST_TAGS if self._is_flexible else b""
+
+    def native(self, frame: bytes) -> Any:
+        """Give the native request for a frame; None where it has to take the general way."""
+        raise NotImplementedError
+
+    def answer(self, found: Any, correlation_id: int) -> bytes | None:
+        """Build the usual answer's frame; None where the translation has to build it."""
+        raise NotImplementedError
+
+    def _is_open(self) -> bool:
+        node = self._node
+        return (
+            self._generation == node.server.lane_generation
+            and node.logs.get(self._key) is self._log
+        )
+
+    def _length(self, size: int) -> bytes:
+        """Encode the length that stands before records."""
+        if not self._is_flexible:
+            return size.to_bytes(4)
+        rest, digits = size + 1, []
+        while rest > 127:
+            digits.append(rest & 127 | 128)
+            rest >>= 7
+        return bytes((*digits, rest))
+
+    def _cut(self, found: Any) -> tuple[bytes, bytes]:
+        """Encode an answer; give its bytes between correlation id and `_MARKS`, and behind them."""
+        frame = kafka.encode_response(self.translation.answer(found, 0), self.header.api_version, 0)
+        before, _, behind = frame[ID_TO:].rpartition(_NUMBERS.pack(*_MARKS))
+        return before, behind
+
+
+class ProduceLane(Lane):
+    """A produce request of one batch, apart from that batch."""
+
+    _before = b""
+    """The request's bytes between correlation id and records."""
+
+    def learn(self, frame: bytes) -> bool:
+        """Find the batch's place in the translated frame; False where it is in doubt."""
+        translation = self.translation
+        assert isinstance(translation, ProduceTranslation)
+        if not translation.is_plain or self._log.rewrite is not None:
+            return False
+        request = translation.request
+        self._acks, self._timeout_ms = request.acks, max(0, request.timeout_ms)
+        records = request.topic_data[0].partition_data[0].records
+        start = len(frame) - len(self._tags) - len(records)
+        self._before = frame[ID_TO : start - len(self._length(len(records)))]
+        is_certain = frame.find(records) == start and self._records(frame) is not None
+        translation.release()
+        return is_certain
+
+    def native(self, frame: bytes) -> ProduceRequest | None:
+        """Check the frame's batch, as the translation does."""
+        log, records = self._log, self._records(frame)
+        if records is None or not self._is_open() or log.rewrite is not None:
+            return None
+        try:
+            header, batch = checked_batch(self._node, log, records)
+        except BatchError:
+            return None
+        if header.producer_id >= 0 and log.producers.epoch_of(header.producer_id) < 0:
+            return None
+        partition = _new_tuple(ProducePartition, (*self._key, batch))
+        return ProduceRequest(self._acks, self._timeout_ms, (partition,))
+
+    def answer(self, found: Any, correlation_id: int) -> bytes | None:
+        """Acknowledge a batch."""
+        [(error, _, *numbers)] = found
+        if error:
+            return None
+        before, behind = self._stencil
+        return _frame(correlation_id, before, _NUMBERS.pack(*numbers), behind)
+
+    @cached_property
+    def _stencil(self) -> tuple[bytes, bytes]:
+        return self._cut([(0, None, *_MARKS)])
+
+    def _records(self, frame: bytes) -> memoryview | None:
+        """The batch of a frame that is like the translated one otherwise."""
+        at, stop = ID_TO + len(self._before), len(frame) - len(self._tags)
+        if not (frame.startswith(self._before, ID_TO) and frame.endswith(self._tags)):
+            return None
+        for start in range(at + 1, min(at + _LENGTH_BYTES_MAX + 1, stop)):
+            if frame[at:start] == self._length(stop - start):
+                return memoryview(frame)[start:stop]
+        return None
+
+
+class FetchLane(Lane):
+    """A fetch of one partition, apart from its offset."""
+
+    _before = _behind = b""
+    """The request's bytes between correlation id and offset, and behind the offset."""
+
+    def learn(self, frame: bytes) -> bool:
+        """Find the offset's place in the translated frame; False where it is in doubt."""
+        [one] = self.translation.request.topics[0].partitions
+        offset = one.fetch_offset
+        position = _POSITION.pack(one.partition, one.current_leader_epoch, offset)
+        stop = frame.find(position, self.header.body_at) + _POSITION.size
+        if stop < _POSITION.size:
+            return False
+        self._before, self._behind = frame[ID_TO : stop - _OFFSET.size], frame[stop:]
+        changed = b"".join((frame[:ID_TO], self._before, _OFFSET.pack(~offset), self._behind))
+        try:
+            topics = kafka.decode_request(changed, self.header).topics
+        except ProtocolError:
+            return False
+        return [each.fetch_offset for topic in topics for each in topic.partitions] == [~offset]
+
+    def native(self, frame: bytes) -> FetchRequest | None:
+        """Put the frame's offset into the translated request."""
+        at = ID_TO + len(self._before)
+        if not (
+            len(frame) == at + _OFFSET.size + len(self._behind)
+            and frame.startswith(self._before, ID_TO)
+            and frame.endswith(self._behind)
+            and self._is_open()
+        ):
+            return None
+        request = self.translation.native
+        topic, number, _, *rest = request.partitions[0]
+        wanted = FetchPartition(topic, number, *_OFFSET.unpack_from(frame, at), *rest)
+        changed: FetchRequest = request._replace(partitions=(wanted,))
+        return changed
+
+    def answer(self, found: Any, correlation_id: int) -> bytes | None:
+        """Hand out batches of a partition without transactions."""
+        [(error, _, watermark, log_start, batches, replica, next_offset)] = found
+        if error or replica != NO_REPLICA or next_offset >= 0 or self._log.transactions.matters:
+            return None
+        try:
+            records = kafka_records(batches)
+        except BatchError:
+            return None
+        before, between = self._stencil
+        numbers, length = _NUMBERS.pack(watermark, watermark, log_start), self._length(len(records))
+        return _frame(correlation_id, before, numbers, between, length, records, self._tags)
+
+    @cached_property
+    def _stencil(self) -> tuple[bytes, bytes]:
+        before, behind = self._cut([(0, None, *_MARKS[1:], b"", NO_REPLICA, -1)])
+        return before, behind.removesuffix(self._length(0) + self._tags)
+
+
+def make_lane(
+    translation: Translation, header: kafka.RequestHeader, frame: bytes, stats: ApiStats
+) -> Lane | None:
+    """Make the lane for a request that has passed the pipeline; None where it can have none."""
+    request, node = translation.request, translation.node
+    kind: type[ProduceLane | FetchLane]
+    if isinstance(translation, ProduceTranslation):
+        kind = ProduceLane
+        named = [(t.name, p.partition_index) for t in request.topic_data for p in t.partition_data]
+        is_single = len(request.topic_data) == len(named) == 1
+    elif isinstance(translation, FetchTranslation):
+        kind = FetchLane
+        named = [(t.topic, p.partition) for t in request.topics for p in t.partitions]
+        is_single = len(request.topics) == len(named) == 1
+    else:
+        return None
+    if not is_single or header.api_version < _VERSION_MIN or node.server.lane_generation < 0:
+        return None
+    log = node.logs.get(named[0])
+    if log is None or log.topic == COORDINATION_TOPIC:
+        return None
+    lane = kind(translation, header, log, stats)
+    return lane if lane.learn(frame) else None
+
+
+def _frame(correlation_id: int, *pieces: bytes) -> bytes:
+    length = ID_TO - ID_FROM + sum(map(len, pieces))
+    return b"".join((_HEAD.pack(length, correlation_id), *pieces))
