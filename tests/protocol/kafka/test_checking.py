@@ -7,7 +7,8 @@ import random
 import pytest
 
 from streambus_protocol.errors import CorruptBatchError
-from streambus_protocol.kafka._records import _decode_any, check_records, encode_records
+from streambus_protocol.kafka._checking import _is_sound, check_records
+from streambus_protocol.kafka._records import decode_any, encode_records
 
 
 def test_record_with_a_wrong_offset_is_refused() -> None:
@@ -17,7 +18,7 @@ def test_record_with_a_wrong_offset_is_refused() -> None:
 
 
 def test_long_batch_is_accepted() -> None:
-    check_records(encode_records([b"a"] * 9000), 9000)
+    check_records(encode_records([b"a"] * 20_000), 20_000)
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -34,12 +35,40 @@ def test_damaged_records_get_the_same_verdict(seed: int) -> None:
         )  # fmt: skip
         check_records(bytes(section), 2)
         section[dice.randrange(-3, 14)] = dice.choice([0, 1, 2, 3, 127, 128, 255])
-        try:
-            is_good = _decode_any(bytes(section), 2).offset_deltas is None
-        except (IndexError, CorruptBatchError):
-            is_good = False
-        if is_good:
-            check_records(bytes(section), 2)
-        else:
-            with pytest.raises(CorruptBatchError):
-                check_records(bytes(section), 2)
+        assert _is_accepted(bytes(section), 2) == _is_good(bytes(section), 2)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_damage_within_a_run_of_equal_records_gets_the_same_verdict(seed: int) -> None:
+    dice = random.Random(seed)
+    for _ in range(60):
+        runs = [(dice.choice([None, b"", b"ab", bytes(70)]), dice.randrange(90)) for _ in range(3)]
+        values = [value for value, length in runs for _ in range(length + 1)]
+        count, key, step = len(values), dice.choice([None, b"k"]), dice.choice([0, 1, -1])
+        good = encode_records(values, [key] * count, [step * each for each in range(count)])
+        assert _is_sound(good, count)
+        assert not _is_accepted(good, count - 1)
+        for _ in range(20):
+            section = bytearray(good)
+            section[dice.randrange(len(good))] ^= 1 << dice.randrange(8)
+            assert _is_accepted(bytes(section), count) == _is_good(bytes(section), count)
+
+
+def test_offsets_that_begin_again_where_their_varint_is_full_are_refused() -> None:
+    with pytest.raises(CorruptBatchError, match="ascend"):
+        check_records(encode_records([b"a"] * 128, offset_deltas=[*range(64)] * 2), 128)
+
+
+def _is_good(section: bytes, count: int) -> bool:
+    try:
+        return decode_any(section, count).offset_deltas is None
+    except (IndexError, CorruptBatchError):
+        return False
+
+
+def _is_accepted(section: bytes, count: int) -> bool:
+    try:
+        check_records(section, count)
+    except CorruptBatchError:
+        return False
+    return True

@@ -13,6 +13,7 @@ from streambus_protocol._batch_header import RECORDS_MAX, BatchFlags
 from streambus_protocol._codec import DECOMPRESSED_BYTES_MAX
 from streambus_protocol._columns import NO_PRODUCER, Columns, ProducerStamp, check_columns
 from streambus_protocol.errors import CorruptBatchError, InvalidRecordError
+from streambus_protocol.kafka._checking import check_records
 from streambus_protocol.kafka._compression import compress_records, decompress_records
 from streambus_protocol.kafka._old_messages import decode_old_messages
 from streambus_protocol.kafka._record_batch import (
@@ -32,7 +33,7 @@ from streambus_protocol.kafka._record_batch import (
     native_header,
     read_record_batch_header,
 )
-from streambus_protocol.kafka._records import check_records, decode_records, encode_records
+from streambus_protocol.kafka._records import decode_records, encode_records
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -10,7 +10,6 @@ others. That makes them four times faster than a call for each number.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -27,11 +26,6 @@ _OFFSET_WIDTHS = ((64, 1), (8192, 2), (1 << 20, 3))
 """Below which delta an offset takes how many bytes."""
 _KEPT_MAX = 1 << 16
 _VARINT_BYTES_MAX = 10
-_NOWHERE = 1 << 40
-_LENGTHS = [_NOWHERE] * (1 << 15)
-"""A varint's first two bytes → how many bytes follow it; _NOWHERE for a longer or negative one."""
-_LENGTHS[: 1 << 14 : 2] = range(1 << 13)
-_LENGTHS[1] = 0  # None
 
 
 class RecordColumns(NamedTuple):
@@ -106,66 +100,10 @@ def decode_records(section: bytes, count: int, last_offset_delta: int) -> Record
         if last_offset_delta == count - 1:
             columns = _decode(section, count)
         if columns is None:
-            columns = _decode_any(section, count)
+            columns = decode_any(section, count)
     except IndexError:
         raise CorruptBatchError("the records of a batch end too early") from None
     return columns
-
-
-def check_records(section: bytes, count: int) -> None:
-    """Check that an uncompressed section holds ``count`` records at the offset deltas 0, 1, 2 ...
-
-    Raises:
-        CorruptBatchError: it does not. Cost: about half as much as ``decode_records``: no key or
-            value is copied.
-    """
-    with suppress(IndexError, CorruptBatchError):
-        if _is_sound(section, count):
-            return
-    try:
-        if _decode_any(section, count).offset_deltas:
-            raise CorruptBatchError("the offsets of a produced batch have gaps")
-    except IndexError:
-        raise CorruptBatchError("the records of a batch end too early") from None
-
-
-def _is_sound(data: bytes, count: int) -> bool:
-    """Walk over the lengths of records; False or an error leaves the verdict to ``_decode_any``."""
-    at = 0
-    for offset in range(0, 2 * count, 2):  # as zigzag numbers
-        size = data[at]
-        if size > 127:
-            at += 1
-            size += data[at] * 128 - 128
-        stop = at + _LENGTHS[size]  # the record's last byte
-        at += 3
-        if data[at - 1] > 127:
-            at = read_zigzag(data, at - 1)[1]
-        size = data[at]
-        if size > 127:
-            at += 1
-            size += data[at] * 128 - 128
-            if size > 16383:
-                size, at = _read_length(data, at - 1)
-                at -= 1
-        if size != offset:
-            return False
-        size = data[at + 1]
-        if size > 127:
-            at += 1
-            size += data[at + 1] * 128 - 128
-        at += 2 + _LENGTHS[size]
-        size = data[at]
-        if size > 127:
-            at += 1
-            size += data[at] * 128 - 128
-        at += 1 + _LENGTHS[size]
-        if data[at]:
-            at = _read_headers(data, at)[1] - 1
-        if at != stop:
-            return False
-        at += 1
-    return at == len(data)
 
 
 def _decode(data: bytes, count: int) -> RecordColumns | None:
@@ -187,7 +125,7 @@ def _decode(data: bytes, count: int) -> RecordColumns | None:
                 size += (data[at] << 7) - 128
                 at += 1
                 if size > 16383:
-                    size, at = _read_length(data, at - 2)
+                    size, at = read_length(data, at - 2)
             stop = at + (size >> 1)
             delta = data[at + 1]  # behind the attributes, which say nothing
             at += 2
@@ -204,7 +142,7 @@ def _decode(data: bytes, count: int) -> RecordColumns | None:
                 add_key(None)
             else:
                 if size > 127:
-                    size, at = _read_length(data, at - 1)
+                    size, at = read_length(data, at - 1)
                 if size & 1:
                     return None
                 size >>= 1
@@ -216,7 +154,7 @@ def _decode(data: bytes, count: int) -> RecordColumns | None:
                 size += (data[at] << 7) - 128
                 at += 1
                 if size > 16383:
-                    size, at = _read_length(data, at - 2)
+                    size, at = read_length(data, at - 2)
             if size & 1:
                 if size != 1:
                     return None
@@ -226,7 +164,7 @@ def _decode(data: bytes, count: int) -> RecordColumns | None:
                 add_value(data[at : at + size])
                 at += size
             if data[at]:
-                headers[index], at = _read_headers(data, at)
+                headers[index], at = read_headers(data, at)
             else:
                 at += 1
             if at != stop:
@@ -237,7 +175,7 @@ def _decode(data: bytes, count: int) -> RecordColumns | None:
     return _columns(values, keys, deltas, headers, None)
 
 
-def _decode_any(data: bytes, count: int) -> RecordColumns:
+def decode_any(data: bytes, count: int) -> RecordColumns:
     """Decode records number by number, and report the exact fault."""
     at = 0
     values: list[bytes | None] = []
@@ -253,7 +191,7 @@ def _decode_any(data: bytes, count: int) -> RecordColumns:
         key, at = _read_bytes(data, at)
         value, at = _read_bytes(data, at)
         if data[at]:
-            headers[index], at = _read_headers(data, at)
+            headers[index], at = read_headers(data, at)
         else:
             at += 1
         if at != stop or at > len(data):
@@ -287,7 +225,7 @@ def _columns(
     )
 
 
-def _read_length(data: bytes, at: int) -> tuple[int, int]:
+def read_length(data: bytes, at: int) -> tuple[int, int]:
     """Read a number without undoing its zigzag."""
     number, at = read_zigzag(data, at)
     return (number << 1 if number >= 0 else ~(number << 1)), at
@@ -304,7 +242,7 @@ def _read_bytes(data: bytes, at: int) -> tuple[bytes | None, int]:
     return data[at : at + size], at + size
 
 
-def _read_headers(data: bytes, at: int) -> tuple[FlatHeaders, int]:
+def read_headers(data: bytes, at: int) -> tuple[FlatHeaders, int]:
     """Read a record's headers; a name that is not UTF-8 is repaired as Kafka's own clients do."""
     count, at = read_zigzag(data, at)
     if not 0 <= count <= len(data) - at:

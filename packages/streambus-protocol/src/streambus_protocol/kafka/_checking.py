@@ -1,0 +1,128 @@
+"""Checks the records of a produced batch without copying a key or a value.
+
+Records of one size have their lengths at the same places. A run of them is checked a column at a
+time: one slice holds the same byte of each record. Other records are walked one by one.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import cache
+
+from streambus_protocol.errors import CorruptBatchError
+from streambus_protocol.kafka._records import decode_any, read_headers, read_zigzag
+
+_RUN_MIN = 24
+"""Fewer records are walked sooner than sliced."""
+_RUN_MAX = 512
+"""Bounds the slices that are made in vain, where a run ends early."""
+_OFFSETS_MAX = 1 << 14
+"""Runs are looked for among so many records of a batch."""
+_HIGH_BIT = bytes(byte & 128 for byte in range(256))
+_LOW_BITS = bytes(byte & 127 for byte in range(256))
+_NOWHERE = 1 << 40
+_LENGTHS = [_NOWHERE] * (1 << 15)
+"""A varint's first two bytes → how many bytes follow it; _NOWHERE for a longer or negative one."""
+_LENGTHS[: 1 << 14 : 2] = range(1 << 13)
+_LENGTHS[1] = 0  # None
+
+
+def check_records(section: bytes, count: int) -> None:
+    """Check that an uncompressed section holds ``count`` records at the offset deltas 0, 1, 2 ...
+
+    Raises:
+        CorruptBatchError: it does not.
+    Cost: about half as much as ``decode_records``, and far less for records of one size.
+    """
+    with suppress(IndexError, CorruptBatchError):
+        if _is_sound(section, count):
+            return
+    try:
+        if decode_any(section, count).offset_deltas:
+            raise CorruptBatchError("the offsets of a produced batch have gaps")
+    except IndexError:
+        raise CorruptBatchError("the records of a batch end too early") from None
+
+
+def _is_sound(data: bytes, count: int) -> bool:
+    """Walk over the lengths of records; False or an error leaves the verdict to ``decode_any``."""
+    at = done = 0
+    while count - done >= _RUN_MIN and (run := _run_at(data, at, done, count)):
+        at, done = run
+    for offset in range(2 * done, 2 * count, 2):  # as zigzag numbers
+        size = data[at]
+        if size > 127:
+            at += 1
+            size += data[at] * 128 - 128
+        stop = at + _LENGTHS[size]  # the record's last byte
+        at += 3
+        if data[at - 1] > 127:
+            at = read_zigzag(data, at - 1)[1]
+        size = data[at]
+        if size > 127:
+            at += 1
+            size += data[at] * 128 - 128
+            if size > 16383:  # a fourth byte makes it too large
+                at += 1
+                size += data[at] * 16384 - 16384
+        if size != offset:
+            return False
+        size = data[at + 1]
+        if size > 127:
+            at += 1
+            size += data[at + 1] * 128 - 128
+        at += 2 + _LENGTHS[size]
+        size = data[at]
+        if size > 127:
+            at += 1
+            size += data[at] * 128 - 128
+        at += 1 + _LENGTHS[size]
+        if data[at]:
+            at = read_headers(data, at)[1] - 1
+        if at != stop:
+            return False
+        at += 1
+    return at == len(data)
+
+
+def _run_at(data: bytes, at: int, done: int, count: int) -> tuple[int, int] | None:
+    """Check the records that are laid out as the one at ``at``, behind ``done`` checked ones.
+
+    Returns:
+        The position behind them, and how many are checked then; None where no run begins here.
+    """
+    size, attributes = read_zigzag(data, at)
+    stride = attributes + size - at
+    if size < 0 or not data.startswith(data[at:attributes], at + (_RUN_MIN - 1) * stride):
+        return None
+    offset_at = read_zigzag(data, attributes + 1)[1]
+    key_at = read_zigzag(data, offset_at)[1]
+    key_size, key = read_zigzag(data, key_at)
+    value_at = key + max(key_size, 0)
+    value_size, value = read_zigzag(data, value_at)
+    last = value + max(value_size, 0)  # the number of headers
+    if min(key_size, value_size) < -1 or last != at + stride - 1 or data[last]:
+        return None
+    offsets_max = min(count, _OFFSETS_MAX, 128 ** (key_at - offset_at) // 2)
+    length = min(_RUN_MAX, offsets_max - done, (len(data) - at) // stride)
+    if length < _RUN_MIN:
+        return None
+    stop = at + length * stride
+    lengths = (*range(at, attributes), *range(key_at, key), *range(value_at, value), last)
+    columns = [data[place:stop:stride] for place in lengths]
+    deltas = range(attributes + 1, key_at)  # their values vary, their widths may not
+    columns += (data[place:stop:stride].translate(_HIGH_BIT) for place in deltas)
+    length -= max(len(column.lstrip(column[:1])) for column in columns)
+    stop = at + length * stride
+    if length < _RUN_MIN or any(
+        data[place:stop:stride].translate(_LOW_BITS) != _offset_digits(digit)[done : done + length]
+        for digit, place in enumerate(range(offset_at, key_at))
+    ):
+        return None
+    return stop, done + length
+
+
+@cache
+def _offset_digits(digit: int) -> bytes:
+    """One digit of the varint of each offset delta, without its high bit."""
+    return bytes(2 * offset >> 7 * digit & 127 for offset in range(_OFFSETS_MAX))
