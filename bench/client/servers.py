@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 _START_S_MAX = 30.0
 
 ECHO = """
-import socket, sys
+import os, socket, sys
+log = os.open(sys.argv[4], os.O_WRONLY | os.O_APPEND) if sys.argv[4] else None
 question_bytes, answer = int(sys.argv[1]), b"x" * int(sys.argv[2])
 server = socket.create_server(("127.0.0.1", int(sys.argv[3])))
 while True:
@@ -32,6 +33,9 @@ while True:
     while data := peer.recv(65536):
         left -= len(data)
         if left == 0:
+            if log:
+                os.write(log, data)
+                os.fdatasync(log)
             peer.sendall(answer)
             left = question_bytes
 """
@@ -82,10 +86,10 @@ def broker(*flags: str, data_dir: str = "") -> Iterator[str]:
 
 
 @contextmanager
-def echo(question_bytes: int, answer_bytes: int) -> Iterator[str]:
-    """A blocking TCP echo for messages of these sizes."""
+def echo(question_bytes: int, answer_bytes: int, log: str = "") -> Iterator[str]:
+    """A blocking TCP echo for messages of these sizes; it syncs each to a file ``log``, if any."""
     port = _free_port()
-    command = [sys.executable, "-c", ECHO, str(question_bytes), str(answer_bytes), str(port)]
+    command = [sys.executable, "-c", ECHO, str(question_bytes), str(answer_bytes), str(port), log]
     with _process(command, port) as address:
         yield address
 

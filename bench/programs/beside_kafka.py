@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Literal
 
 from bench.client import servers
 from bench.cluster.running import cluster
+from bench.programs import floors
 from bench.programs.contenders import Confluent, StreamBus
 from bench.report import (
     Row,
@@ -77,6 +78,7 @@ def one_broker(records: int, repeats: int) -> list[Row]:
             "submit": partial(ours.produce, records),
             "await submit": partial(ours.produce_async, records),
             KAFKA: partial(theirs.produce, records),
+            floors.BARE: partial(floors.submit, records),
         })  # fmt: skip
         full = in_turns({
             "submit with key and headers": partial(ours.produce, records, full=True),
@@ -87,15 +89,17 @@ def one_broker(records: int, repeats: int) -> list[Row]:
             "poll": partial(ours.poll, records),
             KAFKA: partial(theirs.poll, records),
             TUNED: partial(theirs.poll, records, tuned=True),
+            floors.BARE: partial(floors.iterate, records),
         })  # fmt: skip
         rows = []
         for samples, ratio, rate in ((plain, 1, 600_000), (full, 0.8, 0), (read, 3, 1_000_000)):
             peers = [name for name in samples if name in (KAFKA, TUNED)]
-            for what in [name for name in samples if name not in peers]:
+            for what in [name for name in samples if name not in (*peers, floors.BARE)]:
                 if rate:
                     rows.append(Row(what, samples[what].median, "records/s", target=at_least(rate)))
                 beside = partial(compare, what, samples, "records/s", ours=what)
                 rows += [beside(baseline=peer, target=ratio_at_least(ratio)) for peer in peers]
+                rows += [beside(baseline=floors.BARE)] if floors.BARE in samples else []
         theirs.send(_WARMING_SENDS)
         rows += _sends("send, acks=1", ours, theirs, repeats)
         synced = StreamBus(broker, "all"), Confluent(kafka, "all")

@@ -16,8 +16,9 @@ from functools import partial
 from itertools import count
 
 from bench.client import servers
+from bench.client.latency import SEND_BYTES, echo_us, median_us
 from bench.programs.contenders import StreamBus, times_us
-from bench.report import Row, compare_latencies, ratio_at_most
+from bench.report import Row, compare, compare_latencies, interleave, ratio_at_most
 from streambus_client import Admin, Consumer, Producer
 
 _STAMP = struct.Struct(">q")
@@ -30,7 +31,7 @@ _numbers = count()
 def rows(repeats: int, records: int = 1_000) -> list[Row]:
     """Measure, in turns with their baselines, on whatever cores there are."""
     with servers.broker() as address, tempfile.NamedTemporaryFile() as file:
-        return compare_latencies(
+        ways = compare_latencies(
             "from send to a waiting consumer",
             partial(ways_us, address, records),
             "a send and a fetch",
@@ -38,7 +39,8 @@ def rows(repeats: int, records: int = 1_000) -> list[Row]:
             repeats=repeats,
             p50=ratio_at_most(1.5),
             p99=ratio_at_most(3),
-        ) + compare_latencies(
+        )
+        synced = compare_latencies(
             "send, acks=all",
             partial(StreamBus(address, "all").send, records // 4),
             "write + fdatasync",
@@ -46,6 +48,18 @@ def rows(repeats: int, records: int = 1_000) -> list[Row]:
             repeats=repeats,
             p50=ratio_at_most(1.2),
         )
+        return [*ways, *synced, _syncing_echo(file.fileno(), repeats, records // 4)]
+
+
+def _syncing_echo(file: int, repeats: int, calls: int) -> Row:
+    """The floor of a synced ``send``: a server that only writes, syncs and answers."""
+    what, plain = "an echo that syncs, p50", "write + fdatasync"
+    with tempfile.NamedTemporaryFile() as log, servers.echo(*SEND_BYTES, log.name) as echo:
+        turns = {
+            what: partial(echo_us, echo, *SEND_BYTES, calls),
+            plain: partial(median_us, partial(_write_and_sync, file), calls),
+        }
+        return compare(what, interleave(turns, repeats=repeats), "µs", ours=what, baseline=plain)
 
 
 def _new_topic(address: str) -> str:
