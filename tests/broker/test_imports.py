@@ -12,6 +12,7 @@ if TYPE_CHECKING:
 LATER = {
     "cryptography",
     "opentelemetry",
+    "pathlib",
     "prometheus_client",
     "rich",
     "starlette",
@@ -23,8 +24,12 @@ LATER = {
     "streambus_storage._aio",
     "streambus_storage._destroying",
     "streambus_storage._expiring",
+    "streambus_storage._following",
     "streambus_storage._repairing",
+    "streambus_storage._stats",
+    "streambus_storage._verify",
     "typer",
+    "urllib.parse",
     "uvicorn",
 }
 PROGRAM = """

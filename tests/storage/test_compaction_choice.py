@@ -197,6 +197,6 @@ def test_merge_job_takes_along_what_it_needs_of_the_version_and_no_more() -> Non
     assert list(job.version.tables()) == [upper[1]]
     assert job.clean == whole.sequence
     deletes = replace(upper[1][1], tombstones=1)
-    plan = replace(plan, inputs=((1, deletes),))
+    plan = plan._replace(inputs=((1, deletes),))
     job = MergeJob.of("/t", OPTIONS, plan, whole)
     assert list(job.version.tables()) == [(1, deletes), deepest[1]]

@@ -72,7 +72,7 @@ class ObjectStore(Protocol):
         """Delete objects; missing objects are ignored."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class Doors:
     """A broker's clocks, randomness, files and threads.
 

@@ -21,7 +21,6 @@ first whose target is worth having. So a small tree has one level below 0 only.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_storage._options import LEVELS
@@ -42,8 +41,7 @@ USED_SHARE = 0.45
 a flush, so that no new one is wasted."""
 
 
-@dataclass(frozen=True, slots=True)
-class Drop:
+class Drop(NamedTuple):
     """Remove these tables, unread.
 
     Attributes:
@@ -53,8 +51,7 @@ class Drop:
     tables: tuple[TableMeta, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Move:
+class Move(NamedTuple):
     """Give tables another level, unread.
 
     Attributes:
@@ -66,8 +63,7 @@ class Move:
     level: int
 
 
-@dataclass(frozen=True, slots=True)
-class Merge:
+class Merge(NamedTuple):
     """Merge tables into new ones.
 
     Attributes:

@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_storage._directories import make_durable_directory, sync_names_above
 from streambus_storage._errors_io import translate
-from streambus_storage._following import Follower
 from streambus_storage._kept_segment import MISSING_SEGMENT
 from streambus_storage._locking import lock_directory
 from streambus_storage._log_files import LogFiles
@@ -48,6 +47,7 @@ from streambus_storage.errors import (
 
 if TYPE_CHECKING:
     from streambus_storage._filesystem import FileLock, FileSystem
+    from streambus_storage._following import Follower
     from streambus_storage._options import Options
 
 
@@ -82,6 +82,8 @@ def open_store(
     """
     fs = options.file_system
     if read_only:
+        from streambus_storage._following import Follower
+
         follower = Follower(path, options)
         return Opened(follower.store, follower.report, None, follower)
     is_made = not fs.exists(path)

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from streambus_storage._cache import BlockCache
+from streambus_storage._counters import Counters
 from streambus_storage._errors_io import translated
 from streambus_storage._group_commit import GroupCommit
 from streambus_storage._history import History
@@ -36,7 +37,6 @@ from streambus_storage._remains import Remains
 from streambus_storage._scan import Release
 from streambus_storage._scheduler import ThreadScheduler
 from streambus_storage._sstable_reader import Table
-from streambus_storage._stats import Counters
 from streambus_storage._view import Tables, TreeState, View
 from streambus_storage._wal_format import encode_mark
 from streambus_storage._wal_writer import SegmentWriter

@@ -17,14 +17,12 @@ from typing import TYPE_CHECKING, Any, NoReturn, overload
 
 from streambus_storage import _lives
 from streambus_storage._batch import WriteBatch
-from streambus_storage._checkpoint import write_checkpoint
 from streambus_storage._closing import release_files
 from streambus_storage._directories import as_path
 from streambus_storage._durable import Durable
 from streambus_storage._edge import Undecided, edges_of_memtables, edges_of_tables, nearest
 from streambus_storage._engine import Engine
 from streambus_storage._few import FEW_ENTRIES_MAX, few_entries
-from streambus_storage._ingest import ingest
 from streambus_storage._keys import as_key, as_range, as_value
 from streambus_storage._mapping import Mapping
 from streambus_storage._options import KEY_BYTES_MAX, VALUE_BYTES_MAX, Options
@@ -34,10 +32,8 @@ from streambus_storage._scan import Capture, Scan, ShortScan
 from streambus_storage._scrubbing import Damage, Scrubbed, locate_damage, scrub_store
 from streambus_storage._snapshot import Snapshot
 from streambus_storage._sstable_reader import Pending, ValueLocation
-from streambus_storage._stats import TreeStats, collect
 from streambus_storage._transaction import Transaction, Work
 from streambus_storage._tree_view import TreeView
-from streambus_storage._verify import VerifyReport, verify_store
 from streambus_storage.errors import (
     ClosedError,
     ConflictError,
@@ -55,6 +51,8 @@ if TYPE_CHECKING:
     from streambus_storage._pressure import Pressure
     from streambus_storage._scan import Pair, Shape
     from streambus_storage._sstable_reader import Table
+    from streambus_storage._stats import TreeStats
+    from streambus_storage._verify import VerifyReport
     from streambus_storage._wal_reader import RecoveryReport
     from streambus_storage.errors import CorruptionError
 
@@ -284,6 +282,8 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
             InvalidArgumentError: The keys do not ascend; nothing was loaded.
             StorageError: As for `put`.
         """
+        from streambus_storage._ingest import ingest
+
         return ingest(self._store, self._writer, self._flusher, items)
 
     @property
@@ -490,10 +490,14 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
             InvalidArgumentError: The directory exists, or no directory can have this name.
             StorageError: It failed; the partial checkpoint is removed.
         """
+        from streambus_storage._checkpoint import write_checkpoint
+
         write_checkpoint(self, self._store, as_path(directory))
 
     def verify(self) -> VerifyReport:
         """Read and check every block of every table; damage is reported, not raised."""
+        from streambus_storage._verify import verify_store
+
         return verify_store(self._store)
 
     def scrub(self) -> Iterator[Scrubbed]:
@@ -517,6 +521,8 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
 
     def stats(self) -> TreeStats:
         """Return counters and sizes of this moment."""
+        from streambus_storage._stats import collect
+
         return collect(self._store)
 
     def close(self) -> None:

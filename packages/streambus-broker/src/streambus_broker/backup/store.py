@@ -10,7 +10,6 @@ import posixpath
 import re
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
-from urllib.parse import urlsplit
 
 from streambus_broker.backup.format import OWNER
 from streambus_broker.errors import BackupError
@@ -52,6 +51,8 @@ def check_url(url: str) -> str:
     if scheme in _SCHEMES and _CREDENTIALS.search(place):  # the URL is stored, logged and shown
         remedy = f"leave them out, and set {_SCHEMES[scheme]} in the environment of every broker"
         raise BackupError(f"{scheme}://***", "holds credentials", remedy)
+    from urllib.parse import urlsplit  # most brokers have no backup
+
     if scheme in _SCHEMES and urlsplit(url).netloc:
         return url.rstrip("/")
     raise BackupError(

@@ -40,7 +40,7 @@ AHEAD_MS_MAX = 60 * 60 * 1000
 """How far ahead of the broker's clock a timestamp is believed, as in Kafka since KIP-937."""
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, repr=False)
 class PartitionLog:
     """One partition on this broker.
 

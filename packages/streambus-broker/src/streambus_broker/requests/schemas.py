@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from typing import TYPE_CHECKING
-from urllib.parse import parse_qsl, unquote
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.requests.meters import CHANGES
@@ -35,6 +34,8 @@ class SchemasApi:
         Raises:
             RefusedError: The caller may not do this.
         """
+        from urllib.parse import parse_qsl, unquote
+
         from streambus_broker.schemas.paths import Ask, answer  # most brokers are never asked
 
         async def pay() -> None:

@@ -44,7 +44,7 @@ _AGAIN_S = 10.0
 """The pause after a failed repair: other replicas may be offline, or still compacting."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class Wound:
     """Damage that is not repaired yet.
 
