@@ -98,9 +98,10 @@ Tests of share groups were left out. The counts include tests that need no broke
 | kafka-python 3, integration | 54 | 1 | 1 needs ACLs | none |
 | librdkafka 2.15, quick mode | 82 | 14 | 5 need Kafka's scripts, 1 needs ACLs | none |
 | aiokafka 0.14 | 206 | 0 | 2 need TLS, 1 broker id 0, 1 a higher minimum session | none |
-| franz-go 1.22, `pkg/kgo` | 145 | 4 | none | none |
+| franz-go 1.22, `pkg/kgo` | 148 | 4 | none | none |
 
 Three tests needed `__consumer_offsets`, which was added later: only they were run again.
+The suite of franz-go was run again after the fast lanes were added; the others were not.
 In an earlier run with this setup,
 Apache Kafka 4.4 failed 4 tests of kafka-python, 11 of librdkafka, 4 of aiokafka and none of
 franz-go; that run selected fewer tests of the last two.
