@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -58,6 +59,31 @@ def test_limited_scans_equal_the_beginning_of_whole_ones(tmp_path: Path, seed: i
             inside = tree.prefixed(b"b").scan(limit=limit, reverse=reverse)
             wanted = islice(model.scan(prefix=b"b", reverse=reverse), limit)
             assert list(inside) == [(key[1:], value) for key, value in wanted]
+
+
+def test_limited_scans_of_merged_spans_equal_the_beginning_of_whole_ones(tmp_path: Path) -> None:
+    """Only memtables of thousands of keys have spans, from which `KeyOrder.following` answers."""
+    draw = random_source(1, "spans")
+    expected: dict[bytes, bytes] = {}
+    with LSMTree.open(tmp_path / "tree", Options(helper_processes=False, reserve_bytes=0)) as tree:
+        for turn, writes in enumerate((2_000, 14_000, 1_400, 30)):
+            with tree.batch() as batch:
+                for _ in range(writes):
+                    key = b"%05d" % draw.randrange(20_000)
+                    if draw.random() < 0.05:
+                        batch.delete(key)
+                        expected.pop(key, None)
+                    else:
+                        batch.put(key, expected.setdefault(key, b"") + b"%d" % turn)
+                        expected[key] += b"%d" % turn
+            if turn == 0:
+                tree.flush()
+            ordered = sorted(expected.items())
+            for _ in range(600):
+                first, limit = draw.randrange(20_000), draw.randint(1, 60)
+                start, stop = b"%05d" % first, b"%05d" % (first + draw.randrange(200))
+                wanted = ordered[bisect_left(ordered, (start,)) : bisect_left(ordered, (stop,))]
+                assert list(tree.scan(start, stop, limit=limit)) == wanted[:limit]
 
 
 def test_a_short_scan_keeps_its_moment_and_its_tree(tmp_path: Path) -> None:

@@ -52,8 +52,8 @@ def few_entries(
 def _nearest(store: Store, low: bytes, high: bytes, count: int, reverse: bool) -> Slice:
     """Return the nearest ``count`` entries, deletes included; raises as `few_entries`.
 
-    Once ``count`` keys are known, the range ends at the farthest of them. The memtables come last,
-    so that few of their entries are touched: those lie scattered in memory.
+    The memtables come last, so that few of their entries are touched: those lie scattered in
+    memory.
     """
     state = store.present()
     active = state.active
@@ -71,16 +71,30 @@ def _nearest(store: Store, low: bytes, high: bytes, count: int, reverse: bool) -
             if memtable.intervals.starts:
                 raise Undecided
             if entries := memtable.entries:
-                if len(keys) == count:
-                    low, high = (keys[0], high) if reverse else (low, keys[-1] + b"\0")
-                moment = memtable.order.moment(is_last=memtable is not active)
-                if more := memtable.order.some(moment, low, high, count, reverse=reverse):
-                    _overlay(keys, values, more, [entries] * len(more), count, reverse)
+                order = memtable.order
+                newer = None if reverse else order.following(low, count)
+                if newer is None:
+                    moment = order.moment(is_last=memtable is not active)
+                    begin, end = _narrowed(keys, low, high, count, reverse)
+                    newer = order.some(moment, begin, end, count, reverse=reverse)
+                _overlay(keys, values, newer, [entries] * len(newer), count, reverse)
+        if keys and keys[-1] >= high:  # `following` knows no end
+            inside = bisect_left(keys, high)
+            del keys[inside:], values[inside:]
         for at, value in enumerate(values):
             if type(value) is dict:  # a memtable's entries, looked up only for the keys that stay
                 stored = value[keys[at]]
                 values[at] = stored if type(stored) is bytes else stored[1]
     return keys, values
+
+
+def _narrowed(
+    keys: list[bytes], low: bytes, high: bytes, count: int, reverse: bool
+) -> tuple[bytes, bytes]:
+    """Return the part of [low, high) in which a newer entry would be among the nearest."""
+    if len(keys) < count:
+        return low, high
+    return (keys[0], high) if reverse else (low, min(high, keys[-1] + b"\0"))
 
 
 def _overlay(

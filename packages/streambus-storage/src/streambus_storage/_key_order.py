@@ -136,6 +136,20 @@ class KeyOrder:
             return keys[-count:] if reverse else keys[:count]
         return keys
 
+    def following(self, low: bytes, count: int) -> list[bytes] | None:
+        """Return the first ``count`` keys from ``low`` on, if one merged span has them; else None.
+
+        A short way for `some` at the present moment. Call under the write lock.
+        """
+        if self.pending or self._late:
+            return None
+        bounds, merged, _ = self._spans
+        span, runs = merged[bisect_right(bounds, low) - 1]
+        if runs < len(self._runs):
+            return None
+        start = bisect_left(span, low)
+        return span[start : start + count] if start + count <= len(span) else None
+
     def slices(
         self, moment: Moment, low: bytes, high: bytes, count: int, *, reverse: bool = False
     ) -> Iterator[list[bytes]]:
