@@ -121,7 +121,7 @@ def test_good_and_bad_batches_have_the_same_outcome_in_a_lane(
     producer_id = other.ask(InitProducerIdRequest(None), 4).producer_id
     acks = dice.choice([1, -1])
     for _ in range(30):
-        values = [b"v" * dice.choice([0, 50, 70, 20_000]) for _ in range(dice.randint(1, 3))]
+        values = [b"v" * dice.choice([0, 50, 70, 5_000, 9_000]) for _ in range(dice.randint(1, 3))]
         good = batch(*values, codec=dice.choice([Codec.NONE, Codec.LZ4]))
         stamped = batch(producer=ProducerStamp(producer_id, 0, dice.randrange(4)))
         odd = [good[:-1], good + good, good[:-1] + b"x", b"", batch(b"v" * 2_000_000)]
@@ -159,7 +159,7 @@ def test_repeated_fetches_are_answered_as_new_ones(
 def test_repeated_requests_stay_in_their_lanes(place: Place, produce: int, fetch: int) -> None:
     seen = []
     for offset in range(6):
-        value = b"v" * 9**offset
+        value = b"v" * 6**offset
         answer = produced(place.client.ask(place.producing(batch(value)), produce))
         records = fetched(place.client.ask(place.fetching(offset), fetch)).records
         assert answer.base_offset == offset
@@ -186,6 +186,7 @@ def test_a_topic_that_was_made_again_is_not_reached_by_its_old_id(place: Place) 
     place.admin.create_topic("t", partitions=1)
     for request, version, outcome in asked:
         assert outcome(place.client.ask(request, version)).error_code == Code.UNKNOWN_TOPIC_ID
+    assert not place.lanes()
 
 
 def test_a_topic_that_has_become_compacted_names_the_records_without_keys(place: Place) -> None:
@@ -206,6 +207,12 @@ def test_a_changed_rule_holds_at_once(place: Place) -> None:
     finally:
         place.broker.pipeline.use_rules(None)
     assert place.client.produce("t", batch()).base_offset == 2
+
+
+def test_a_padded_request_is_not_kept(place: Place) -> None:
+    for behind in (b"", bytes(2000)):
+        assert fetched(place.client.ask(place.fetching(0), 11, behind)).error_code == 0
+        assert len(place.lanes()) == (not behind)
 
 
 def test_a_batch_behind_the_request_is_not_taken_for_its_records(place: Place) -> None:

@@ -84,6 +84,13 @@ def test_replacing_an_unknown_field_is_an_error() -> None:
         Ours(1)._replace(z=1)  # type: ignore[call-arg]  # the mistake under test
 
 
+def test_another_base_is_refused() -> None:
+    with pytest.raises(TypeError, match="other bases"):
+
+        class Wrong(NamedTuple, int):  # type: ignore[misc]  # the mistake under test
+            x: int
+
+
 def test_a_field_without_a_default_may_not_follow_one_with_a_default() -> None:
     with pytest.raises(TypeError, match="stand at the end"):
 

@@ -33,7 +33,7 @@ def test_damaged_records_get_the_same_verdict(seed: int) -> None:
                 dice.choices([0, -1, 70, 1 << 40], k=2), dice.choices(headers, k=2),
             )
         )  # fmt: skip
-        check_records(bytes(section), 2)
+        assert _is_sound(bytes(section), 2)  # without the slow decoder
         section[dice.randrange(-3, 14)] = dice.choice([0, 1, 2, 3, 127, 128, 255])
         assert _is_accepted(bytes(section), 2) == _is_good(bytes(section), 2)
 

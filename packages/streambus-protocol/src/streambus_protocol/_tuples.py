@@ -62,6 +62,8 @@ class _Declaring(type):
     def __new__(cls, name: str, bases: tuple[type, ...], body: dict[str, Any]) -> Any:
         if not bases:
             return super().__new__(cls, name, bases, body)
+        if len(bases) > 1 or "__new__" in body:
+            raise TypeError(f"{name}: a NamedTuple has neither other bases nor a constructor")
         made: Any = type(name, (tuple,), _SHARED | body)
         fields = tuple(made.__annotations__)
         defaults = {field: body[field] for field in fields if field in body}
@@ -89,5 +91,6 @@ else:
         `_field_defaults`, `_make`, `_replace` and `_asdict`.
 
         Raises:
-            TypeError: A field without a default follows one with a default (on declaring).
+            TypeError: A field without a default follows one with a default, or the class has
+                another base or a constructor (on declaring).
         """

@@ -232,8 +232,11 @@ class KafkaConnection(Connection):
     def _take_lane(self, frame: bytes) -> ApiStats | None:
         """Serve a request that repeats the last one; None where it does not."""
         lane = self.lanes.get(frame[:ID_FROM])
-        native = lane.native(frame) if lane is not None and self.ready else None
-        if lane is None or native is None:
+        if lane is None:
+            return None
+        native = lane.native(frame) if self.ready else None
+        if native is None:
+            del self.lanes[frame[:ID_FROM]]  # it may hold a deleted partition
             return None
         call = LaneCall(self, lane, frame)
         self._order.append(call)

@@ -45,6 +45,10 @@ _HEAD, _POSITION, _OFFSET = struct.Struct(">ii"), struct.Struct(">iiq"), struct.
 _LENGTH_BYTES_MAX = 4
 _LAST_TAGS = b"\0\0\0"
 """In flexible versions, the empty tags of the last partition, its topic, and the message."""
+_FRAME_BYTES_MAX = 16 * 1024
+"""Larger requests gain nothing from a lane, and a bad batch in them would be checked twice."""
+_KEPT_BYTES_MAX = 1024
+"""Of a request, beside its batch: no budget counts what a lane keeps."""
 _VERSION_MIN = 5
 """Answers of older versions lack the log start offset."""
 _new_tuple = tuple.__new__
@@ -127,7 +131,7 @@ class ProduceLane(Lane):
         self._before = frame[ID_TO : start - len(self._length(len(records)))]
         is_certain = frame.find(records) == start and self._records(frame) is not None
         translation.release()
-        return is_certain
+        return is_certain and len(self._before) <= _KEPT_BYTES_MAX
 
     def native(self, frame: bytes) -> ProduceRequest | None:
         """Check the frame's batch, as the translation does."""
@@ -158,7 +162,8 @@ class ProduceLane(Lane):
     def _records(self, frame: bytes) -> memoryview | None:
         """The batch of a frame that is like the translated one otherwise."""
         at, stop = ID_TO + len(self._before), len(frame) - len(self._tags)
-        if not (frame.startswith(self._before, ID_TO) and frame.endswith(self._tags)):
+        is_alike = frame.startswith(self._before, ID_TO) and frame.endswith(self._tags)
+        if not is_alike or stop > _FRAME_BYTES_MAX:
             return None
         for start in range(at + 1, min(at + _LENGTH_BYTES_MAX + 1, stop)):
             if frame[at:start] == self._length(stop - start):
@@ -178,7 +183,7 @@ class FetchLane(Lane):
         offset = one.fetch_offset
         position = _POSITION.pack(one.partition, one.current_leader_epoch, offset)
         stop = frame.find(position, self.header.body_at) + _POSITION.size
-        if stop < _POSITION.size:
+        if stop < _POSITION.size or len(frame) > _KEPT_BYTES_MAX:
             return False
         self._before, self._behind = frame[ID_TO : stop - _OFFSET.size], frame[stop:]
         changed = b"".join((frame[:ID_TO], self._before, _OFFSET.pack(~offset), self._behind))
@@ -242,7 +247,7 @@ def make_lane(
     if not is_single or header.api_version < _VERSION_MIN or node.server.lane_generation < 0:
         return None
     log = node.logs.get(named[0])
-    if log is None or log.topic == COORDINATION_TOPIC:
+    if log is None or log.topic == COORDINATION_TOPIC or len(frame) > _FRAME_BYTES_MAX:
         return None
     lane = kind(translation, header, log, stats)
     return lane if lane.learn(frame) else None

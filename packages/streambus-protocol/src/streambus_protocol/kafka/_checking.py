@@ -52,6 +52,9 @@ def _is_sound(data: bytes, count: int) -> bool:
     for offset in range(2 * done, 2 * count, 2):  # as zigzag numbers
         size = data[at]
         if size > 127:
+            if data[at + 1] > 127:
+                at = _behind_long_record(data, at, offset)
+                continue
             at += 1
             size += data[at] * 128 - 128
         stop = at + _LENGTHS[size]  # the record's last byte
@@ -62,7 +65,7 @@ def _is_sound(data: bytes, count: int) -> bool:
         if size > 127:
             at += 1
             size += data[at] * 128 - 128
-            if size > 16383:  # a fourth byte makes it too large
+            if size > 16383:  # three bytes hold every offset up to `RECORDS_MAX`
                 at += 1
                 size += data[at] * 16384 - 16384
         if size != offset:
@@ -83,6 +86,20 @@ def _is_sound(data: bytes, count: int) -> bool:
             return False
         at += 1
     return at == len(data)
+
+
+def _behind_long_record(data: bytes, at: int, offset: int) -> int:
+    """Walk over a record of 8 KiB or more; `_NOWHERE` unless it is sound, at this zigzag offset."""
+    size, at = read_zigzag(data, at)
+    stop = at + size
+    found, at = read_zigzag(data, read_zigzag(data, at + 1)[1])
+    for _ in ("key", "value"):
+        size, at = read_zigzag(data, at)
+        if size < -1:
+            return _NOWHERE
+        at += max(size, 0)
+    at = read_headers(data, at)[1]
+    return at if at == stop and 2 * found == offset else _NOWHERE
 
 
 def _run_at(data: bytes, at: int, done: int, count: int) -> tuple[int, int] | None:
