@@ -253,7 +253,7 @@ class Hosts:
             replica_lag_ms_max=shape.lag_ms_max,
             leader_balance_ms=3000,
             shutdown_timeout_ms=1000,
-            transaction_timeout_ms=8000,
+            transaction_timeout_ms=shape.transaction_timeout_ms,
             memtable_bytes=shape.memtable_bytes,
             tail_cache_bytes=random.choice((0, 4096, 1 << 20)),
             scrub_interval_ms=shape.scrub_interval_ms,

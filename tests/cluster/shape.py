@@ -85,6 +85,7 @@ class Shape:
         memtable_bytes: The memtable size of the brokers' data trees.
         drift: By what share of the time brokers' clocks run fast or slow, at most.
         scrub_interval_ms: The brokers' pause between two rounds of scrubbing.
+        transaction_timeout_ms: How long a transaction may be open.
     """
 
     voters: int
@@ -105,6 +106,7 @@ class Shape:
     memtable_bytes: int
     drift: float
     scrub_interval_ms: int = 1000
+    transaction_timeout_ms: int = 8000
 
     @property
     def brokers(self) -> int:

@@ -19,7 +19,6 @@ from streambus_broker.testing import Simulation
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
 from streambus_client.errors import ClientError, TopicExistsError
 from streambus_protocol import (
-    COORDINATION_PARTITIONS,
     COORDINATION_TOPIC,
     coordination_partition,
     decode_columns,
@@ -27,23 +26,31 @@ from streambus_protocol import (
 )
 from tests.cluster.hosts import Host, Hosts
 from tests.cluster.shape import draw, with_default_timing
+from tests.coordinators.pace import LONG, SHORT
 from tests.coordinators.world import state_of
 from tests.support.history import CheckFailedError
 
 if TYPE_CHECKING:
+    from streambus_broker.coordinators.coordinator import Coordinator
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.partitions.node import Node
     from streambus_broker.testing import SimulatedProcess
     from streambus_client._membership import Claim
 
 TOPIC, GROUP = "t", "g"
-PARTITIONS = 5
 _TIMEOUTS: dict[str, Any] = {"request_timeout_ms": 1_500, "connect_timeout_ms": 700}
 _PROGRESS_S = 40.0
 """A dead member is silent for a session, its partitions move, and a broker may just be electing."""
 _AGREEMENT_S = 5.0
 """A broker that came back is given its share of leaderships, and takes office at its next look."""
 _LOOK_S = 0.02
+_BLACKOUTS = 0.2
+_COUNTED = {
+    "members were silent for too long": "exclusions of members",
+    "a transaction was open for too long": "transactions that timed out",
+    "a replica went back to its leader's log": "truncated replicas",
+}
+"""Events in the brokers' logs that show what the troubles brought about, and their names here."""
 
 
 @dataclass(slots=True)
@@ -58,6 +65,7 @@ class Outcome:
     virtual_s: float
     digest: str
     counts: Counter[str]
+    work: Counter[str]
     lines: list[str] = field(repr=False, default_factory=list)
 
 
@@ -97,7 +105,8 @@ class Worker:
             with contextlib.suppress(ClientError):  # it says so, and goes on
                 async with AsyncConsumer(
                     scenario.hosts.bootstrap, TOPIC, group=GROUP, start="earliest",
-                    fetch_wait_ms=100, random=random, on_assigned=self._assigned, **_TIMEOUTS,
+                    fetch_wait_ms=scenario.pace.fetch_wait_ms, random=random,
+                    on_assigned=self._assigned, **_TIMEOUTS,
                 ) as consumer:  # fmt: skip
                     self.consumer = consumer
                     await self._read(consumer, random)
@@ -106,6 +115,7 @@ class Worker:
 
     def _assigned(self, partitions: list[TopicPartition]) -> None:
         """The next owner starts at or after the last acknowledged commit."""
+        self._scenario.work["assignments"] += len(partitions)
         for where in partitions:
             claim, promised = self._claims().get(where), self._scenario.promised
             if claim is not None and claim.begins < promised.get(where, claim.begins):
@@ -116,18 +126,22 @@ class Worker:
         assert self.consumer._member is not None
         return self.consumer._member.group.membership.claims
 
+    def _note_promises(self) -> None:
+        """Note the commits that were acknowledged to this worker."""
+        promised = self._scenario.promised
+        for where, claim in self._claims().items():
+            promised[where] = max(promised.get(where, -1), claim.progress._committed.offset)
+
     async def _read(self, consumer: AsyncConsumer, random: Random) -> None:
         scenario = self._scenario
-        lives_s = scenario.simulation.loop.time() + random.expovariate(1 / 20)
+        lives_s = scenario.simulation.loop.time() + random.expovariate(1 / 20) * scenario.pace.scale
         while not scenario.stopping:
             records = await consumer.poll(random.choice((1, 10, 100)), timeout=0.2)
             for record in records:
                 scenario.handled[record.partition, record.offset] += 1
-            for where, claim in self._claims().items():
-                stored, promised = claim.progress._committed.offset, scenario.promised
-                promised[where] = max(promised.get(where, -1), stored)
+            self._note_promises()
             if random.random() < 0.2:
-                await asyncio.sleep(random.random() * 0.2)
+                await asyncio.sleep(random.random() * 0.2 * scenario.pace.scale)
             if not scenario.healed and scenario.simulation.loop.time() > lives_s:
                 await consumer.commit()
                 return  # it leaves in good order, and comes again
@@ -139,6 +153,7 @@ class GroupScenario:
     Args:
         seed: Decides everything.
         duration_s: Virtual seconds of trouble.
+        short: Whether it is a run of the short kind; see `pace`.
         troubles: Whether there is any.
         default_timing: Whether the brokers keep their default timeouts; otherwise these are short.
         keep_trace: Keep the trace as text.
@@ -152,27 +167,32 @@ class GroupScenario:
         seed: int,
         duration_s: float | None = None,
         *,
+        short: bool = False,
         troubles: bool = True,
         default_timing: bool = False,
         keep_trace: bool = False,
     ) -> None:
         self.simulation = Simulation(seed, keep_trace=keep_trace)
         random = self.simulation.random
-        self.duration_s = duration_s or random.choice((4.0, 10.0, 25.0))
-        shape = draw(random, self.duration_s)
+        self.pace = SHORT if short else LONG
+        self.duration_s = duration_s or random.choice(self.pace.durations_s)
+        shape = replace(draw(random, self.duration_s), **self.pace.shape)
         if default_timing:
             shape = with_default_timing(shape)
         self.shape = replace(shape, voters=3, joined=0, replication_factor=3, sync_s_max=0.01)
         faults = self.shape.faults if troubles else type(self.shape.faults)()
         self.simulation.network.use(faults)
         self.hosts = Hosts(self.simulation, self.shape)
-        count = random.randint(2, 4)
+        self.hosts.heard = self._heard
+        count = random.randint(2, self.pace.workers_max)
         self.workers = [self.worker(self, number) for number in range(1, count + 1)]
         self.troubles = troubles
         self.stopping = self.healed = False
         self.acknowledged: set[tuple[int, int]] = set()
         self.handled: Counter[tuple[int, int]] = Counter()
         self.promised: dict[TopicPartition, int] = {}
+        self.work: Counter[str] = Counter()
+        self._coordinators: set[Coordinator] = set()  # all that the group has had
         self.cut = 0  # replicas of the coordination log that were shortened
         self.followed = 0  # replicas that have played it along
 
@@ -183,15 +203,20 @@ class GroupScenario:
             CheckFailedError: A promise is broken.
             SimulationError, TimeoutError: As for `Simulation.run`.
         """
-        self.simulation.run(self._script, limit_s=self.duration_s + 200)
+        with self.pace.applied():
+            self.simulation.run(self._script, limit_s=self.duration_s + 200)
         twice = sum(count > 1 for count in self.handled.values())
         if twice and not self.troubles:
             raise CheckFailedError(f"{twice} records were handled twice, and nothing went wrong")
         return Outcome(
             self.simulation.seed, len(self.acknowledged), len(self.handled), twice,
             self.cut, self.simulation.loop.time(), self.simulation.digest, self.simulation.counts,
-            self.simulation.lines,
+            self.work, self.simulation.lines,
         )  # fmt: skip
+
+    def _heard(self, _host: Host, _operation: str, event: str) -> None:
+        if event in _COUNTED:
+            self.work[_COUNTED[event]] += 1
 
     async def _script(self) -> None:
         clients = self.simulation.process("clients", "10.0.0.100")
@@ -203,7 +228,7 @@ class GroupScenario:
         watching.add_done_callback(_report)
         for worker in self.workers:
             worker.start()
-            await asyncio.sleep(self.simulation.random.random())
+            await asyncio.sleep(self.simulation.random.random() * self.pace.scale)
         if self.troubles:
             await self._trouble()
             self._heal()
@@ -212,9 +237,10 @@ class GroupScenario:
         self.healed = True
         producing.cancel()
         await clients.start(self._await_progress)
-        self.stopping = True
+        self.stopping = self.pace.workers_leave
         watching.cancel()
         await self._await_agreement()
+        self.work["changes of coordinator"] = len(self._coordinators) - 1
         for process in (
             *(each.process for each in self.workers),
             *(h.process for h in self.hosts.all),
@@ -223,7 +249,7 @@ class GroupScenario:
 
     async def _await_agreement(self) -> None:
         """Compare once nobody works any more, and while leaders change, a little later again."""
-        await asyncio.sleep(3.0)
+        await asyncio.sleep(self.pace.rest_s)
         ends_s = self.simulation.loop.time() + _AGREEMENT_S
         while True:
             try:
@@ -258,7 +284,7 @@ class GroupScenario:
                         )
                     self.cut += log.log_start_offset > 0
                     self._compare_follower(other, coordinator.replica.partition, known)
-        if led < COORDINATION_PARTITIONS:
+        if led < self.pace.coordinators:
             raise CheckFailedError(f"only {led} partitions have a coordinator")
 
     def _compare_follower(self, host: Host, number: int, known: dict[str, object]) -> None:
@@ -273,11 +299,12 @@ class GroupScenario:
         self.followed += playback is not None
 
     async def _create(self) -> None:
+        count = self.pace.partitions
         async with AsyncAdmin(self.hosts.bootstrap, random=Random(1), **_TIMEOUTS) as admin:
             for topic in self.topics:
                 while True:
                     try:
-                        await admin.create_topic(topic, partitions=PARTITIONS, replication_factor=3)
+                        await admin.create_topic(topic, partitions=count, replication_factor=3)
                     except TopicExistsError:
                         break
                     except ClientError:
@@ -293,8 +320,13 @@ class GroupScenario:
             while True:
                 await asyncio.sleep(random.expovariate(30))
                 with contextlib.suppress(ClientError):
-                    done = await producer.send(TOPIC, b"x", partition=random.randrange(PARTITIONS))
-                    self.acknowledged.add((done.partition, done.offset))
+                    partition = random.randrange(self.pace.partitions)
+                    for delivery in [
+                        await producer.submit(TOPIC, b"x", partition=partition)
+                        for _ in range(self.pace.burst)
+                    ]:
+                        done = await delivery
+                        self.acknowledged.add((done.partition, done.offset))
 
     # --- trouble -------------------------------------------------------------------------------
 
@@ -303,11 +335,12 @@ class GroupScenario:
         end_s = loop.time() + self.duration_s
         kinds = random.sample(
             [self._kill_worker, self._pause_worker, self._cut_worker, self._kill_broker,
-             self._pause_broker, self._cut_broker, self._tail], random.randint(2, 5),
+             self._pause_broker, self._cut_broker, self._tail, self._blackout],
+            random.randint(2, 5),
         )  # fmt: skip
         tasks: set[asyncio.Task[None]] = set()
         while loop.time() < end_s:
-            await asyncio.sleep(random.expovariate(1 / 1.5))
+            await asyncio.sleep(random.expovariate(1 / self.pace.spacing_s))
             task = asyncio.create_task(random.choice(kinds)())
             tasks.add(task)
             task.add_done_callback(_report)
@@ -316,7 +349,7 @@ class GroupScenario:
     def _while(self) -> float:
         """How long something lasts: shorter or longer than a session."""
         random = self.simulation.random
-        return random.choice((0.3, 3.0, 12.0)) * random.random()
+        return random.choice(self.pace.lasts_s) * random.random()
 
     async def _kill_worker(self) -> None:
         worker = self.simulation.random.choice(self.workers)
@@ -353,11 +386,25 @@ class GroupScenario:
     async def _kill_broker(self) -> None:
         host = self._some_broker()
         dead = host.process
-        self.simulation.happened("kill broker")
-        self.hosts.kill(host, power_loss=self.simulation.random.random() < 0.3)
-        await asyncio.sleep(self.simulation.random.random() * 2)
+        power_loss = self.simulation.random.random() < 0.3
+        self.simulation.happened("power cut" if power_loss else "kill broker")
+        self.hosts.kill(host, power_loss=power_loss)
+        await asyncio.sleep(self.simulation.random.random() * 2 * self.pace.scale)
         if host.process is dead:
             self.hosts.start(host)
+
+    async def _blackout(self) -> None:
+        """All brokers lose their power at once. It takes long to get over, so it is made rare."""
+        if self.simulation.random.random() > _BLACKOUTS:
+            await self._kill_broker()
+            return
+        self.simulation.happened("blackout")
+        for host in self.hosts.all:
+            self.hosts.kill(host, power_loss=True)
+        await asyncio.sleep(0.05)
+        for host in self.hosts.all:
+            if not host.alive:
+                self.hosts.start(host)
 
     async def _pause_broker(self) -> None:
         process = self._some_broker().process
@@ -383,6 +430,7 @@ class GroupScenario:
                     self.simulation.network.block(*way)
                 await asyncio.sleep(self.shape.session_ms / 1000 * self.simulation.random.random())
                 if self.simulation.random.random() < 0.5:
+                    self.simulation.happened("power cut")
                     self.hosts.kill(host, power_loss=True)
                 await asyncio.sleep(self._while())
                 self.simulation.network.unblock(ways)
@@ -423,15 +471,16 @@ class GroupScenario:
     def _look_at_promises(self) -> None:
         """The current coordinator knows every acknowledged commit."""
         for host in self.hosts.all:
-            groups = (
-                []
-                if host.node is None or host.broker is None
-                else host.broker.coordinators.groups()
-            )
-            for group in groups:
+            if host.node is None or host.broker is None:
+                continue
+            for coordinator in host.broker.coordinators._serving():
+                group = coordinator.shard.groups.get(GROUP)
+                if group is None:
+                    continue
+                self._coordinators.add(coordinator)
                 for claim in group.claims.values():
                     promised = self.promised.get(TopicPartition(claim.topic, claim.partition), -1)
-                    if claim.offset < promised and group.name == GROUP:
+                    if claim.offset < promised:
                         raise CheckFailedError(
                             f"coordinator {host.node_id} knows {claim}, and {promised} was answered"
                         )
@@ -448,7 +497,7 @@ class GroupScenario:
                     try:
                         group = await admin.describe_group(GROUP)
                         problem = f"the group has a lag of {group.lag}: {group.partitions}"
-                        if len(group.partitions) == PARTITIONS and not group.lag:
+                        if len(group.partitions) == self.pace.partitions and not group.lag:
                             return
                     except ClientError as error:
                         problem = f"{error!r}"

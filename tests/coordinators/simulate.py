@@ -1,7 +1,8 @@
 """``hatch run simulate coordinators --seeds N [--first F] | --seed S [--trace]``.
 
 With ``--default-timing`` the brokers keep their default timeouts. Without it the timeouts are
-short, so that more leaders change in a run.
+short, so that more leaders change in a run. With ``--short`` the runs are of the short kind: see
+`tests.coordinators.pace`.
 """
 
 from __future__ import annotations
@@ -12,12 +13,16 @@ from streambus_broker.coordinators import shard
 from tests.coordinators.scenario import GroupScenario
 from tests.support.seeds import simulate
 
+_FLAGS = ("--short", "--default-timing")
+
 
 def simulate_workers(subject: str, scenario: type[GroupScenario], arguments: list[str]) -> int:
     """Run seeds of a scenario with workers; 0 if all of them held, 8 if one did not."""
     shard.REFRESH_BYTES_MIN = 3000  # live entries are written again many times in a run
-    rest = [each for each in arguments if each != "--default-timing"]
-    return simulate(subject, partial(scenario, default_timing=rest != arguments), None, rest)
+    short, default_timing = (each in arguments for each in _FLAGS)
+    rest = [each for each in arguments if each not in _FLAGS]
+    made = partial(scenario, short=short, default_timing=default_timing)
+    return simulate(subject, made, None, rest)
 
 
 def main(arguments: list[str]) -> int:

@@ -59,7 +59,9 @@ def simulate(
         gc.unfreeze()
         gc.enable()
     print(tally.line())
-    print("what happened: " + ", ".join(f"{kind} {n}" for kind, n in tally.counts.most_common()))
+    for title, counts in (("what happened", tally.counts), ("what was done", tally.work)):
+        if counts:
+            print(f"{title}: " + ", ".join(f"{kind} {n}" for kind, n in counts.most_common()))
     return 8 if tally.failed else 0
 
 
@@ -73,6 +75,7 @@ class Tally:
         self.acknowledged = 0
         self.virtual_s = 0.0
         self.counts: Counter[str] = Counter()
+        self.work: Counter[str] = Counter()
         self._began_s = time.process_time()
 
     def run(self, scenario: Callable[..., Any], seed: int, duration_s: float | None) -> None:
@@ -89,6 +92,7 @@ class Tally:
         self.acknowledged += outcome.acknowledged
         self.operations += outcome.acknowledged + outcome.consumed
         self.counts += outcome.counts
+        self.work.update(getattr(outcome, "work", ()))  # only runs with workers count it
 
     def line(self) -> str:
         """One line of figures; an operation is a record acknowledged or read."""

@@ -20,7 +20,6 @@ from streambus_protocol import iterate_batches
 from tests.coordinators.scenario import (
     _PROGRESS_S,
     _TIMEOUTS,
-    PARTITIONS,
     TOPIC,
     GroupScenario,
     Worker,
@@ -43,7 +42,7 @@ class Copier(Worker):
     async def _read(self, consumer: AsyncConsumer, random: Random) -> None:
         scenario = self._scenario
         assert isinstance(scenario, CopyScenario)
-        lives_s = scenario.simulation.loop.time() + random.expovariate(1 / 20)
+        lives_s = scenario.simulation.loop.time() + random.expovariate(1 / 20) * scenario.pace.scale
         async with AsyncProducer(
             scenario.hosts.bootstrap, random=random, delivery_timeout_ms=10_000,
             now_ms=scenario.simulation.wall_clock_ms, batch_bytes_max=200, **_TIMEOUTS,
@@ -53,27 +52,31 @@ class Copier(Worker):
                     await self._copy(consumer, producer, random)
                 if random.random() < 0.2 and not scenario.healed:
                     await scenario.ledger.transfer(producer, random)
-                    scenario.simulation.happened("transfer")
+                    scenario.work["transfers"] += 1
                 if random.random() < 0.2:
-                    await asyncio.sleep(random.random() * 0.2)
+                    await asyncio.sleep(random.random() * 0.2 * scenario.pace.scale)
                 if not scenario.healed and scenario.simulation.loop.time() > lives_s:
                     return  # it leaves in good order, and comes again
 
     async def _copy(self, consumer: AsyncConsumer, producer: AsyncProducer, random: Random) -> None:
         """One transaction; it may go over several polls."""
         scenario = self._scenario
+        copied = 0
         async with producer.transaction(consumer) as transaction:
             for _ in range(random.choice((1, 1, 3))):
                 for record in await consumer.poll(random.choice((1, 10, 100)), timeout=0.2):
                     scenario.handled[record.partition, record.offset] += 1
                     value = b"%d" % record.offset
                     await transaction.send(OUTPUT, value, partition=record.partition)
+                    copied += 1
+                    scenario.work["transactions that copy"] += copied == 1
                 if random.random() < 0.1:
-                    await asyncio.sleep(random.random())
+                    await asyncio.sleep(random.random() * scenario.pace.scale)
             if random.random() < 0.1:
                 raise ChangedItsMindError
         if transaction.committed:
-            scenario.simulation.happened("commit")
+            self._note_promises()
+            scenario.work["committed copies"] += copied > 0
 
 
 class CopyScenario(GroupScenario):
@@ -84,8 +87,8 @@ class CopyScenario(GroupScenario):
 
     def __init__(self, seed: int, duration_s: float | None = None, **options: bool) -> None:
         super().__init__(seed, duration_s, **options)
-        self.seen: list[list[int]] = [[] for _ in range(PARTITIONS)]
-        self.ledger = Ledger(PARTITIONS)
+        self.seen: list[list[int]] = [[] for _ in range(self.pace.partitions)]
+        self.ledger = Ledger(self.pace.partitions)
 
     async def _watch(self) -> None:
         reading = asyncio.create_task(self._follow())
@@ -105,8 +108,9 @@ class CopyScenario(GroupScenario):
 
     async def _read_on(self) -> None:
         async with AsyncConsumer(
-            self.hosts.bootstrap, [OUTPUT, *ACCOUNTS], start="earliest", fetch_wait_ms=100,
-            random=Random(3), client_rack=f"r{1 + self.simulation.seed % 3}", **_TIMEOUTS,
+            self.hosts.bootstrap, [OUTPUT, *ACCOUNTS], start="earliest", random=Random(3),
+            fetch_wait_ms=self.pace.fetch_wait_ms, client_rack=f"r{1 + self.simulation.seed % 3}",
+            **_TIMEOUTS,
         ) as consumer:  # fmt: skip
             while True:
                 with contextlib.suppress(ClientError):
@@ -120,9 +124,11 @@ class CopyScenario(GroupScenario):
         """Everything is copied, read and committed within a bounded time."""
         await super()._await_progress()
         ends_s = self.simulation.loop.time() + _PROGRESS_S
-        inputs: list[list[int]] = [[] for _ in range(PARTITIONS)]
-        for record in await self._read_whole(TOPIC):
-            inputs[record.partition].append(record.offset)
+        inputs: list[list[int]] = [[] for _ in range(self.pace.partitions)]
+        records = await self._read_whole(TOPIC, *ACCOUNTS)
+        for record in records:
+            if record.topic == TOPIC:
+                inputs[record.partition].append(record.offset)
         while self.seen != inputs or self._open():
             if self.simulation.loop.time() > ends_s:
                 different = [
@@ -132,10 +138,11 @@ class CopyScenario(GroupScenario):
                 ]
                 raise CheckFailedError(f"copies differ: {different}; open: {self._open()}")
             await asyncio.sleep(0.2)
-        while problem := self.ledger.problem(await self._read_whole(*ACCOUNTS)):
+        while problem := self.ledger.problem(each for each in records if each.topic != TOPIC):
             if self.simulation.loop.time() > ends_s:
                 raise CheckFailedError(problem)
-            await asyncio.sleep(1.0)
+            await asyncio.sleep(self.pace.scale)
+            records = await self._read_whole(*ACCOUNTS)
 
     async def _read_whole(self, *topics: str) -> list[Record]:
         """The committed records of topics, as their leaders have them."""

@@ -42,6 +42,10 @@ class Patience(NamedTuple):
     return_s: float = RETURN_S
 
 
+PATIENCE = Patience()
+"""The timeouts of every member that names none."""
+
+
 class Presence:
     """A coordinator's in-memory state of one member.
 
@@ -75,7 +79,7 @@ class Presence:
         self.takes_more = True
         self.busy_ms = 0
         self.busy_at: tuple[BusyRange, ...] = ()
-        self.patience = Patience()
+        self.patience = PATIENCE
 
     def dies_at(self, *, named: bool) -> float:
         """When the member expires if it stays silent. A named member gets its full session."""
