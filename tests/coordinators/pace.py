@@ -28,8 +28,8 @@ class Pace:
         spacing_s: Mean time between two troubles.
         lasts_s: How long a trouble lasts at most; each trouble draws one of them.
         scale: The factor for the programs' own times: their pauses, lives and restarts.
-        workers_leave: Whether the workers end once all records are handled; otherwise they idle.
-        rest_s: Time from then to the first comparison of the replicas.
+        rests: Whether the workers end, and the cluster rests, before its replicas are compared.
+        family: So many consecutive seeds share the start of their runs, up to the first trouble.
         fetch_wait_ms: How long a broker may hold a consumer's fetch.
         workers_max: A run has from 2 to so many workers.
         burst: Records that the producer sends together.
@@ -43,8 +43,8 @@ class Pace:
     spacing_s: float
     lasts_s: tuple[float, ...]
     scale: float
-    workers_leave: bool
-    rest_s: float
+    rests: bool
+    family: int
     fetch_wait_ms: int
     workers_max: int
     burst: int
@@ -76,8 +76,8 @@ LONG = Pace(
     spacing_s=1.5,
     lasts_s=(0.3, 3.0, 12.0),
     scale=1.0,
-    workers_leave=True,
-    rest_s=3.0,
+    rests=True,
+    family=1,
     fetch_wait_ms=100,
     workers_max=4,
     burst=1,
@@ -89,8 +89,8 @@ SHORT = Pace(
     spacing_s=0.15,
     lasts_s=(0.1, 0.3, 1.5),
     scale=0.15,
-    workers_leave=False,
-    rest_s=0.01,
+    rests=False,
+    family=10,
     fetch_wait_ms=500,
     workers_max=3,
     burst=3,

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
 from collections import Counter
 from dataclasses import dataclass, field, replace
 from random import Random
@@ -31,6 +32,8 @@ from tests.coordinators.world import state_of
 from tests.support.history import CheckFailedError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from streambus_broker.coordinators.coordinator import Coordinator
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.partitions.node import Node
@@ -114,9 +117,12 @@ class Worker:
             await asyncio.sleep(0.1)
 
     def _assigned(self, partitions: list[TopicPartition]) -> None:
-        """The next owner starts at or after the last acknowledged commit."""
+        """The next owner starts at or after the last acknowledged commit.
+
+        A paused worker may hear of a partition after its session has ended. It reads none of it.
+        """
         self._scenario.work["assignments"] += len(partitions)
-        for where in partitions:
+        for where in sorted(set(partitions) & set(self.reads())):
             claim, promised = self._claims().get(where), self._scenario.promised
             if claim is not None and claim.begins < promised.get(where, claim.begins):
                 raise CheckFailedError(f"{where} begins at {claim.begins} after {promised[where]}")
@@ -172,9 +178,11 @@ class GroupScenario:
         default_timing: bool = False,
         keep_trace: bool = False,
     ) -> None:
-        self.simulation = Simulation(seed, keep_trace=keep_trace)
-        random = self.simulation.random
+        self.seed = seed
         self.pace = SHORT if short else LONG
+        self.branch: Callable[[range], int] = min  # see `families`
+        self.simulation = Simulation(seed // self.pace.family, keep_trace=keep_trace)
+        random = self.simulation.random
         self.duration_s = duration_s or random.choice(self.pace.durations_s)
         shape = replace(draw(random, self.duration_s), **self.pace.shape)
         if default_timing:
@@ -209,7 +217,7 @@ class GroupScenario:
         if twice and not self.troubles:
             raise CheckFailedError(f"{twice} records were handled twice, and nothing went wrong")
         return Outcome(
-            self.simulation.seed, len(self.acknowledged), len(self.handled), twice,
+            self.seed, len(self.acknowledged), len(self.handled), twice,
             self.cut, self.simulation.loop.time(), self.simulation.digest, self.simulation.counts,
             self.work, self.simulation.lines,
         )  # fmt: skip
@@ -229,6 +237,7 @@ class GroupScenario:
         for worker in self.workers:
             worker.start()
             await asyncio.sleep(self.simulation.random.random() * self.pace.scale)
+        self._leave_family()
         if self.troubles:
             await self._trouble()
             self._heal()
@@ -237,7 +246,7 @@ class GroupScenario:
         self.healed = True
         producing.cancel()
         await clients.start(self._await_progress)
-        self.stopping = self.pace.workers_leave
+        self.stopping = self.pace.rests
         watching.cancel()
         await self._await_agreement()
         self.work["changes of coordinator"] = len(self._coordinators) - 1
@@ -247,9 +256,18 @@ class GroupScenario:
         ):
             process.kill()
 
+    def _leave_family(self) -> None:
+        """From here on the run's own seed decides."""
+        size = self.pace.family
+        if size > 1:
+            self.seed = self.branch(range(self.seed, (self.seed // size + 1) * size))
+            self.simulation.random.seed(f"troubles {self.seed}")
+            self.simulation.counts.clear()  # the totals count the shared start for no run
+            self.work.clear()
+
     async def _await_agreement(self) -> None:
         """Compare once nobody works any more, and while leaders change, a little later again."""
-        await asyncio.sleep(self.pace.rest_s)
+        await asyncio.sleep(3.0 if self.pace.rests else _LOOK_S)
         ends_s = self.simulation.loop.time() + _AGREEMENT_S
         while True:
             try:
@@ -291,6 +309,12 @@ class GroupScenario:
         """A follower has played along: it could take over at once."""
         assert host.broker is not None
         playback = host.broker.coordinators._played.get(number)
+        log = playback and playback.is_of
+        if playback and log and not self.pace.rests:  # it has not heard of the last commits yet
+            playback = copy.copy(playback)
+            playback.shard = copy.deepcopy(playback.shard)
+            while playback.play(log.next_offset):
+                pass
         if playback is not None and state_of(playback.shard) != known:
             raise CheckFailedError(
                 f"follower {host.node_id} has played {state_of(playback.shard)}, and the"

@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 import gc
 import logging
+import os
 import sys
-import time
 import traceback
 from collections import Counter
 from typing import TYPE_CHECKING, Any
@@ -19,7 +19,11 @@ _COLLECT_SEEDS = 10
 
 
 def simulate(
-    subject: str, scenario: Callable[..., Any], duration_s: float | None, arguments: list[str]
+    subject: str,
+    scenario: Callable[..., Any],
+    duration_s: float | None,
+    arguments: list[str],
+    run: Callable[[int, float | None], Any] | None = None,
 ) -> int:
     """Run seeds; 0 if all of them held, 8 if one did not. Every seed is run, whatever fails.
 
@@ -29,6 +33,7 @@ def simulate(
         duration_s: virtual seconds of trouble, where the command line does not say; None where
             each seed decides.
         arguments: the command line's arguments.
+        run: gives the outcome of a seed and a duration, where many seeds have a cheaper way.
     """
     parser = argparse.ArgumentParser(prog=f"simulate {subject}")
     parser.add_argument("--seeds", type=int, default=100, help="how many seeds to run")
@@ -42,12 +47,13 @@ def simulate(
     if options.seed is not None:
         return _one(scenario, options.seed, options.duration, trace=options.trace)
     tally = Tally()
+    run = run or (lambda seed, duration_s: scenario(seed, duration_s).run())
     # Clients warn of every fault that they meet, which would bury the names of failed seeds.
     logging.getLogger("streambus_client").addHandler(logging.NullHandler())
     gc.disable()  # reference counting frees most garbage; the rest goes between seeds
     try:
         for seed in range(options.first, options.first + options.seeds):
-            tally.run(scenario, seed, options.duration)
+            tally.run(run, seed, options.duration)
             if tally.seeds == 1:
                 gc.collect()
                 gc.freeze()  # exempt long-lived objects from collections
@@ -65,6 +71,11 @@ def simulate(
     return 8 if tally.failed else 0
 
 
+def _cpu_s() -> float:
+    """CPU seconds of this process and its ended children."""
+    return sum(os.times()[:4])
+
+
 class Tally:
     """The totals of many runs."""
 
@@ -76,13 +87,13 @@ class Tally:
         self.virtual_s = 0.0
         self.counts: Counter[str] = Counter()
         self.work: Counter[str] = Counter()
-        self._began_s = time.process_time()
+        self._began_s = _cpu_s()
 
-    def run(self, scenario: Callable[..., Any], seed: int, duration_s: float | None) -> None:
+    def run(self, run: Callable[..., Any], seed: int, duration_s: float | None) -> None:
         """Run one seed; where it fails, say so at once."""
         self.seeds += 1
         try:
-            outcome = scenario(seed, duration_s).run()
+            outcome = run(seed, duration_s)
         except Exception:  # noqa: BLE001 - every seed is run, the failed ones are named
             traceback.print_exc()
             print(f"seed {seed} failed", flush=True)
@@ -96,7 +107,7 @@ class Tally:
 
     def line(self) -> str:
         """One line of figures; an operation is a record acknowledged or read."""
-        cpu_s = max(time.process_time() - self._began_s, 1e-9)
+        cpu_s = max(_cpu_s() - self._began_s, 1e-9)
         rate = self.operations / max(self.virtual_s, 1e-9)
         return (
             f"{self.seeds} seeds, {sum(self.counts.values())} faults,"
