@@ -69,8 +69,8 @@ MUTANTS = [
         "refresh-drops-an-entry",
         "coordinators.shard",
         "Shard.first_needed",
-        "return self.next_offset if oldest is None else oldest.offset",
-        "return self.next_offset if oldest is None else oldest.offset + 1",
+        "return self.next_offset if oldest is None else oldest // _SIZES",
+        "return self.next_offset if oldest is None else oldest // _SIZES + 1",
         "what did not change for long is gone after a refresh",
     ),
     Mutant(

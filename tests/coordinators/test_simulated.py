@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+from pathlib import Path
+
 import pytest
 
 from streambus_broker.coordinators import shard
@@ -12,9 +16,9 @@ from tests.support.seeded_bugs import Mutant
 MUTANTS = [
     Mutant(
         "answers-before-commit",
-        "partitions.committing",
-        "when_committed",
-        "if leading is not None and leading.high_watermark >= end:",
+        "coordinators.answers",
+        "Answers.give",
+        "if self._is_committed(end):",
         "if True:",
         "a commit is answered when it is written, not when it is committed",
     ),
@@ -65,3 +69,17 @@ def test_a_seeded_bug_is_found(mutant: Mutant) -> None:
     with planted(mutant), pytest.raises(Exception, match=found):
         for seed in range(SEEDS_MAX):
             GroupScenario(seed).run()
+
+
+def test_a_short_run_is_the_same_in_its_family_and_alone() -> None:
+    """In a process of its own: the families fork, and this one has threads."""
+    program = (
+        "from functools import partial\n"
+        "from tests.coordinators.families import Families\n"
+        "from tests.transactions.scenario import CopyScenario\n"
+        "families = Families(partial(CopyScenario, short=True))\n"
+        "together = [families.run(seed, None) for seed in (8, 9)]\n"
+        "assert together == [CopyScenario(seed, short=True).run() for seed in (8, 9)]\n"
+        "assert together[0].digest != together[1].digest\n"
+    )
+    subprocess.run([sys.executable, "-c", program], cwd=Path(__file__).parents[2], check=True)

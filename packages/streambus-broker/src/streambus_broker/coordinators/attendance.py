@@ -81,6 +81,13 @@ class Presence:
         self.busy_at: tuple[BusyRange, ...] = ()
         self.patience = PATIENCE
 
+    def heard(
+        self, sequence: int, busy_ms: int, busy_at: tuple[BusyRange, ...], now_s: float
+    ) -> None:
+        """Record these fields of an accepted heartbeat."""
+        self.heard_s, self.broken_s, self.greeted = now_s, None, True
+        self.sequence, self.busy_ms, self.busy_at = sequence, busy_ms, busy_at
+
     def dies_at(self, *, named: bool) -> float:
         """When the member expires if it stays silent. A named member gets its full session."""
         dies_s = self.heard_s + self.patience.session_s
@@ -127,10 +134,7 @@ class Attendance:
         presence = self.present.get(beat.member_id)
         if presence is None:
             presence = self.present[beat.member_id] = Presence(now_s)
-        presence.heard_s, presence.broken_s = now_s, None
-        presence.busy_ms, presence.greeted = beat.busy_ms, True
-        presence.busy_at = beat.busy_at[:_BUSY_RANGES_MAX]
-        presence.sequence = beat.sequence
+        presence.heard(beat.sequence, beat.busy_ms, beat.busy_at[:_BUSY_RANGES_MAX], now_s)
         if presence.takes_more != beat.takes_more:
             presence.takes_more = beat.takes_more
             self.settled = False

@@ -18,8 +18,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.coordinators import claims, groups
+from streambus_broker.coordinators.answers import Answers
 from streambus_broker.coordinators.attendance import BROKEN_S, SESSION_S, Attendance
 from streambus_broker.coordinators.entries import Kind, encode_entry
+from streambus_broker.coordinators.groups import NO_NEWS
+from streambus_broker.coordinators.lines import Line, Lines, shared_end
 from streambus_broker.coordinators.shard import Group
 from streambus_broker.coordinators.transactor import Transactor
 from streambus_broker.errors import RefusedError
@@ -31,7 +34,6 @@ from streambus_protocol import (
     CommitOffsetsResponse,
     ErrorCode,
     GroupHeartbeatResponse,
-    NamedTuple,
     encode_batch,
 )
 from streambus_storage import StorageError
@@ -56,14 +58,6 @@ INTERVAL_S = 3.0
 SLEPT_S = 1.0
 """A longer gap between two calls of `look` means that this process was paused."""
 _REFRESH_ENTRIES = 1000
-
-
-class _Held(NamedTuple):
-    """A heartbeat that waits for news."""
-
-    later: Later
-    request: GroupHeartbeatRequest
-    timer: asyncio.TimerHandle
 
 
 class Coordinator:
@@ -103,9 +97,11 @@ class Coordinator:
         self._catalogue = catalogue
         self._seen = catalogue()
         self._attendance: dict[str, Attendance] = {}
-        self._connections: dict[tuple[str, str], Connection] = {}
-        self._members: dict[Connection, set[tuple[str, str]]] = {}
-        self._held: dict[tuple[str, str], _Held] = {}
+        self._nothing_new = GroupHeartbeatResponse(
+            0, None, int(INTERVAL_S * 1000), int(SESSION_S * 1000), *NO_NEWS, ()
+        )
+        self._answers = Answers(node, replica)
+        self._lines = Lines(node.loop, self._over)
         self._wakes: dict[str, tuple[float, asyncio.TimerHandle]] = {}
         self._looked_s = node.loop.time()
 
@@ -141,10 +137,7 @@ class Coordinator:
         for _, timer in self._wakes.values():
             timer.cancel()
         self._wakes.clear()
-        held, self._held = self._held, {}
-        for each in held.values():
-            each.timer.cancel()
-            each.later.refuse(code, detail)
+        self._lines.refuse_all(code, detail)
 
     # --- requests ------------------------------------------------------------------------------
 
@@ -154,30 +147,67 @@ class Coordinator:
         Raises:
             RefusedError: It is refused, or cannot be stored; nothing changed.
         """
-        name, who = request.group, (request.group, request.member_id)
-        self._refuse_mixing(name)
+        self._refuse_mixing(request.group)
         now_s = self._node.loop.time()
-        group, attendance = self._group(name), self._attendance_of(name)
+        group = self._group(request.group)
+        name, attendance = group.name, self._attendance_of(group.name)
+        call.body = b""  # the call is kept for seconds
         if attendance.is_overtaken(request):
-            self._answer(Later(call), self._told(request, groups.News()))  # nobody waits for it
+            self._answer(Later(call), self._told(request.topics, NO_NEWS))  # nobody waits for it
             return
-        self._decide(name, groups.heartbeat(group, attendance, request, call.connection.address))
-        self._give_up(who)
-        self._connect(who, None if request.leaving else call.connection)
-        if not request.leaving:
+        entries = groups.heartbeat(group, attendance, request, call.connection.address)
+        if entries:
+            self._decide(name, entries)
+        line = self._lines.heard(name, request, call.connection)
+        if request.leaving:
+            self._lines.forget(line)
+        else:
             attendance.heard(request, now_s)
+            line.topics = self._group(name).members[request.member_id].topics  # kept only once
         if not attendance.settled:
             if attendance.rests_until_s <= now_s:
                 self._settle(name, now_s)
             else:
                 self._wake(name, attendance.rests_until_s)
         wait_s = min(request.wait_max_ms / 1000, INTERVAL_S)
-        news = groups.News() if request.leaving else self._news(request)
+        news = NO_NEWS if request.leaving else self._news(line)
         if request.leaving or any(news) or wait_s <= 0:
-            self._answer(Later(call), self._told(request, news))
-            return
-        timer = self._node.loop.call_later(wait_s, self._over, who)
-        self._held[who] = _Held(Later(call), request, timer)
+            self._answer(Later(call), self._told(request.topics, news))
+        else:
+            self._lines.hold(line, Later(call), now_s, wait_s)
+            if not (entries or request.returning):
+                line.judged(call, group.moves)
+
+    def repeat(self, call: Call, fields: tuple[Any, ...]) -> bool:
+        """Hold a heartbeat that only repeats the last one; False if it has to go to `heartbeat`.
+
+        Args:
+            call: The request's.
+            fields: Its fields: see `requests.heartbeat_lane` for what is known of their types.
+        """
+        name, kind, member_id, sequence = fields[:4]
+        line, group = self._lines.find(name, member_id), self.shard.groups.get(name)
+        if line is None or group is None or not line.is_judged(call.connection, group.moves):
+            return False
+        member = group.members.get(member_id)
+        if member is None:  # the group was deleted and made anew, and its count of moves with it
+            return False
+        attendance = self._attendance[name]
+        presence = attendance.present[member_id]
+        same = (
+            False, False, member.name, member.client_id, member.rack, member.topics, line.held,
+            (), (), presence.takes_more, fields[14], self._nothing_new.interval_ms,
+        )  # fmt: skip
+        if fields[4:16] != same or kind != groups.KINDS[0] or sequence < presence.sequence:
+            return False
+        if attendance.asked_back or not attendance.settled or name in self.foreign:
+            return False
+        if not self.in_office:
+            return False
+        now_s = self._node.loop.time()
+        presence.heard(sequence, fields[14], (), now_s)
+        self._lines.hold(line, Later(call), now_s, INTERVAL_S)
+        return True
 
     def commit(self, call: Call, request: CommitOffsetsRequest) -> None:
         """Store offsets.
@@ -273,26 +303,11 @@ class Coordinator:
     def closed(self, connection: Connection) -> None:
         """Shorten the timeout of the members whose connection has closed."""
         now_s = self._node.loop.time()
-        for who in self._members.pop(connection, ()):
-            name, member_id = who
-            del self._connections[who]
-            presence = self.attendance(name).present.get(member_id)
+        for line in self._lines.closed(connection):
+            presence = self.attendance(line.group).present.get(line.member_id)
             if presence is not None:
                 presence.broken_s = now_s
-                self._wake(name, now_s + BROKEN_S)
-            self._give_up(who)
-
-    def _connect(self, who: tuple[str, str], connection: Connection | None) -> None:
-        """Record a member's connection; None if the member has left."""
-        before = self._connections.get(who)
-        if before is connection:
-            return
-        if before is not None:
-            self._members[before].discard(who)
-            del self._connections[who]
-        if connection is not None:
-            self._connections[who] = connection
-            self._members.setdefault(connection, set()).add(who)
+                self._wake(line.group, now_s + BROKEN_S)
 
     def _notice_sleep(self, now_s: float) -> None:
         """Extend members' sessions if this process was paused."""
@@ -307,7 +322,9 @@ class Coordinator:
         if at_s < before_s:
             if timer is not None:
                 timer.cancel()
-            self._wakes[name] = at_s, self._node.loop.call_at(at_s, self._see_to, name)
+            loop = self._node.loop  # an early check finds nothing due, and schedules the next one
+            timer = loop.call_at(shared_end(loop.time(), at_s), self._see_to, name)
+            self._wakes[name] = at_s, timer
 
     def _see_to(self, name: str) -> None:
         """Handle a group's timer: rebalance if a deadline has passed."""
@@ -383,38 +400,27 @@ class Coordinator:
     def _tell(self, name: str, members: Iterable[str]) -> None:
         """Answer the held heartbeats of those ``members`` whose assignment has changed."""
         for member_id in members:
-            held = self._held.get((name, member_id))
-            news = None if held is None else self._news(held.request)
-            if held is not None and news is not None and any(news):
-                held.timer.cancel()
-                del self._held[name, member_id]
-                self._answer(held.later, self._told(held.request, news))
+            line = self._lines.find(name, member_id)
+            if line is not None and line.later is not None and any(news := self._news(line)):
+                later = self._lines.take(line)
+                assert later is not None
+                self._answer(later, self._told(line.topics, news))
 
-    def _news(self, request: GroupHeartbeatRequest) -> groups.News:
-        name = request.group
+    def _news(self, line: Line) -> groups.News:
+        name = line.group
         return groups.news(
-            self._group(name), self._attendance_of(name), request.member_id,
-            request.held, request.returning,
-        )  # fmt: skip
+            self._group(name), self._attendance_of(name), line.member_id, line.held, line.returning
+        )
 
-    def _told(self, request: GroupHeartbeatRequest, news: groups.News) -> GroupHeartbeatResponse:
-        return GroupHeartbeatResponse(
-            0, None, int(INTERVAL_S * 1000), int(SESSION_S * 1000), *news,
-            groups.unmatched(self._catalogue(), request.topics),
-        )  # fmt: skip
+    def _told(self, topics: Iterable[str], news: groups.News) -> GroupHeartbeatResponse:
+        unmatched = groups.unmatched(self._catalogue(), topics)
+        if news is NO_NEWS and not unmatched:
+            return self._nothing_new
+        return GroupHeartbeatResponse(*self._nothing_new[:4], *news, unmatched)
 
-    def _over(self, who: tuple[str, str]) -> None:
-        """Answer a held heartbeat that has timed out."""
-        held = self._held.pop(who, None)
-        if held is not None:
-            self._answer(held.later, self._told(held.request, self._news(held.request)))
-
-    def _give_up(self, who: tuple[str, str]) -> None:
-        """Drop a held heartbeat that its member no longer waits for."""
-        held = self._held.pop(who, None)
-        if held is not None:
-            held.timer.cancel()
-            held.later.drop()
+    def _over(self, line: Line, later: Later) -> None:
+        """Answer a held heartbeat that has timed out. With news, `_tell` would have ended it."""
+        self._answer(later, self._told(line.topics, NO_NEWS))
 
     # --- the log -------------------------------------------------------------------------------
 
@@ -438,7 +444,7 @@ class Coordinator:
 
     def _answer(self, later: Later, message: Any) -> None:
         """Answer once the current state is committed."""
-        self.when_committed(partial(_give, later, message))
+        self._answers.give(self.shard.next_offset, later, message)
 
     def when_committed(self, call: Callable[[str | None], None]) -> None:
         """Call back with None once the present state is committed, or with why that is unknown."""
@@ -458,13 +464,6 @@ class Coordinator:
         problem = await committed(self._node, self.replica, self.shard.next_offset)
         if problem is not None:
             raise RefusedError(ErrorCode.NOT_LEADER, problem)
-
-
-def _give(later: Later, message: Any, problem: str | None) -> None:
-    if problem is None:
-        later.answer(message)
-    else:
-        later.refuse(ErrorCode.NOT_LEADER, f"whether it is stored is not known here: {problem}")
 
 
 def unknown_group(name: str) -> RefusedError:

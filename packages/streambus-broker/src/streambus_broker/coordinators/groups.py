@@ -14,6 +14,7 @@ and the new owner gets it (`place`). All other partitions are read without a pau
 
 from __future__ import annotations
 
+from itertools import filterfalse
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.assignment import Placed, Reader, assign, assign_ranges
@@ -82,8 +83,12 @@ def heartbeat(
                 epoch += 1
                 claim = group.claims[partition_id]._replace(owner=beat.member_id, epoch=epoch)
                 entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), claim))
-    member = MemberValue(beat.member_name, beat.client_id, host, beat.rack, beat.topics)
-    if known is None or known != member._replace(host=known.host):
+    said = beat.member_name, beat.client_id, beat.rack, beat.topics
+    if known is None or said != (known.name, known.client_id, known.rack, known.topics):
+        member = MemberValue(beat.member_name, beat.client_id, host, beat.rack, beat.topics)
+        last = next(reversed(group.members.values()), None)
+        if member == last:  # most members of a group are alike: they share their entry's value
+            member = last
         entries.append(Entry(Key(Kind.MEMBER, group.name, beat.member_id), member))
     for returned in beat.returned:
         owned = group.claim_of(beat.member_id, returned)
@@ -91,8 +96,8 @@ def heartbeat(
             partition_id, claim = owned
             free = claim._replace(owner=NOBODY)
             entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), free))
-    value = value._replace(epoch=epoch, emptied_ms=LIVING)
-    if value != group.value:
+    if group.value is None or epoch != value.epoch or value.emptied_ms != LIVING:
+        value = value._replace(epoch=epoch, emptied_ms=LIVING)
         entries.insert(0, Entry(group_key(group.name), value))
     return entries
 
@@ -349,6 +354,9 @@ class News(NamedTuple):
     taken: tuple[int, ...] = ()
 
 
+NO_NEWS = News()
+
+
 def news(
     group: Group,
     attendance: Attendance,
@@ -356,19 +364,24 @@ def news(
     held: Iterable[int],
     returning: Iterable[int],
 ) -> News:
-    """Compare a member's claims with its assignment; return `News()` if they match."""
+    """Compare a member's claims with its assignment; return `NO_NEWS` if they match."""
     reads, gives = set(held), set(returning)
+    others = reads | gives  # in the end: those that are not its own
+    is_member = member_id in group.members
     gained, asked_back = [], []
     for partition_id in group.owned.get(member_id, ()):
         claim = group.claims[partition_id]
+        if is_member:
+            others.discard(claim.epoch)
         if claim.epoch in gives:
             continue
         if claim.epoch in attendance.asked_back:
             asked_back.append(claim.epoch)
         elif claim.epoch not in reads:
             gained.append(_told(claim))
-    taken = [epoch for epoch in reads | gives if group.claim_of(member_id, epoch) is None]
-    return News(tuple(gained), tuple(asked_back), tuple(sorted(taken)))
+    if not (gained or asked_back or others):
+        return NO_NEWS
+    return News(tuple(gained), tuple(asked_back), tuple(sorted(others)))
 
 
 def _told(claim: ClaimValue) -> GroupClaim:
@@ -380,4 +393,4 @@ def _told(claim: ClaimValue) -> GroupClaim:
 
 def unmatched(catalogue: Catalogue, topics: Iterable[str]) -> tuple[str, ...]:
     """Those names and patterns that stand for no topic."""
-    return tuple(wanted for wanted in topics if not catalogue.matching(wanted))
+    return tuple(filterfalse(catalogue.matching, topics))

@@ -74,6 +74,10 @@ class Coordinators:
         """
         return self.at(coordination_partition(group))
 
+    def last_of(self, group: str) -> Coordinator | None:
+        """The latest coordinator of a group here, be it in office or not."""
+        return self._by_partition.get(coordination_partition(group))
+
     def at(self, number: int) -> Coordinator:
         """The coordinator of a partition of the coordination log.
 
@@ -141,8 +145,8 @@ class Coordinators:
         """Open transactions, and ended transactions with markers outstanding."""
         for coordinator in list(self._by_partition.values()):
             if coordinator.loaded and coordinator.in_office:
-                known = coordinator.shard.transactions
-                yield from [known.by_id[each] for each in known.unsettled]
+                by_id = coordinator.shard.transactions.by_id
+                yield from [by_id[each] for each in coordinator.transactor.unsettled()]
 
     def untold(self) -> str | None:
         """Describe a partition whose transaction marker is overdue; None if there is none."""

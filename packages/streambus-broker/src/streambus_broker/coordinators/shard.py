@@ -23,7 +23,6 @@ from streambus_broker.coordinators.entries import (
     decode_entry,
 )
 from streambus_broker.coordinators.transactions import OF_TRANSACTIONS, Transactions
-from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -34,6 +33,8 @@ REFRESH_BYTES_MIN = 16 * 1024 * 1024
 """A log below this is short enough."""
 REFRESH_RATIO = 4
 """A log is refreshed when it is so many times as large as its live entries."""
+_SIZES = 1 << 32
+"""More than the bytes of any record."""
 
 
 class Group:
@@ -48,9 +49,10 @@ class Group:
         by_epoch: The partition that a claim's epoch belongs to.
         classic: The latest generation, if the members are Kafka clients that assign partitions
             themselves.
+        moves: Rises with every change, except for that of an offset.
     """
 
-    __slots__ = ("by_epoch", "claims", "classic", "members", "name", "owned", "value")
+    __slots__ = ("by_epoch", "claims", "classic", "members", "moves", "name", "owned", "value")
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -60,6 +62,7 @@ class Group:
         self.owned: dict[str, dict[int, None]] = {}
         self.by_epoch: dict[int, int] = {}
         self.classic: ClassicValue | None = None
+        self.moves = 0
 
     @property
     def is_gone(self) -> bool:
@@ -79,7 +82,9 @@ class Group:
         part, value = entry.key.part, entry.value
         if isinstance(part, int):
             self._apply_claim(part, value if isinstance(value, ClaimValue) else None)
-        elif entry.key.kind == Kind.GROUP:
+            return
+        self.moves += 1
+        if entry.key.kind == Kind.GROUP:
             self.value = value if isinstance(value, GroupValue) else None
         elif entry.key.kind == Kind.CLASSIC:
             self.classic = value if isinstance(value, ClassicValue) else None
@@ -90,6 +95,8 @@ class Group:
 
     def _apply_claim(self, partition_id: int, claim: ClaimValue | None) -> None:
         before = self.claims.pop(partition_id, None)
+        if not (before and claim and (before.owner, before.epoch) == (claim.owner, claim.epoch)):
+            self.moves += 1
         if before is not None:
             self.by_epoch.pop(before.epoch, None)
             owned = self.owned.get(before.owner)
@@ -102,13 +109,6 @@ class Group:
             self.by_epoch[claim.epoch] = partition_id
             if claim.owner != NOBODY:
                 self.owned.setdefault(claim.owner, {})[partition_id] = None
-
-
-class _Written(NamedTuple):
-    """Where the record of a live entry is, and how large it is."""
-
-    offset: int
-    size_bytes: int
 
 
 class Shard:
@@ -126,7 +126,8 @@ class Shard:
         self.transactions = Transactions()
         self.next_offset = 0
         self.live_bytes = 0
-        self._written: dict[Key, _Written] = {}  # the longest ago first
+        # Each live entry's record, the oldest first, as offset * _SIZES + size: a pair is larger.
+        self._written: dict[Key, int] = {}
 
     def play(self, offset: int, key: bytes | None, value: bytes | None) -> None:
         """Replay the record at an offset of the log.
@@ -144,9 +145,9 @@ class Shard:
         self.next_offset = offset + 1
         before = self._written.pop(entry.key, None)
         if before is not None:
-            self.live_bytes -= before.size_bytes
+            self.live_bytes -= before % _SIZES
         if entry.value is not None:
-            self._written[entry.key] = _Written(offset, size_bytes)
+            self._written[entry.key] = offset * _SIZES + size_bytes
             self.live_bytes += size_bytes
         if entry.key.kind in OF_TRANSACTIONS:
             self.transactions.apply(entry)
@@ -163,7 +164,7 @@ class Shard:
     def first_needed(self) -> int:
         """Everything before this offset has been written again, or was deleted."""
         oldest = next(iter(self._written.values()), None)
-        return self.next_offset if oldest is None else oldest.offset
+        return self.next_offset if oldest is None else oldest // _SIZES
 
     def needs_refresh(self, log_bytes: int) -> bool:
         """Whether the log is much larger than its live entries."""
@@ -175,7 +176,7 @@ class Shard:
 
     def written_at(self, key: Key) -> int:
         """The offset of a key's live entry."""
-        return self._written[key].offset
+        return self._written[key] // _SIZES
 
     def _value(self, key: Key) -> Value | None:
         if key.kind in OF_TRANSACTIONS:

@@ -13,6 +13,7 @@ from streambus_broker.coordinators.classic import assigned_partitions, classic_m
 from streambus_broker.coordinators.coordinator import unknown_group
 from streambus_broker.coordinators.groups import check_name
 from streambus_broker.errors import RefusedError
+from streambus_broker.requests.heartbeat_lane import heartbeat_lane
 from streambus_protocol import (
     AlterGroupRequest,
     AlterGroupResponse,
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.office import Coordinators
     from streambus_broker.coordinators.shard import Group
     from streambus_broker.network.calls import Call
+    from streambus_broker.requests.pipeline import Serve
     from streambus_protocol import GroupOffset
 
 
@@ -51,6 +53,10 @@ class GroupsApi:
         """GROUP_HEARTBEAT: keep a member alive, and tell it its assignment."""
         check_name(request.group)
         self._coordinators.of(request.group).heartbeat(call, request)
+
+    def lane(self, serve: Serve) -> Serve:
+        """Put the fast lane before the pipeline's way of serving GROUP_HEARTBEAT."""
+        return heartbeat_lane(self._coordinators, serve)
 
     def commit(self, call: Call, request: CommitOffsetsRequest) -> None:
         """COMMIT_OFFSETS: store a member's offsets."""

@@ -123,7 +123,7 @@ def make_table(
         Row(key.ALTER_TOPICS, topics.alter, client, manage, _topics),
         Row(key.DELETE_TOPICS, topics.delete, client, manage, _names),
         Row(key.DESCRIBE_TOPICS, topics.describe, client, describe, _names),
-        Row(key.GROUP_HEARTBEAT, groups.heartbeat, client, read, _subscription),
+        Row(key.GROUP_HEARTBEAT, groups.heartbeat, client, read, _subscription, lane=groups.lane),
         Row(key.COMMIT_OFFSETS, groups.commit, client, read, _group),
         Row(key.DESCRIBE_GROUPS, groups.describe, client, describe, _groups, shown=_groups_shown),
         Row(key.ALTER_GROUP, groups.alter, client, manage, _group),

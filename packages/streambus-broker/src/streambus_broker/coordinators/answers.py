@@ -1,0 +1,57 @@
+"""A coordinator's answers, each held back until the state that it reflects is committed.
+
+They wait in a queue, and only the first has a timer. Ten thousand members may join within one sync.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.partitions.committing import when_committed
+from streambus_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from streambus_broker.network.calls import Later
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
+
+
+class Answers:
+    """The answers that wait for one partition of the coordination log.
+
+    Args:
+        node: This broker.
+        replica: The partition, which it leads.
+    """
+
+    def __init__(self, node: Node, replica: Replica) -> None:
+        self._node = node
+        self._replica = replica
+        self._waiting: deque[tuple[int, Later, Any]] = deque()
+
+    def give(self, end: int, later: Later, message: Any) -> None:
+        """Answer once everything before ``end`` is committed; ``end`` never falls."""
+        if self._is_committed(end):
+            later.answer(message)
+            return
+        self._waiting.append((end, later, message))
+        if len(self._waiting) == 1:
+            when_committed(self._node, self._replica, end, self._heard)
+
+    def _is_committed(self, end: int) -> bool:
+        leading = self._replica.leading
+        return leading is not None and leading.high_watermark >= end
+
+    def _heard(self, problem: str | None) -> None:
+        """The first answer's wait is over. Where it has failed, the later ones fail with it."""
+        waiting = self._waiting
+        while waiting and (problem is not None or self._is_committed(waiting[0][0])):
+            _, later, message = waiting.popleft()
+            if problem is None:
+                later.answer(message)
+            else:
+                detail = f"whether it is stored is not known here: {problem}"
+                later.refuse(ErrorCode.NOT_LEADER, detail)
+        if waiting:
+            when_committed(self._node, self._replica, waiting[0][0], self._heard)

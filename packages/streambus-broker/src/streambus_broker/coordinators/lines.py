@@ -1,0 +1,184 @@
+"""The connections of a coordinator's members, and their heartbeats that wait for news.
+
+A coordinator may hold ten thousand heartbeats. So it keeps of each only what its answer needs, and
+those that end at nearly the same time share a timer and a turn of the loop.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Callable
+
+    from streambus_broker.network.calls import Call, Later
+    from streambus_broker.network.connection import Connection
+    from streambus_broker.security.principal import Principal
+    from streambus_protocol import ErrorCode, GroupHeartbeatRequest
+
+_STEP_S, _SHORT_STEP_S = 0.1, 0.005
+
+
+def shared_end(now_s: float, at_s: float) -> float:
+    """When a wait ends together with others: early by a ninth of its length at most, never late."""
+    if at_s - now_s < 9 * _SHORT_STEP_S:
+        return at_s
+    step_s = _STEP_S if at_s - now_s >= 10 * _STEP_S else _SHORT_STEP_S
+    return at_s // step_s * step_s
+
+
+class Line:
+    """One member's connection, and the heartbeat that waits on it.
+
+    Attributes:
+        group: The name of its group.
+        member_id: Its id.
+        connection: Where its last heartbeat came from.
+        later: The answer to the waiting heartbeat; None if none waits.
+        ends_s: When that heartbeat is answered at the latest.
+        held: The claims that the member reads, by that heartbeat.
+        returning: The claims that it is about to give back.
+        topics: Its subscription.
+        steady_at: `Group.moves` at its last heartbeat, if a repetition of that needs no decision;
+            otherwise -1.
+        generation: The server's lane generation at that heartbeat.
+        principal: The caller of that heartbeat.
+    """
+
+    __slots__ = (
+        "connection",
+        "ends_s",
+        "generation",
+        "group",
+        "held",
+        "later",
+        "member_id",
+        "principal",
+        "returning",
+        "steady_at",
+        "topics",
+    )
+
+    def __init__(self, group: str, member_id: str, connection: Connection) -> None:
+        self.group = group
+        self.member_id = member_id
+        self.connection = connection
+        self.later: Later | None = None
+        self.ends_s = 0.0
+        self.held: tuple[int, ...] = ()
+        self.returning: tuple[int, ...] = ()
+        self.topics: tuple[str, ...] = ()
+        self.steady_at = -1
+        self.generation = -1
+        self.principal: Principal | None = None
+
+    def judged(self, call: Call, moves: int) -> None:
+        """Remember that the rules have let a heartbeat pass, and that it has changed nothing."""
+        connection = call.connection
+        if call.meter is None and connection.server.lane_generation >= 0:
+            self.steady_at, self.principal = moves, connection.principal
+            self.generation = connection.server.lane_generation
+
+    def is_judged(self, connection: Connection, moves: int) -> bool:
+        """Whether that verdict still holds, and the member has its last answer."""
+        return (
+            self.steady_at == moves
+            and self.connection is connection
+            and self.later is None
+            and self.generation == connection.server.lane_generation
+            and self.principal is connection.principal
+        )
+
+
+class Lines:
+    """The lines of one coordinator's members.
+
+    Args:
+        loop: The event loop.
+        over: Called with each line whose heartbeat has waited long enough, and with its answer.
+    """
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, over: Callable[[Line, Later], None]
+    ) -> None:
+        self._loop = loop
+        self._over = over
+        self._by_group: dict[str, dict[str, Line]] = {}
+        self._by_connection: dict[Connection, dict[Line, None]] = {}
+        self._ending: dict[float, tuple[dict[Line, None], asyncio.TimerHandle]] = {}
+
+    def find(self, group: str, member_id: str) -> Line | None:
+        """A member's line; None while it has no connection."""
+        lines = self._by_group.get(group)
+        return None if lines is None else lines.get(member_id)
+
+    def heard(self, group: str, beat: GroupHeartbeatRequest, connection: Connection) -> Line:
+        """Note a heartbeat. An earlier one that still waits is dropped: nobody waits for it."""
+        line = self.find(group, beat.member_id)
+        if line is not None and line.connection is connection:
+            self._drop(line)
+        else:
+            if line is not None:
+                self.forget(line)
+            line = Line(group, beat.member_id, connection)
+            self._by_group.setdefault(group, {})[beat.member_id] = line
+            self._by_connection.setdefault(connection, {})[line] = None
+        line.held, line.returning, line.topics = beat.held, beat.returning, beat.topics
+        line.steady_at = -1
+        return line
+
+    def hold(self, line: Line, later: Later, now_s: float, wait_s: float) -> None:
+        """Let a heartbeat wait, until `take` or for ``wait_s`` at most."""
+        ends_s = shared_end(now_s, now_s + wait_s)
+        ending = self._ending.get(ends_s)
+        if ending is None:
+            ending = self._ending[ends_s] = {}, self._loop.call_at(ends_s, self._end, ends_s)
+        ending[0][line] = None
+        line.later, line.ends_s = later, ends_s
+
+    def take(self, line: Line) -> Later | None:
+        """End a heartbeat's wait, and give its answer to the caller; None if none waits."""
+        later, line.later = line.later, None
+        if later is not None:
+            lines, timer = self._ending[line.ends_s]
+            del lines[line]
+            if not lines:
+                timer.cancel()
+                del self._ending[line.ends_s]
+        return later
+
+    def forget(self, line: Line) -> None:
+        """A member has left, or has another connection."""
+        self._drop(line)
+        of_group, of_connection = self._by_group[line.group], self._by_connection[line.connection]
+        del of_group[line.member_id], of_connection[line]
+        if not of_group:
+            del self._by_group[line.group]
+        if not of_connection:
+            del self._by_connection[line.connection]
+
+    def closed(self, connection: Connection) -> list[Line]:
+        """Forget the lines of a connection that has ended, and return them."""
+        lines = list(self._by_connection.get(connection, ()))
+        for line in lines:
+            self.forget(line)
+        return lines
+
+    def refuse_all(self, code: ErrorCode, detail: str) -> None:
+        """Refuse every waiting heartbeat."""
+        for line in [line for lines, _ in self._ending.values() for line in lines]:
+            later = self.take(line)
+            if later is not None:
+                later.refuse(code, detail)
+
+    def _drop(self, line: Line) -> None:
+        later = self.take(line)
+        if later is not None:
+            later.drop()
+
+    def _end(self, ends_s: float) -> None:
+        for line in list(self._ending[ends_s][0]):
+            later = self.take(line)
+            if later is not None:
+                self._over(line, later)
