@@ -146,12 +146,16 @@ class GroupCore:
     # --- Partitions -------------------------------------------------------------------------------
 
     def has_news(self) -> bool:
-        """Whether `follow` has something to do."""
+        """Whether `follow` has something to do. An open transaction keeps its partitions."""
+        keeps = self.consumption is not None
         return (
             self.failure is not None
             or bool(self.revoked or self.assigned or self._core.fetcher.set_back)
             or self.membership.changes != self._seen_changes
-            or any(claim.stage is Stage.ASKED_BACK for claim in self.membership.claims.values())
+            or any(
+                claim.stage is Stage.ASKED_BACK and not (keeps and claim.working)
+                for claim in self.membership.claims.values()
+            )
         )
 
     def raise_failure(self) -> None:
