@@ -11,7 +11,7 @@ import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.requests.rules import Callers
-from streambus_client import Admin, Consumer, Producer, Security
+from streambus_client import Admin, Consumer, Producer, Security, TopicPartition
 from streambus_client.errors import BrokerError, NotAllowedError
 from streambus_protocol import (
     COORDINATION_TOPIC,
@@ -398,6 +398,14 @@ def test_kafka_clients_hear_of_each_group_for_itself(secured: Secured) -> None:
         wait_until(lambda: codes() == [denied, 0])
         secured.grant()
         assert codes() == [denied, denied]
+
+
+def test_kafka_clients_get_all_offsets_only_of_topics_that_they_may_see(secured: Secured) -> None:
+    secured.admin.reset_group("both", {TopicPartition("t", 0): 0, TopicPartition("t2", 0): 0})
+    secured.grant("read group:both", "read t")
+    with KafkaClient(secured.kafka_address, secured.bob.context()) as client:
+        found = client.ask(OffsetFetchRequest("both", None), 7)
+    assert [each.name for each in found.topics] == ["t"]
 
 
 def test_settings_of_brokers_are_for_those_who_may_see_the_cluster(secured: Secured) -> None:

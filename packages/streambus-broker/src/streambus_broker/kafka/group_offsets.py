@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.coordinators.shard import Group
     from streambus_broker.partitions.node import Node
+    from streambus_broker.security.principal import Principal
 
 _GROUP, _TRANSACTION = 0, 1
 _BATCH_FROM = 4
@@ -192,9 +193,11 @@ class OffsetFetch(GroupRequest):
         super().__init__(request, version, node)
         if version >= _GROUPS_FROM:
             self.native = NamedGroups(tuple(each.group_id for each in request.groups))
+        self._caller: Principal | None = None
 
     def serve(self, call: Any) -> Any:
         """Answer once the current state is committed."""
+        self._caller = call.connection.principal
         if self.version < _GROUPS_FROM:
             group = self.groups.of(self.request.group_id)
             later = Later(call)
@@ -268,6 +271,7 @@ class OffsetFetch(GroupRequest):
             wanted = [
                 (topic, NO_ID, [one.partition for one in placed if one.partition_id in claims])
                 for topic, placed in sorted(known.items())
+                if may_also(self.node.state.grants, self._caller, "describe", "topic", topic)
             ]
         else:
             wanted = [
