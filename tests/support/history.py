@@ -134,12 +134,16 @@ class History:
         losses = reader.power_cuts if self.forgetful else 0
         before = self.consumed.get((partition, offset))
         # A poll may span a power cut, so the earlier read is compared with the count of now.
-        now = self.power_cuts if self.forgetful else 0
-        if before is not None and before[0] != name and before[1] == now:
+        if before is not None and before[0] != name and before[1] == self._losses:
             raise CheckFailedError(
                 f"{partition}/{offset} was {before[0]!r}, {reader.name} reads {name!r}"
             )
         self.consumed[partition, offset] = (name, losses)
+
+    @property
+    def _losses(self) -> int:
+        """The power cuts so far that may have cost records."""
+        return self.power_cuts if self.forgetful else 0
 
     def told(self, partition: int, end: int) -> None:
         """Remember an end offset that a client was told."""
@@ -181,10 +185,9 @@ class History:
             raise CheckFailedError(f"nobody sent {sorted(strange)[:3]}")
         for each in self.sent:
             self._check_producer(each, places)
-        now = self.power_cuts if self.forgetful else 0
         for (partition, offset), (name, losses) in self.consumed.items():
             log = logs[partition]
-            if losses == now and (offset >= len(log) or log[offset] != name):
+            if losses == self._losses and (offset >= len(log) or log[offset] != name):
                 raise CheckFailedError(
                     f"a consumer read {name!r} at {partition}/{offset}; it is not there"
                 )
