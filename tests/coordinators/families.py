@@ -1,7 +1,7 @@
 """Short runs that share their start: the process forks where their troubles begin.
 
-Forming the cluster and connecting the workers is a quarter of a short run. So consecutive seeds form
-a family with one start (`Pace.family`). A seed that runs alone has the same trace as in its family.
+Forming the cluster and connecting the workers is a quarter of a short run. So consecutive seeds
+form a family with one start (`Pace.family`). A seed has the same trace alone as in its family.
 """
 
 from __future__ import annotations
@@ -11,7 +11,8 @@ import ctypes
 import os
 import pickle
 import traceback
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING
 from unittest import mock
 
 if TYPE_CHECKING:
@@ -50,7 +51,7 @@ class Families:
     def _begin(self, seed: int, duration_s: float | None) -> Outcome | str:
         scenario = self._make(seed, duration_s)
         scenario.branch = self._branch
-        result: Any = "the run was interrupted"
+        result: Outcome | str = "the run was interrupted"
         try:
             result = scenario.run()
         except Exception:  # noqa: BLE001 - raised again when its seed is asked for
@@ -89,6 +90,6 @@ def _clone() -> int:
     if child < 0:
         raise OSError("no process can be forked")
     if not child:
-        mock.patch("os.getpid", lambda: parent).start()
+        mock.patch("os.getpid", partial(int, parent)).start()
         asyncio._set_running_loop(loop)  # it remembers the process in which it was set
     return child

@@ -1,4 +1,4 @@
-"""The two kinds of simulated run with workers: long ones, and short ones that are dense with faults.
+"""The two kinds of simulated run with workers: long ones, and short ones dense with faults.
 
 Most of a long run's cost is waiting: for a session of 10 s to end, while 32 coordinators idle.
 A short run has the same brokers, clients, faults and checks. Its timeouts are shorter, it has fewer

@@ -124,11 +124,8 @@ class CopyScenario(GroupScenario):
         """Everything is copied, read and committed within a bounded time."""
         await super()._await_progress()
         ends_s = self.simulation.loop.time() + _PROGRESS_S
-        inputs: list[list[int]] = [[] for _ in range(self.pace.partitions)]
         records = await self._read_whole(TOPIC, *ACCOUNTS)
-        for record in records:
-            if record.topic == TOPIC:
-                inputs[record.partition].append(record.offset)
+        inputs = self._inputs(records)
         while self.seen != inputs or self._open():
             if self.simulation.loop.time() > ends_s:
                 different = [
@@ -138,11 +135,21 @@ class CopyScenario(GroupScenario):
                 ]
                 raise CheckFailedError(f"copies differ: {different}; open: {self._open()}")
             await asyncio.sleep(0.2)
+            if sum(map(len, self.seen)) > sum(map(len, inputs)):
+                # A batch that was never acknowledged may have been committed since.
+                inputs = self._inputs(await self._read_whole(TOPIC))
         while problem := self.ledger.problem(each for each in records if each.topic != TOPIC):
             if self.simulation.loop.time() > ends_s:
                 raise CheckFailedError(problem)
             await asyncio.sleep(self.pace.scale)
             records = await self._read_whole(*ACCOUNTS)
+
+    def _inputs(self, records: list[Record]) -> list[list[int]]:
+        """The offsets of the input records, by partition."""
+        return [
+            [each.offset for each in records if (each.topic, each.partition) == (TOPIC, number)]
+            for number in range(self.pace.partitions)
+        ]
 
     async def _read_whole(self, *topics: str) -> list[Record]:
         """The committed records of topics, as their leaders have them."""
