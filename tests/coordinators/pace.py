@@ -67,6 +67,7 @@ _COUNTING = (
     "streambus_protocol._coordination",
     "streambus_protocol._transaction_messages",
     "streambus_client._transactions",
+    "streambus_broker.coordinators.reserving",
     "streambus_broker.coordinators.topic",
 )
 """The modules that know how many partitions the coordination log has."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import copy
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from streambus_broker.coordinators import transactions
+from streambus_broker.coordinators import reserving, transactions
 from streambus_broker.coordinators.entries import Participant, State, encode_entry
 from streambus_broker.coordinators.shard import Shard
 from streambus_broker.errors import RefusedError
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.entries import Entry
 
 PARTITIONS = 2
-TRANSACTIONS = 2
 
 
 class Message(NamedTuple):
@@ -91,9 +90,16 @@ class Partition:
 
 
 class World:
-    """A producer, two partitions, a coordinator, and the messages between them."""
+    """A producer, two partitions, a coordinator, and the messages between them.
 
-    def __init__(self) -> None:
+    Args:
+        transaction_count: How many transactions the producer runs. From the third on they may have
+            been reserved.
+    """
+
+    def __init__(self, transaction_count: int = 2) -> None:
+        self.transaction_count = transaction_count
+        self.reservations = reserving.Reservations()
         self.partitions = [Partition() for _ in range(PARTITIONS)]
         self.log: list[tuple[bytes, bytes | None]] = []
         self.shard = Shard()
@@ -112,7 +118,7 @@ class World:
     # --- the producer -------------------------------------------------------------------------
 
     def _begin(self) -> None:
-        if self.count < TRANSACTIONS:
+        if self.count < self.transaction_count:
             self.current = transaction_id(7 << 32, self.count, 3)
             self.count += 1
             self.acknowledged, self.ending = set(), False
@@ -201,26 +207,26 @@ class World:
 
     def _on_enlist(self, message: Message) -> None:
         _, number, place, fields = message
+        partitions = [Participant(place + 1, "t", place)]
         try:
-            self.write(
-                transactions.enlist(
-                    self.shard.transactions, number, 0, [Participant(place + 1, "t", place)], "", 0
-                )
-            )
+            self.write(transactions.enlist(self.shard.transactions, number, 0, partitions, "", 0))
         except RefusedError:
             accepted = False
         else:
             accepted = True
+            self.reservations.enlisted(number, partitions)
         self._tell(list(self.shard.transactions.unsettled))  # a later one ends those before it
         self.messages.append(Message("enlisted", number, place, (*fields, accepted)))
 
     def _on_end(self, message: Message) -> None:
         _, number, _, (commit,) = message
         outcome = State.COMMITTED if commit else State.ABORTED
+        known = self.shard.transactions
         try:
-            self.write(
-                transactions.end(self.shard.transactions, number, 0, commit=commit, wrote=True)
-            )
+            entries = transactions.end(known, number, 0, commit=commit, wrote=True)
+            if entries and commit:
+                entries += self.reservations.reserve(known, number, 0.0, 0)
+            self.write(entries)
         except RefusedError:
             outcome = State.ABORTED if commit else State.COMMITTED
         self._tell([number])
@@ -239,6 +245,8 @@ class World:
         if self.repeats:
             found += [("repeat", place) for place in range(len(self.messages))]
         found += [("elect", place) for place in range(PARTITIONS)]
+        if self.reservations.unused:
+            found.append(("withdraw", 0))
         return [*found, ("expire", 0), ("replace", 0), ("give_up", 0), ("forget", 0)]
 
     def happen(self, event: tuple[str, int]) -> None:
@@ -268,18 +276,31 @@ class World:
                 self.write(transactions.end(known, number, 0, commit=False, wrote=True))
         self._tell(list(known.unsettled))
 
+    def _withdraw(self, _: int) -> None:
+        """The time of reservations is over."""
+        self.write(self.reservations.withdraw(self.shard.transactions, 2 * reserving.BUSY_S))
+
     def _replace(self, _: int) -> None:
         """Another broker coordinates: it has the log, and no more."""
-        self.shard = Shard()
+        self.shard, self.reservations = Shard(), reserving.Reservations()
         for offset, (key, value) in enumerate(self.log):
             self.shard.play(offset, key, value)
         self._tell(list(self.shard.transactions.unsettled))
 
     def _forget(self, _: int) -> None:
-        """An hour passes. Only who was refused may still ask: others have their answer."""
-        entries = transactions.forget(self.shard.transactions, transactions.KEEP_MS)
+        """A week passes. Only who was refused may still ask, and it asks for no commit any more."""
+        entries = transactions.forget(self.shard.transactions, transactions.KEEP_ABORTED_MS)
         refused = [each for each in entries if self.decided[int(each.key.part)] is State.ABORTED]
         self.write(refused)
+        forgotten = {each.key.part for each in refused}
+        self.messages = [
+            each._replace(fields=(False,))
+            if each.kind == "end" and each.transaction in forgotten
+            else each
+            for each in self.messages
+        ]
+        if self.current in forgotten:
+            self._give_up(0)
 
     def _give_up(self, _: int) -> None:
         """The producer waits for an acknowledgement no longer."""
@@ -330,5 +351,6 @@ class World:
         ]
         return repr(
             (partitions, self.shard.transactions.by_id, sorted(self.messages), self.current,
-             self.ending, sorted(self.acknowledged), self.answered, self.repeats)
+             self.ending, sorted(self.acknowledged), self.answered, self.repeats,
+             vars(self.reservations))
         )  # fmt: skip

@@ -39,6 +39,7 @@ from streambus_protocol import (
     TRANSACTIONS_PER_PRODUCER,
     BatchFlags,
     EndTransactionRequest,
+    ErrorCode,
     coordination_partition,
     transaction_id,
 )
@@ -52,6 +53,11 @@ HOLD_S = 300.0
 """Records are held back for so long at most; a program that takes longer has them sent before."""
 ABORT_S = 5.0
 """Aborting takes no longer: the coordinator ends an abandoned transaction by itself."""
+AGE_S_MAX = 6 * 86_400.0
+"""An older transaction is not committed: after a week its coordinator forgets an abort."""
+IDLE_S = 1.0
+"""After so long a pause the next id is left out. The coordinator may have opened that transaction
+in advance, and a successor lets it time out."""
 _TRANSACTIONAL = int(BatchFlags.TRANSACTIONAL)
 
 
@@ -107,6 +113,7 @@ class TransactionCore:
         self._coordinator = self._home
         self._producer_id: int | None = None
         self._count = 0
+        self._began_s = self._ended_s = 0.0
         self._commit_sent = False
         self._sequencer: Sequencer | None = None
         core.new_sequencer = self._new_sequencer
@@ -126,6 +133,9 @@ class TransactionCore:
             )
         self.is_open, self._commit_sent = True, False
         self._coordinator = coordination_partition(group) if group else self._home
+        self._began_s = self._session.clock()
+        if self._has_id() and self._began_s - self._ended_s > IDLE_S:
+            self._count += 1
         self._sequencer = self._core.sender.sequencer = None
         where = TopicPartition(COORDINATION_TOPIC, self._coordinator)
         if self._has_id() and self._session.cluster.leader(where) is not None:
@@ -176,6 +186,9 @@ class TransactionCore:
         """
         if not self._has_written and not consumed.claims:
             return
+        if self._has_written and self._session.clock() - self._began_s > AGE_S_MAX:
+            detail = "it was open for too long; begin another"
+            raise TransactionAbortedError(ErrorCode.TRANSACTION_ENDED, "the transaction", detail)
         if self._sequencer is None:
             yield from self._new_sequencer(deadline)
         self._commit_sent = True
@@ -206,6 +219,8 @@ class TransactionCore:
     def ended(self) -> None:
         """The transaction is over, however it went."""
         self.is_open = False
+        if self._has_written:
+            self._ended_s = self._session.clock()
         self._core.unseen()
 
     @property

@@ -190,7 +190,7 @@ class Coordinator:
         if line is None or group is None or not line.is_judged(call.connection, group.moves):
             return False
         member = group.members.get(member_id)
-        if member is None:  # the group was deleted and made anew, and its count of moves with it
+        if member is None:  # the group was deleted and made again, and its count of moves with it
             return False
         attendance = self._attendance[name]
         presence = attendance.present[member_id]

@@ -47,6 +47,8 @@ class Enlisting:
         for each in asked:
             number = transaction_coordinator(each.transaction_id)
             by_coordinator.setdefault(number, []).append(each)
+        if len(by_coordinator) == 1:  # the usual case needs no task
+            return list(await self._ask(next(iter(by_coordinator)), asked))
         found = await asyncio.gather(
             *(self._ask(number, several) for number, several in by_coordinator.items())
         )

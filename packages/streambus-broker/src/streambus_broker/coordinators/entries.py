@@ -175,6 +175,7 @@ class TransactionValue(NamedTuple):
         partitions: The participating partitions; after the end, only those still lacking the
             marker.
         reused: Whether the producer's next transaction has the same id, as with Kafka's clients.
+        reserved: Whether it was opened before its producer began it: see `reserving`.
     """
 
     state: State
@@ -184,6 +185,7 @@ class TransactionValue(NamedTuple):
     client: str
     partitions: tuple[Participant, ...]
     reused: bool = False
+    reserved: bool = False
 
 
 class ProducerValue(NamedTuple):

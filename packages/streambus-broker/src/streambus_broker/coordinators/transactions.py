@@ -39,6 +39,11 @@ OPEN_MAX = 10_000
 """Open transactions of one partition of the coordination log."""
 KEEP_MS = 3600 * 1000
 """How long the outcome of a producer's last transaction is kept."""
+KEEP_ABORTED_MS = 7 * 24 * KEEP_MS
+"""How long that outcome is kept if it is an abort, of which the producer may not know.
+
+Once it is forgotten, a batch would open the transaction again, and a commit would count for the
+later records alone. So clients commit no transaction of nearly that age."""
 KEEP_NAME_MS = 7 * 24 * KEEP_MS
 """How long a name is kept that no producer uses."""
 OF_TRANSACTIONS = frozenset({Kind.TRANSACTION, Kind.PRODUCER, Kind.PENDING})
@@ -56,7 +61,7 @@ class Transactions:
         pending: Offsets that wait for the end of a transaction, by group and transaction.
     """
 
-    __slots__ = ("_latest", "by_id", "names", "pending", "producers", "unsettled")
+    __slots__ = ("_latest", "_reserved", "by_id", "names", "pending", "producers", "unsettled")
 
     def __init__(self) -> None:
         self.by_id: dict[int, TransactionValue] = {}
@@ -65,6 +70,7 @@ class Transactions:
         self.names: dict[int, str] = {}
         self.pending: dict[tuple[str, int], PendingValue] = {}
         self._latest: dict[int, int] = {}
+        self._reserved: dict[int, int] = {}
 
     def apply(self, entry: Entry) -> None:
         """Make an entry part of the state."""
@@ -85,6 +91,8 @@ class Transactions:
 
     def _apply(self, transaction_id: int, value: TransactionValue | None) -> None:
         producer = transaction_producer(transaction_id)
+        if self._reserved.get(producer) == transaction_id:
+            del self._reserved[producer]
         if value is None:
             self.by_id.pop(transaction_id, None)
             self.unsettled.pop(transaction_id, None)
@@ -92,7 +100,8 @@ class Transactions:
                 del self._latest[producer]
             return
         self.by_id[transaction_id] = value
-        self._latest[producer] = max(self._latest.get(producer, -1), transaction_id)
+        last = self._reserved if value.reserved else self._latest
+        last[producer] = max(last.get(producer, -1), transaction_id)
         if value.state is State.OPEN or value.partitions:
             self.unsettled[transaction_id] = None
         else:
@@ -109,6 +118,10 @@ class Transactions:
     def latest_of(self, transaction_id: int) -> int:
         """The last transaction of the same producer; -1 where none is known."""
         return self._latest.get(transaction_producer(transaction_id), -1)
+
+    def reserved_of(self, transaction_id: int) -> int:
+        """The last reserved transaction of the same producer; -1 where there is none."""
+        return self._reserved.get(transaction_producer(transaction_id), -1)
 
 
 def enlist(
@@ -147,12 +160,11 @@ def enlist(
             value = None
     elif transaction_id < latest or (value is not None and value.state is not State.OPEN):
         raise _ended(transaction_id, value)
-    entries: list[Entry] = []
+    begins = not reused and (value is None or value.reserved)
     if value is None:
         if len(known.unsettled) >= OPEN_MAX:
             detail = f"{OPEN_MAX} transactions are open at this coordinator; try again"
             raise RefusedError(ErrorCode.TOO_BUSY, detail)
-        entries = [] if reused else _supersede(known, latest, now_ms)
         value = TransactionValue(State.OPEN, epoch, now_ms, -1, client, (), reused)
     if value.epoch != epoch:
         detail = f"transaction {transaction_id} has epoch {value.epoch}, this is {epoch}"
@@ -164,8 +176,9 @@ def enlist(
     if len(there) + len(new) > PARTITIONS_MAX:
         detail = f"a transaction may write to {PARTITIONS_MAX} partitions; use several transactions"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-    value = value._replace(partitions=(*value.partitions, *new))
-    return [*entries, Entry(_key(transaction_id), value)]
+    entries = _supersede(known, transaction_id, now_ms) if begins else []
+    value = value._replace(partitions=(*value.partitions, *new), reserved=False)
+    return [*entries, Entry(key_of(transaction_id), value)]
 
 
 def end(
@@ -192,9 +205,13 @@ def end(
         if transaction_id < latest:
             return []
         ended = TransactionValue(wanted, 0, now_ms, now_ms, "", ())
-        return [*_supersede(known, latest, now_ms), Entry(_key(transaction_id), ended)]
+        return [*_supersede(known, transaction_id, now_ms), Entry(key_of(transaction_id), ended)]
     if value.state is State.OPEN:
-        return [Entry(_key(transaction_id), value._replace(state=wanted, ended_ms=now_ms))]
+        ended = value._replace(state=wanted, ended_ms=now_ms)
+        if not (commit and value.reserved):  # an abort does not show that its producer has begun it
+            return [Entry(key_of(transaction_id), ended)]
+        ended = ended._replace(reserved=False)
+        return [*_supersede(known, transaction_id, now_ms), Entry(key_of(transaction_id), ended)]
     if value.state is not wanted:
         raise _ended(transaction_id, value)
     return []
@@ -223,16 +240,17 @@ def told(known: Transactions, transaction_id: int, partition_ids: Collection[int
     if left == value.partitions:
         return []
     if not left and transaction_id < known.latest_of(transaction_id):
-        return [Entry(_key(transaction_id), None)]
-    return [Entry(_key(transaction_id), value._replace(partitions=left))]
+        return [Entry(key_of(transaction_id), None)]
+    return [Entry(key_of(transaction_id), value._replace(partitions=left))]
 
 
 def forget(known: Transactions, now_ms: int) -> list[Entry]:
     """Drop transactions that ended long ago and have no markers outstanding."""
     entries: list[Entry] = []
     for transaction_id, value in known.by_id.items():
-        if transaction_id not in known.unsettled and now_ms - value.ended_ms >= KEEP_MS:
-            entries.append(Entry(_key(transaction_id), None))
+        keep_ms = KEEP_ABORTED_MS if value.state is State.ABORTED and not value.reused else KEEP_MS
+        if transaction_id not in known.unsettled and now_ms - value.ended_ms >= keep_ms:
+            entries.append(Entry(key_of(transaction_id), None))
             name = known.names.get(transaction_id)
             if name is not None:
                 used = known.producers[name]._replace(used_ms=now_ms)
@@ -289,17 +307,22 @@ def release(group: str, transaction_id: int) -> Entry:
 
 
 def _supersede(known: Transactions, transaction_id: int, now_ms: int) -> list[Entry]:
-    """End a producer's last transaction because it begins another: an open one is aborted."""
-    value = known.by_id.get(transaction_id)
-    if value is None:
-        return []
-    if value.state is State.OPEN:
-        aborted = value._replace(state=State.ABORTED, ended_ms=now_ms)
-        return [Entry(_key(transaction_id), aborted)]
-    return [] if value.partitions else [Entry(_key(transaction_id), None)]
+    """End a producer's earlier transactions because it has begun this one: abort open ones."""
+    entries = []
+    for earlier in (known.latest_of(transaction_id), known.reserved_of(transaction_id)):
+        value = known.by_id.get(earlier)
+        if value is None or earlier >= transaction_id:
+            continue
+        if value.state is State.OPEN:
+            aborted = value._replace(state=State.ABORTED, ended_ms=now_ms)
+            entries.append(Entry(key_of(earlier), aborted))
+        elif not value.partitions:
+            entries.append(Entry(key_of(earlier), None))
+    return entries
 
 
-def _key(transaction_id: int) -> Key:
+def key_of(transaction_id: int) -> Key:
+    """The key of a transaction's entry."""
     return Key(Kind.TRANSACTION, "", transaction_id)
 
 

@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.grants import SOME_TOPIC, may
-from streambus_broker.coordinators import claims, named_producers, transactions
+from streambus_broker.coordinators import claims, named_producers, reserving, transactions
 from streambus_broker.coordinators.entries import (
     Key,
     Kind,
@@ -60,6 +60,7 @@ class Transactor:
         self._node = node
         self._coordinator = coordinator
         self._markers = markers
+        self._reservations = reserving.Reservations()
         self._expires_s: dict[int, float] = {}
         self._telling: set[int] = set()  # transactions whose markers are in flight
         self._told: dict[int, set[int]] = {}  # which partitions have been; not stored yet
@@ -68,6 +69,10 @@ class Transactor:
     def known(self) -> transactions.Transactions:
         """The transactions."""
         return self._coordinator.shard.transactions
+
+    def unsettled(self) -> list[int]:
+        """The transactions that are open or lack markers, without those that are only reserved."""
+        return [each for each in self.known.unsettled if each not in self._reservations.unused]
 
     # --- requests ------------------------------------------------------------------------------
 
@@ -85,7 +90,8 @@ class Transactor:
             return
         known, grants, caller = self.known, self._node.state.grants, Principal("", USER, user)
         needed = {(SOME_TOPIC, "")}
-        for each in (transaction_id, known.latest_of(transaction_id)):
+        others = known.latest_of(transaction_id), known.reserved_of(transaction_id)
+        for each in (transaction_id, *others):
             if each in known.names:
                 needed.add(("transaction", known.names[each]))
             elif each in known.by_id:
@@ -117,6 +123,9 @@ class Transactor:
                 answers[transaction_id, epoch] = PartitionAnswer(error.code, error.detail)
             else:
                 answers[transaction_id, epoch] = PartitionAnswer(0, None)
+                if transaction_id in self._reservations.unused:  # its time begins only now
+                    self._expires_s.pop(transaction_id, None)
+                self._reservations.enlisted(transaction_id, partitions)
                 self._expires_s.setdefault(transaction_id, self._expiry_s(transaction_id))
         return [answers[each.transaction_id, each.epoch] for each in asked]
 
@@ -139,6 +148,9 @@ class Transactor:
                 if result.error:
                     raise RefusedError(ErrorCode(result.error), result.detail or "")
             entries += offsets.entries
+        if entries and commit and self._node.state.cluster.level >= reserving.LEVEL:
+            now_s = self._node.loop.time()
+            entries += self._reservations.reserve(self.known, request.transaction_id, now_s, now_ms)
         self._store(entries)
 
     def abort(self, transaction_id: int) -> None:
@@ -274,7 +286,7 @@ class Transactor:
 
     def describe(self, wanted: Iterable[int] | None) -> list[TransactionDescription]:
         """Describe the given transactions, or else all unsettled transactions."""
-        ids = self.known.unsettled if wanted is None else wanted
+        ids = self.unsettled() if wanted is None else wanted
         now_s = self._node.loop.time()
         found = []
         for transaction_id in ids:
@@ -303,6 +315,7 @@ class Transactor:
             RefusedError: A decision could not be stored; the next look makes it again.
         """
         self._note_told()
+        self._coordinator.store(self._reservations.withdraw(self.known, now_s))
         if not self.known.unsettled:
             self._expires_s.clear()
             return

@@ -22,6 +22,11 @@ class Announced:
         self._under_way: dict[int, set[int]] = {}
         self._known: dict[int, int] = {}  # transaction → its producer's epoch
 
+    @property
+    def is_asking(self) -> bool:
+        """Whether a coordinator's answer is outstanding."""
+        return bool(self._under_way)
+
     def begin(self, transaction_id: int) -> int:
         """The coordinator is asked; return the number of this question."""
         self._count += 1

@@ -2,26 +2,28 @@
 
 from __future__ import annotations
 
-import asyncio
+from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.transactions import encode_marker
 from streambus_broker.partitions.appending import append_own
-from streambus_broker.partitions.committing import committed
-from streambus_broker.partitions.replica import Replica
+from streambus_broker.partitions.committing import when_committed
+from streambus_broker.partitions.lingering import Lingering
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode, PartitionAnswer
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    import asyncio
+    from collections.abc import Sequence
 
     from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
     from streambus_protocol import TransactionMarker
 
 
 async def write_markers(
-    node: Node, markers: Iterable[TransactionMarker]
+    node: Node, markers: Sequence[TransactionMarker]
 ) -> tuple[PartitionAnswer, ...]:
     """Append markers to partitions that this broker leads; say which of them are committed.
 
@@ -29,18 +31,52 @@ async def write_markers(
     record of the transaction has come. Everything in the log is waited for all the same, because an
     earlier marker may not be committed yet.
     """
-    found: list[Replica | PartitionAnswer] = []
+    by_partition: dict[int, list[TransactionMarker]] = {}
     for marker in markers:
-        try:
-            found.append(_append(node, marker))
-        except RefusedError as error:
-            found.append(PartitionAnswer(error.code, error.detail))
-        except StorageError as error:
-            found.append(PartitionAnswer(*node.storage.failed("mark", error)))
-    replicas = list({each: None for each in found if isinstance(each, Replica)})
-    ends = [committed(node, each, each.stored.log.next_offset) for each in replicas]
-    problems = dict(zip(replicas, await asyncio.gather(*ends), strict=True))
-    return tuple(_told(problems[each]) if isinstance(each, Replica) else each for each in found)
+        by_partition.setdefault(marker.partition_id, []).append(marker)
+    promised = {key: _write_soon(node, several) for key, several in by_partition.items()}
+    answers = {key: await answer for key, answer in promised.items()}
+    return tuple(answers[marker.partition_id] for marker in markers)
+
+
+def _write_soon(
+    node: Node, markers: Sequence[TransactionMarker]
+) -> asyncio.Future[PartitionAnswer]:
+    """Write one partition's markers, now or after a moment (`lingering`)."""
+    answer: asyncio.Future[PartitionAnswer] = node.loop.create_future()
+    replica = node.replicas.get(markers[0].partition_id)
+    leading = None if replica is None else replica.leading
+    write = partial(_write, node, markers, answer)
+    # A producer that reuses its id waits for the marker before it sends again.
+    if not (replica and leading and leading.followers) or any(each.reused for each in markers):
+        write()
+    else:
+        replica.lingering = replica.lingering or Lingering(node.loop)
+        replica.lingering.marker_came(write, announcing=leading.announced.is_asking)
+    return answer
+
+
+def _write(
+    node: Node, markers: Sequence[TransactionMarker], answer: asyncio.Future[PartitionAnswer]
+) -> None:
+    """Append one partition's markers, and answer once its log is committed."""
+
+    def give(code: int, detail: str | None) -> None:
+        if not answer.done():
+            answer.set_result(PartitionAnswer(code, detail))
+
+    def told(problem: str | None) -> None:
+        give(0 if problem is None else ErrorCode.NOT_LEADER, problem)
+
+    try:
+        for marker in markers:
+            replica = _append(node, marker)
+    except RefusedError as error:
+        give(error.code, error.detail)
+    except StorageError as error:
+        give(*node.storage.failed("mark", error))
+    else:
+        when_committed(node, replica, replica.stored.log.next_offset, told)
 
 
 def _append(node: Node, marker: TransactionMarker) -> Replica:
@@ -68,9 +104,3 @@ def _append(node: Node, marker: TransactionMarker) -> Replica:
         )
         append_own(node, replica, batch)
     return replica
-
-
-def _told(problem: str | None) -> PartitionAnswer:
-    if problem is None:
-        return PartitionAnswer(0, None)
-    return PartitionAnswer(ErrorCode.NOT_LEADER, problem)

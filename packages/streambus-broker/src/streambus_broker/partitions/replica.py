@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_broker.controller.records import PartitionRecord
+    from streambus_broker.partitions.lingering import Lingering
     from streambus_broker.partitions.replica_log import ReplicaLog
 
 NOBODY = -1
@@ -41,12 +42,14 @@ class Replica:
         record: The partition's metadata.
         leading: The leader's replication state; None while it does not lead.
         follows: The broker that it follows, NOBODY for none.
+        lingering: Its markers that wait for records; None until a marker has come.
     """
 
     __slots__ = (
         "_count",
         "follows",
         "leading",
+        "lingering",
         "partition",
         "record",
         "stored",
@@ -63,6 +66,7 @@ class Replica:
         self.record = record
         self.leading: LeaderReplication | None = None
         self.follows = NOBODY
+        self.lingering: Lingering | None = None
         self.waiting: list[Waiting] = []
         self._count = 0
 

@@ -261,6 +261,8 @@ class ProduceApi:
         numbers, asked = [], []
         for place, replica, leading, transaction_id, epoch in several:
             batch = pending.request.partitions[place].batch
+            if replica.lingering is not None:
+                replica.lingering.batch_came()
             numbers.append(leading.announced.begin(transaction_id))
             asked.append(
                 Enlistment(
@@ -270,6 +272,8 @@ class ProduceApi:
             )  # fmt: skip
         answers = await self._node.enlist(asked)
         for one, number, answer in zip(several, numbers, answers, strict=True):
+            if one.replica.lingering is not None:
+                one.replica.lingering.write()
             accepted = not answer.error
             one.leading.announced.answered(one.transaction_id, number, one.epoch, accepted=accepted)
             if not accepted:

@@ -1,0 +1,84 @@
+"""Markers that wait a moment for the next transaction's records, to be replicated with them.
+
+A producer that runs one transaction after the other has a marker and a batch appended within a few
+milliseconds. Replicated together, they cost each replica one sync instead of two.
+
+Rules:
+
+- A marker waits while a batch is being announced to its coordinator. It also waits for a batch to
+  come, for `LINGER_S`, if one came so soon after the last marker.
+- It waits for `LINGER_S_MAX` in all, at most. To its coordinator that is a slow network.
+- After two waits in vain in a row, the next `REST_MARKERS` do not wait. The producer may need a
+  reader's answer before it goes on.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Callable
+
+LINGER_S = 0.005
+LINGER_S_MAX = 0.02
+REST_MARKERS = 30
+
+
+class Lingering:
+    """The waiting markers of one partition."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._came_s = -math.inf  # the last marker
+        self._followed = False  # whether a batch came soon after it
+        self._rest = 0
+        self._was_in_vain = False  # the last wait
+        self._waiting: list[Callable[[], None]] = []
+        self._ends_s = 0.0  # of the longest wait that is allowed
+        self._timer: asyncio.TimerHandle | None = None
+
+    def marker_came(self, write: Callable[[], None], *, announcing: bool) -> None:
+        """Call ``write`` once: now, or after a wait.
+
+        Args:
+            write: Appends the marker.
+            announcing: Whether a batch of this partition is being announced.
+        """
+        followed, self._followed = self._followed, announcing
+        self._came_s = now_s = self._loop.time()
+        if self._waiting:
+            self._waiting.append(write)
+        elif (followed or announcing) and not self._rest:
+            self._waiting.append(write)
+            self._ends_s = now_s + LINGER_S_MAX
+            self._wait_until(self._ends_s if announcing else now_s + LINGER_S)
+        else:
+            self._rest = max(0, self._rest - 1)
+            write()
+
+    def batch_came(self) -> None:
+        """The first batch of a transaction is here, and is being announced."""
+        self._followed = self._loop.time() - self._came_s <= LINGER_S
+        if self._waiting:
+            self._wait_until(self._ends_s)
+
+    def write(self) -> None:
+        """Write the waiting markers: an announced batch is about to be appended."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._was_in_vain = False
+        waiting, self._waiting, self._timer = self._waiting, [], None
+        for write in waiting:
+            write()
+
+    def _wait_until(self, at_s: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._loop.call_at(at_s, self._in_vain)
+
+    def _in_vain(self) -> None:
+        again = self._was_in_vain
+        self.write()
+        self._was_in_vain, self._rest = True, REST_MARKERS if again else 0

@@ -1,0 +1,45 @@
+"""A program paused for hours within a transaction, which was aborted and then forgotten.
+
+Its next batch opened the transaction again, and the commit counted for the later records alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+
+import pytest
+
+from streambus_broker import broker
+from streambus_broker.coordinators import transactions
+from streambus_client import AsyncAdmin, AsyncProducer, _transactions
+from streambus_client.errors import TransactionAbortedError
+from tests.cluster.calm import CalmCluster
+
+
+@pytest.mark.parametrize("forgotten", [False, True], ids=["for hours", "for weeks"])
+def test_a_transaction_that_has_paused_is_not_committed(
+    forgotten: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(broker, "EXPIRE_S", 0.5)
+    monkeypatch.setattr(transactions, "KEEP_MS", 1000)
+    if forgotten:
+        monkeypatch.setattr(transactions, "KEEP_ABORTED_MS", 1000)
+        monkeypatch.setattr(_transactions, "AGE_S_MAX", 9.0)
+    cluster = CalmCluster(3)
+    address = cluster.hosts.bootstrap
+
+    async def script() -> None:
+        await cluster.ready()
+        async with (
+            AsyncAdmin(address, random=Random(1)) as admin,
+            AsyncProducer(address, batch_bytes_max=200, random=Random(2)) as producer,
+        ):
+            await admin.create_topic("t", partitions=2)
+            with pytest.raises(TransactionAbortedError):
+                async with producer.transaction() as transaction:
+                    await transaction.send("t", bytes(300), partition=0)  # a full batch leaves
+                    await asyncio.sleep(12)  # it is aborted after 8 s
+                    await transaction.send("t", bytes(150), partition=1)
+
+    cluster.run(script)
