@@ -52,7 +52,7 @@ _BURST_BYTES_MAX = 512 * 1024  # libuv reads up to 32 times in a row, before any
 _RESPONSE = int(FrameFlags.RESPONSE)
 _ERROR = int(FrameFlags.RESPONSE | FrameFlags.ERROR)
 _TRACED = int(FrameFlags.TRACED)
-_HANDSHAKE = int(ApiKey.HANDSHAKE)
+_HANDSHAKE, _HEARTBEAT = int(ApiKey.HANDSHAKE), int(ApiKey.GROUP_HEARTBEAT)
 NEVER_TICK = 1 << 62
 _TLS_HANDSHAKE = 0x16  # the first byte of a client that speaks TLS
 _NO_TLS = "a client speaks TLS, and this broker has no certificates"
@@ -367,7 +367,7 @@ class Connection(asyncio.Protocol):
         stats.buckets[took_ns.bit_length()] += 1
         vigil = server.vigil
         vigil.last_ns = now_ns
-        if vigil.may_begin:
+        if vigil.may_begin and route.api != _HEARTBEAT:  # that member is silent for seconds now
             vigil.begin()
 
     def _serve_all(self, frames: list[Frame]) -> None:
