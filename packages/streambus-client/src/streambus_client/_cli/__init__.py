@@ -10,6 +10,7 @@ lets a command start without loading typer.
 from __future__ import annotations
 
 import errno
+import gc
 import os
 import sys
 from typing import TYPE_CHECKING
@@ -98,11 +99,16 @@ Options:
 Exit codes: 0 ok, 1 failed, 2 usage, 3 unreachable or timed out, 4 not allowed, 5 not found,
 6 exists, 7 partly done, 8 a check failed, 130 interrupted.
 """
+_OBJECTS_BETWEEN_COLLECTIONS = 50_000
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the command line and exit with its code."""
-    sys.exit(run(list(sys.argv[1:] if arguments is None else arguments)))
+    # Imports make no garbage. Collecting during them and at the exit took a fifth of a command.
+    gc.set_threshold(_OBJECTS_BETWEEN_COLLECTIONS)
+    code = run(list(sys.argv[1:] if arguments is None else arguments))
+    gc.freeze()
+    sys.exit(code)
 
 
 def run(arguments: list[str]) -> int:
