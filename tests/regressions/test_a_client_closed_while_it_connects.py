@@ -32,7 +32,7 @@ def test_no_connection_outlives_its_client_whenever_that_is_closed(tmp_path: Pat
             for turns in range(60):  # a handshake takes fewer
                 await close_after(turns, broker.address)
                 async with asyncio.timeout(30):
-                    while broker.node.server.connections:  # noqa: ASYNC110 - nothing signals it
+                    while broker.node.server.connections:
                         await asyncio.sleep(0.001)
 
     gc.disable()  # it would close what was left open
