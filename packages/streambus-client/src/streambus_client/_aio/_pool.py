@@ -74,7 +74,7 @@ class AsyncConnectionPool:
         except ConnectionLostError as error:
             session.circuits.failed(address, error.reason, session.clock())
             raise
-        if self._closed or self._tasks.ending:  # the cancellation came too late for `open`
+        if self._tasks.ending or self._closed:  # the cancellation came too late for `open`
             await connection.close("the client was closed")
             raise ConnectionLostError(str(address), "the client was closed")
         self._tasks.start(connection.read)
