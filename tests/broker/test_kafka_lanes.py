@@ -1,4 +1,4 @@
-"""A Kafka client that repeats its request is answered as one that asks for the first time."""
+"""The broker gives a repeated Kafka request the same answer as a new request."""
 
 from __future__ import annotations
 

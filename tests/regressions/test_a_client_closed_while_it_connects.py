@@ -35,7 +35,7 @@ def test_no_connection_outlives_its_client_whenever_that_is_closed(tmp_path: Pat
                     while broker.node.server.connections:
                         await asyncio.sleep(0.001)
 
-    gc.disable()  # it would close what was left open
+    gc.disable()  # the collector would close a leaked connection
     try:
         asyncio.run(main())
     finally:

@@ -91,7 +91,7 @@ def restore(
 
 
 def _inexact(plan: Plan) -> str:
-    """Warn of a moment that may hold a part of a transaction, and name the last one that cannot."""
+    """Warn that the moment may hold a part of a transaction, and name the last exact moment."""
     choice = "no earlier moment is better"
     if plan.exact_ms >= 0:
         choice = f"for whole transactions give --at '{when(plan.exact_ms)}'"

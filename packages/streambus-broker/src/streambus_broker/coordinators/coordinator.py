@@ -183,7 +183,7 @@ class Coordinator:
 
         Args:
             call: The request's.
-            fields: Its fields: see `requests.heartbeat_lane` for what is known of their types.
+            fields: The heartbeat's fields; `requests.heartbeat_lane` has checked some types.
         """
         name, kind, member_id, sequence = fields[:4]
         line, group = self._lines.find(name, member_id), self.shard.groups.get(name)

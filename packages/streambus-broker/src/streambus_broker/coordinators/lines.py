@@ -114,7 +114,7 @@ class Lines:
         return None if lines is None else lines.get(member_id)
 
     def heard(self, group: str, beat: GroupHeartbeatRequest, connection: Connection) -> Line:
-        """Note a heartbeat. An earlier one that still waits is dropped: nobody waits for it."""
+        """Note a heartbeat, and drop the member's earlier heartbeat if that still waits."""
         line = self.find(group, beat.member_id)
         if line is not None and line.connection is connection:
             self._drop(line)
