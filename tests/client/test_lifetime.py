@@ -11,12 +11,14 @@ import subprocess
 import sys
 import threading
 import time
+import warnings
 from typing import TYPE_CHECKING, Any
 
 import anyio
 import pytest
 
 from streambus_client import Admin, AsyncConsumer, AsyncProducer, Consumer, Producer, SendFuture
+from streambus_client._blocking._connection import BlockingConnection
 from streambus_client.errors import ClientClosedError, OtherProcessError
 from tests.client.both import Shell, ready, run_on
 
@@ -239,6 +241,28 @@ def test_other_dropped_clients_warn(kind: Any, address: str, new_topic: Callable
 
     with pytest.warns(ResourceWarning, match=f"a {kind.__name__} was dropped and not closed"):
         use_and_drop()
+
+
+def test_a_connection_in_a_garbage_cycle_closes_without_a_warning(address: str) -> None:
+    """The collector finalizes the youngest generation first: the socket before its connection."""
+    with Admin(address) as admin:
+        options, endpoints = admin._session.options, admin._session.endpoints
+    gc.collect()
+    gc.disable()
+    try:
+        cycle: list[Any] = [BlockingConnection(options.addresses[0], options, None)]
+        cycle.append(cycle)
+        gc.collect(0)
+        cycle[0].open(40, endpoints)
+        descriptor = cycle[0].socket.fileno()
+        del cycle
+        with warnings.catch_warnings(record=True, action="always") as warned:
+            gc.collect()
+    finally:
+        gc.enable()
+    assert not warned
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        os.fstat(descriptor)
 
 
 @pytest.mark.parametrize("client", [Producer, Consumer, Admin, AsyncProducer])

@@ -37,6 +37,19 @@ _CURES = {
 NO_TLS = "the broker closed it during the TLS handshake: it may speak without TLS, or be full"
 
 
+class SelfClosingSocket(socket.socket):
+    """A socket that closes without a warning when it is garbage collected.
+
+    An interrupted request or a dropped client leaves a connection that nobody has any more. Its
+    owner's finalizer cannot do this: in a garbage cycle the socket's own may run first.
+    """
+
+    __slots__ = ()
+
+    def __del__(self) -> None:
+        self.close()
+
+
 def prepare(connected: socket.socket) -> None:
     """Set the socket options that this system supports."""
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -27,7 +27,7 @@ from streambus_client._connection import (
     ConnectionCore,
 )
 from streambus_client._operations import OVERDUE_S, Looks
-from streambus_client._sockets import prepare, reason_of, refusal_in
+from streambus_client._sockets import SelfClosingSocket, prepare, reason_of, refusal_in
 from streambus_client.errors import (
     ConnectionLostError,
     ProtocolViolationError,
@@ -72,9 +72,6 @@ class BlockingConnection:
         self._timeout_s: float | None = None
         self._receive_bytes = RECEIVE_BYTES_MIN
         self._spin = Spin() if may_spin() else None
-
-    def __del__(self) -> None:
-        self.close()  # an interrupted request may leave a connection that nobody has any more
 
     def open(self, timeout_s: float, endpoints: Endpoints) -> None:
         """Connect and shake hands, within ``timeout_s``.
@@ -126,7 +123,7 @@ class BlockingConnection:
         for left, (family, kind, protocol, _, endpoint) in zip(
             range(len(found), 0, -1), found, strict=True
         ):
-            self.socket = socket.socket(family, kind, protocol)
+            self.socket = SelfClosingSocket(family, kind, protocol)
             self.socket.settimeout(max((deadline - time.monotonic()) / left, 0.001))
             try:
                 if self.closed:

@@ -10,13 +10,13 @@ import socket
 import ssl
 import time
 
-from streambus_client._sockets import NO_TLS, tls_reason
+from streambus_client._sockets import NO_TLS, SelfClosingSocket, tls_reason
 
 _PIECE_BYTES = 256 * 1024
 _RECEIVE_BYTES = 128 * 1024
 
 
-class TlsSocket(socket.socket):
+class TlsSocket(SelfClosingSocket):
     """A TLS socket on memory buffers.
 
     Args:
