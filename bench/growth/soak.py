@@ -94,7 +94,7 @@ def moments(seconds: float, interval_s: float) -> Iterator[Moment]:
                 time.sleep(max(0, began_s + turn * interval_s - time.monotonic()))
                 if not all(client.is_alive() for client in clients):
                     raise RuntimeError("a client of the soak ended by itself")
-                reading = gauge.read(calls=30, repeats=3)
+                reading = gauge.read()
                 partitions = admin.describe_topic(_TOPIC).partitions
                 yield Moment(
                     time.monotonic() - began_s,
