@@ -13,7 +13,7 @@ from streambus_broker.scrubbing.mending import Mender
 from streambus_client import TopicPartition
 from streambus_storage import Damage
 from tests.cluster.test_backup_faults import create_on, roles
-from tests.links.sites import COMPACTED, TOPIC, Site
+from tests.links.sites import TOPIC, Site
 
 if TYPE_CHECKING:
     from streambus_broker.broker import Broker
@@ -77,7 +77,7 @@ def test_a_log_that_arrives_during_a_repair_is_kept() -> None:
 @pytest.mark.parametrize(
     ("fault", "replicas", "compacted"),
     [("hole", (1, 2), False), ("hole", (1, 2, 3), False), ("other", (1, 2, 3), False),
-     ("hole", (1, 2, 3), True)],
+     ("hole", (1, 2), True), ("hole", (1, 2, 3), True), ("other", (1, 2, 3), True)],
 )  # fmt: skip
 def test_a_leaders_fault_does_not_spread(
     fault: str, replicas: tuple[int, ...], compacted: bool
@@ -89,7 +89,7 @@ def test_a_leaders_fault_does_not_spread(
         async with site.connected():
             await create_on(site, TOPIC, *replicas)
             if compacted:
-                await site.admin.alter_topic(TOPIC, config=COMPACTED)
+                await site.admin.alter_topic(TOPIC, config={"cleanup_policy": "compact"})
             for value in (b"a", b"b", b"c"):
                 await site.write(value, key=value)
             brokers = [broker_of(site, each) for each in replicas]
@@ -107,7 +107,7 @@ def test_a_leaders_fault_does_not_spread(
                 )
             brokers[0].node.store.tail.forget(number)
             await asyncio.sleep(5)
-            for broker in brokers[1:] if compacted else reversed(brokers):
+            for broker in reversed(brokers):
                 assert (broker.data_tree.get(key) or b"")[TOTALS_BYTES:] == right[TOTALS_BYTES:]
                 assert broker.scrubber is not None
                 assert not broker.scrubber.wounds

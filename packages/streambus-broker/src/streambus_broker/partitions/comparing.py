@@ -42,6 +42,7 @@ async def digest_of(node: Node, request: ReplicaDigestRequest) -> ReplicaDigestR
     if start < stop and start < log.log_start_offset:
         return _problem(ErrorCode.OFFSET_OUT_OF_RANGE, f"it begins at {log.log_start_offset}")
     digest, batches, size_bytes, position = xxhash.xxh3_64(), 0, 0, start
+    before = log.compaction
     while position < stop and (not batches or size_bytes < request.bytes_max):
         found = node.store.tree.scan(
             batch_key(log.partition_id, position), batch_key(log.partition_id, stop)
@@ -69,10 +70,13 @@ async def digest_of(node: Node, request: ReplicaDigestRequest) -> ReplicaDigestR
         if not taken_bytes:
             position = stop  # nothing more is there
         await asyncio.sleep(0)
+    after, alike_from = log.compaction, comparable_from(log)
+    if (after.cleaned_to, after.forgotten_to) != (before.cleaned_to, before.forgotten_to):
+        alike_from = max(alike_from, after.cleaned_to)  # it was cleaned while it was read
     return ReplicaDigestResponse(
         0,
         None,
-        comparable_from(log),
+        alike_from,
         log.high_watermark,
         log.next_offset,
         _comparable_epochs(replica.stored),
@@ -95,6 +99,19 @@ def comparable_from(log: PartitionLog) -> int:
     if log.compaction.is_due(log.high_watermark):
         return max(log.log_start_offset, log.compaction.mark(log.high_watermark).clean_to)
     return log.log_start_offset
+
+
+def cleaned_alike(log: PartitionLog, found: ReplicaDigestResponse, start: int) -> bool:
+    """Whether a digest from an offset on shows the result of the compaction that is in force here.
+
+    A replica carries a mark out once its own high watermark has passed it.
+    """
+    if found.error or found.log_start_offset > start:
+        return False
+    if not (log.settings.compacts or log.compaction.marks):
+        return True
+    same_mark = log.compaction.mark(found.high_watermark) == log.compaction.mark(log.high_watermark)
+    return same_mark and found.high_watermark <= log.next_offset  # else it may know a later mark
 
 
 def _comparable_epochs(stored: ReplicaLog) -> tuple[EpochStart, ...]:

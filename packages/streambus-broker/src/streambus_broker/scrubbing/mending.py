@@ -302,7 +302,9 @@ class Mender:
         (found,) = (await link.request(request, FetchResponse, _ANSWER_S)).partitions
         if found.error or not found.batches:  # an empty answer must not erase records
             raise NotMendedError(found.detail or "has nothing there yet")
-        if known.log_start_offset > max(found.log_start_offset, offset):
+        log = replica.stored.log
+        lacks_mark = known.high_watermark <= log.compaction.mark(log.high_watermark).offset
+        if lacks_mark or known.log_start_offset > max(found.log_start_offset, offset):
             raise NotMendedError("has to clean its log there first")
         batches = []
         for header, view in iterate_batches(found.batches):

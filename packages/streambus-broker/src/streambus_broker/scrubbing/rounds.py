@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.log.keys import batch_key
 from streambus_broker.network.peers import PeerError
-from streambus_broker.partitions.comparing import comparable_from, digest_of
+from streambus_broker.partitions.comparing import cleaned_alike, comparable_from, digest_of
 from streambus_broker.quorum.identity import last_scrub_ms, note_scrub, read_own
 from streambus_broker.scrubbing.mending import Mender, NotMendedError, peers_of, span_of
 from streambus_broker.scrubbing.voting import source_of
@@ -285,8 +285,10 @@ class Scrubber:
         while position < log.high_watermark:
             if node.replicas.get(replica.partition_id) is not replica:
                 return  # it has left this broker meanwhile
+            clean_to = log.compaction.mark(log.high_watermark).clean_to
+            stop = clean_to if position < clean_to else log.high_watermark  # votes differ there
             request = ReplicaDigestRequest(
-                replica.topic, replica.partition, position, log.high_watermark, _PIECE_BYTES
+                replica.topic, replica.partition, position, stop, _PIECE_BYTES
             )
             peers = peers_of(replica, node.config.node_id)
             theirs = await self._digest_at(peers[0], request) if peers else None
@@ -324,15 +326,17 @@ class Scrubber:
             found = await self._digest_at(broker_id, request)
             if found is not None and found.next_offset >= request.stop_offset:
                 digests[broker_id] = found
-        if digests[me].error:
+        start, record = request.start_offset, replica.record
+        digests = {key: each for key, each in digests.items() if cleaned_alike(log, each, start)}
+        if me not in digests:
             return
-        compacted = log.settings.compacts or bool(log.compaction.marks)
-        source = source_of(digests, me, replica.record.leader, compacted=compacted)
+        cleaned = start < log.compaction.mark(log.high_watermark).clean_to
+        source = source_of(
+            digests, me, record.leader, cleaned=cleaned, replicas=len(record.replicas)
+        )
         if source is not None:
             why = f"broker {source} holds other records"
-            self._note(
-                self._damage(replica, request.start_offset, request.stop_offset, why), source
-            )
+            self._note(self._damage(replica, start, request.stop_offset, why), source)
 
     def _damage(self, replica: Replica, start: int, stop: int, why: str) -> Damage:
         """Describe batches that are readable, but corrupt or different from the right ones."""

@@ -3,8 +3,10 @@
 Rules:
     1. More batches win: committed records are lost by damage, and never invented.
     2. Among equally many, the majority wins; then the leader.
-    3. A compacted log loses batches rightly, each replica in its own time. So its leader never
-       yields, and a follower yields to the leader unless another follower agrees with it.
+    3. Where compaction has passed, more batches prove nothing: a replica that has lost a key's last
+       record keeps an older one. There the majority wins.
+    4. Without a majority there, a follower yields to a leader that has as many batches or more.
+       It waits while a replica has not voted.
 """
 
 from __future__ import annotations
@@ -19,25 +21,34 @@ if TYPE_CHECKING:
 
 
 def source_of(
-    digests: Mapping[int, ReplicaDigestResponse], me: int, leader: int, *, compacted: bool
+    digests: Mapping[int, ReplicaDigestResponse],
+    me: int,
+    leader: int,
+    *,
+    cleaned: bool,
+    replicas: int,
 ) -> int | None:
     """Choose the broker from which a replica copies the piece; None if it keeps its own.
 
     Args:
-        digests: The piece on each broker that could read it, this one included.
+        digests: The piece on each broker that could read it, this one included. All have run the
+            same compaction.
         me: This broker.
         leader: The partition's leader.
-        compacted: Whether compaction removes batches from the log.
+        cleaned: Whether compaction has passed the piece.
+        replicas: How many replicas the partition has.
     """
     votes = Counter(each.digest for each in digests.values())
-    mine = digests[me].digest
+    mine = digests[me]
 
     def rank(broker_id: int) -> tuple[int, int, bool, bool]:
         found = digests[broker_id]
-        return found.batches, votes[found.digest], broker_id == leader, broker_id == me
+        batches = 0 if cleaned else found.batches
+        return batches, votes[found.digest], broker_id == leader, broker_id == me
 
-    if compacted:
-        best = leader if leader in digests and votes[mine] == 1 else me
-    else:
-        best = max(digests, key=rank)
-    return None if digests[best].digest == mine else best
+    best = max(digests, key=rank)
+    theirs = digests[best]
+    is_tie = cleaned and votes[theirs.digest] == votes[mine.digest]
+    if is_tie and (theirs.batches < mine.batches or len(digests) < replicas):
+        return None
+    return None if theirs.digest == mine.digest else best
