@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
 NEWEST_MS = 1 << 62
 """The time that selects the newest moment."""
+STEP_BACK_MS = 5_000
+"""A restore gives up so much for an exact moment unasked: half of the ten seconds promised."""
 
 
 class NoMomentError(BrokerError):
@@ -119,6 +121,16 @@ class Planner:
             self._count = len(self._objects)
             self._void_then = dict(self._void_before)
         return True
+
+    def step_back_ms(self) -> int | None:
+        """The exact moment shortly before an inexact one; None for none, or for no need.
+
+        Raises:
+            NoMomentError: As for `plan`.
+        """
+        self._state()
+        is_near = self._exact_ms >= 0 and 0 < self._last_ms - self._exact_ms <= STEP_BACK_MS
+        return self._exact_ms if is_near else None
 
     def topic_names(self) -> list[str]:
         """The topics at the moment.

@@ -102,12 +102,13 @@ async def _read(place: Place, where: Mark | int) -> list[tuple[Manifest, bytes]]
 
 
 class Stretch(NamedTuple):
-    """A time without gaps: each of its moments can be restored, one a second."""
+    """A time without gaps, whose moments are all exact or all inexact; they are a second apart."""
 
     first_ms: int
     last_ms: int
     moments: int
     saved_bytes: int
+    is_exact: bool
 
 
 async def stretches(place: Place) -> list[Stretch]:
@@ -122,8 +123,9 @@ async def stretches(place: Place) -> list[Stretch]:
             continue
         saved_bytes = sum(each.size_bytes for each in manifest.objects)
         for moment in manifest.moments:
-            if not found or moment.time_ms - found[-1].last_ms > STRETCH_MS:
-                found.append(Stretch(moment.time_ms, moment.time_ms, 0, 0))
+            follows = found and moment.time_ms - found[-1].last_ms <= STRETCH_MS
+            if not follows or moment.is_exact != found[-1].is_exact:
+                found.append(Stretch(moment.time_ms, moment.time_ms, 0, 0, moment.is_exact))
             last = found[-1]
             found[-1] = last._replace(last_ms=moment.time_ms, moments=last.moments + 1)
         if found:

@@ -150,8 +150,9 @@ def list_moments(
     if not found:
         typer.echo("streambus backup: it has no whole moment yet", err=True)
     for each in found:
-        size_mib = each.saved_bytes / 1024**2
-        typer.echo(f"{when(each.first_ms)}  to  {when(each.last_ms)}  {size_mib:10.1f} MiB saved")
+        saved = f"{each.saved_bytes / 1024**2:10.1f} MiB saved"
+        flaw = "" if each.is_exact else "  inexact: a partition was offline or stuck"
+        typer.echo(f"{when(each.first_ms)}  to  {when(each.last_ms)}  {saved}{flaw}")
 
 
 @app.command(name="verify")

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 _TIMEOUT_S = 120.0
 _TELL_S = 1.0
 _HEAP_BYTES = 31 * 1024 * 1024
+_FLAW = "a partition was offline or stuck, and may lack its last records or part of a transaction"
+_STEPPED_BACK = "note     the last seconds are inexact, and left out; --inexact keeps them"
 
 
 def restore(
@@ -46,6 +48,9 @@ def restore(
     ] = "",
     no_retention: Annotated[
         bool, typer.Option("--no-retention", help="Turn the restored topics' retention off.")
+    ] = False,
+    inexact: Annotated[
+        bool, typer.Option("--inexact", help="Accept a moment that may split a transaction.")
     ] = False,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only say what would be restored.")
@@ -66,7 +71,7 @@ def restore(
     at_ms = _time_of(at)
     place = open_backup(url, key, brokers, timeout_s)
     with reading(place):
-        plan, names = asyncio.run(_plan(place, at_ms, topic, target))
+        plan, names = asyncio.run(_plan(place, at_ms, topic, target, inexact=inexact))
         count = len(plan.topics)
         typer.echo(f"moment   {when(plan.time_ms)}")
         typer.echo(f"topics   {count}, {len(plan.parts)} partitions")
@@ -74,7 +79,9 @@ def restore(
         for name, new in sorted(names.items()):
             typer.echo(f"  {name}" + (f" as {new}" if new != name else ""))
         if plan.exact_ms != plan.time_ms:
-            typer.echo(_inexact(plan))
+            if not inexact:
+                raise _no_exact_moment(place, plan)
+            typer.echo(f"warning  {_FLAW}")
         if no_retention:
             plan = without_retention(plan)
         else:
@@ -90,15 +97,16 @@ def restore(
     typer.echo(f"restored in {time.monotonic() - began_s:.1f} s")
 
 
-def _inexact(plan: Plan) -> str:
-    """Warn that the moment may hold a part of a transaction, and name the last exact moment."""
-    choice = "no earlier moment is better"
+def _no_exact_moment(place: Place, plan: Plan) -> BackupError:
+    """Name the choice between whole transactions and the newest records, and its price."""
+    remedy = "no earlier moment is exact: give --inexact to restore this one"
     if plan.exact_ms >= 0:
-        choice = f"for whole transactions give --at '{when(plan.exact_ms)}'"
-    return (
-        "warning  a partition was offline or stuck at this moment, and may lack its last records\n"
-        f"         and its part of a transaction; {choice}"
-    )
+        lost = dt.timedelta(seconds=round((plan.time_ms - plan.exact_ms) / 1000))
+        remedy = (
+            f"give --inexact to restore it all the same, or --at '{when(plan.exact_ms)}' for the"
+            f" last exact moment, which lacks the records of the last {lost}"
+        )
+    return BackupError(place.url, f"is inexact at this moment: {_FLAW}", remedy)
 
 
 def _time_of(text: str) -> int:
@@ -130,8 +138,12 @@ def _confirm(question: str, *, yes: bool) -> None:
         raise typer.Exit(1)
 
 
-async def _plan(place: Place, at_ms: int, pattern: str, target: str) -> tuple[Plan, dict[str, str]]:
+async def _plan(
+    place: Place, at_ms: int, pattern: str, target: str, *, inexact: bool
+) -> tuple[Plan, dict[str, str]]:
     """Return the plan of the restore, and the new names of the chosen topics.
+
+    Unless ``inexact`` is set, an inexact moment gives way to an exact one shortly before it.
 
     Raises:
         BackupError: There is no such moment, or no such topic.
@@ -139,6 +151,9 @@ async def _plan(place: Place, at_ms: int, pattern: str, target: str) -> tuple[Pl
     """
     planner = await read_planner(place, at_ms)
     try:
+        if not inexact and (exact_ms := planner.step_back_ms()) is not None:
+            typer.echo(_STEPPED_BACK)
+            planner = await read_planner(place, exact_ms)
         if not pattern:
             return planner.plan(), {}
         names = choose(pattern, target, planner.topic_names())
