@@ -98,21 +98,29 @@ def test_the_majority_removes_a_value_that_the_leader_kept_for_a_hole() -> None:
     site.run(program)
 
 
-def test_one_against_one_erases_nothing_until_the_fuller_replica_leads() -> None:
-    site = Site(0, scrub_interval_ms=1000, retention_check_ms=100)
+@pytest.mark.parametrize(
+    ("replicas", "left"), [((2, 1), [KEPT, NEW, MARK]), ((1, 2, 3), [NEW, MARK])], ids=str
+)
+def test_one_against_one_erases_nothing_until_the_operator_decides(
+    replicas: tuple[int, ...], left: list[int]
+) -> None:
+    site = Site(0, scrub_interval_ms=20_000, retention_check_ms=100)
 
     async def program() -> None:
         async with site.connected():
-            brokers = await written(site, (1, 2))
-            await compact(site, *brokers)
-            lose(brokers[0], KEPT)
-            await asyncio.sleep(5)
-            assert [offsets(each) for each in brokers] == [[NEW, MARK], [KEPT, NEW, MARK]]
-            await site.admin.reassign({TopicPartition(TOPIC, 0): (2, 1)})
+            leader, follower = await written(site, (1, 2))
+            await compact(site, leader, follower)
+            lose(leader, KEPT)
+            await asyncio.sleep(25)
+            assert (offsets(leader), offsets(follower)) == ([NEW, MARK], [KEPT, NEW, MARK])
+            assert leader.scrubber is not None
+            assert "there is no majority" in str(leader.scrubber.problem)
+            await site.admin.reassign({TopicPartition(TOPIC, 0): replicas})
             await asyncio.sleep(2)
             await site.admin.elect_leaders()
-            await asyncio.sleep(5)
-            assert offsets(brokers[0]) == [KEPT, NEW, MARK]
+            await asyncio.sleep(15)
+            assert offsets(leader) == offsets(follower) == left
+            assert found(leader) == 1
 
     site.run(program)
 

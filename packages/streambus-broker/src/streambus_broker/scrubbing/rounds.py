@@ -20,7 +20,7 @@ from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.comparing import cleaned_alike, comparable_from, digest_of
 from streambus_broker.quorum.identity import last_scrub_ms, note_scrub, read_own
 from streambus_broker.scrubbing.mending import Mender, NotMendedError, peers_of, span_of
-from streambus_broker.scrubbing.voting import source_of
+from streambus_broker.scrubbing.voting import UNDECIDED, source_of
 from streambus_protocol import ErrorCode, ReplicaDigestRequest, ReplicaDigestResponse
 from streambus_raft.errors import RaftError
 from streambus_storage import ClosedError, CorruptionError, Damage, StorageError
@@ -42,6 +42,10 @@ _SLICE_BYTES = 256 * 1024
 _ANSWER_S = 30.0
 _AGAIN_S = 10.0
 """The pause after a failed repair: other replicas may be offline, or still compacting."""
+_NO_MAJORITY = (
+    "bring missing replicas back. Of two replicas, make the sound one the leader; if it leads"
+    " already, add a third: `streambus topic alter`"
+)
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -51,12 +55,14 @@ class Wound:
     Attributes:
         damage: The damaged file and key range.
         source: The broker whose batches are right; None for any in-sync replica.
+        dispute: The piece on which replicas vote again, while their votes do not tell the source.
         reason: Why it is still there; None before the first try.
         due_s: When to try again.
     """
 
     damage: Damage
     source: int | None = None
+    dispute: tuple[Replica, ReplicaDigestRequest] | None = None
     reason: str | None = None
     due_s: float = 0.0
 
@@ -145,11 +151,16 @@ class Scrubber:
                 if self._node.steady_s() >= wound.due_s:
                     await self._try(place, wound)
 
-    def _note(self, damage: Damage, source: int | None = None) -> None:
+    def _note(
+        self,
+        damage: Damage,
+        source: int | None = None,
+        dispute: tuple[Replica, ReplicaDigestRequest] | None = None,
+    ) -> None:
         place = damage.path, damage.offset
         if place not in self.wounds:
             self.found += 1
-            self.wounds[place] = Wound(damage, source)
+            self.wounds[place] = Wound(damage, source, dispute)
             self._logger.warning(
                 "scrub", "damage found", category="storage", path=damage.path,
                 offset=damage.offset, reason=damage.reason,
@@ -162,8 +173,10 @@ class Scrubber:
         try:
             if os.path.dirname(damage.path) == self._meta.path:
                 await self._renew_metadata()
-            else:
+            elif wound.dispute is None:
                 await self._let_go(await self._mend_records(damage, wound.source))
+            elif (source := await self._settle(*wound.dispute)) is not None:
+                await self._let_go(await self._mend_records(damage, source))
         except (NotMendedError, StorageError, RaftError) as error:
             if isinstance(error, ClosedError):
                 return
@@ -172,7 +185,7 @@ class Scrubber:
                     "scrub", "damage cannot be mended yet", category="storage", path=damage.path,
                     offset=damage.offset, error=str(error),
                 )  # fmt: skip
-            wound.reason = f"{error}; {self._way_out(damage)}"
+            wound.reason = f"{error}; {_NO_MAJORITY if wound.dispute else self._way_out(damage)}"
             wound.due_s = self._node.steady_s() + _AGAIN_S
             return
         del self.wounds[place]
@@ -320,6 +333,35 @@ class Scrubber:
 
     async def _vote(self, replica: Replica, request: ReplicaDigestRequest) -> None:
         """Ask all replicas about a piece in which two differ; note it as damage if it is here."""
+        source, _ = await self._count_votes(replica, request)
+        start, stop = request.start_offset, request.stop_offset
+        if source == UNDECIDED:
+            damage = self._damage(replica, start, stop, "another broker holds other records")
+            self._note(damage, dispute=(replica, request))
+        elif source is not None:
+            why = f"broker {source} holds other records"
+            self._note(self._damage(replica, start, stop, why), source)
+
+    async def _settle(self, replica: Replica, request: ReplicaDigestRequest) -> int | None:
+        """Vote again on an undecided piece; give the broker to copy from, None for no need.
+
+        Raises:
+            NotMendedError: The votes still do not tell.
+        """
+        start = max(request.start_offset, replica.stored.log.log_start_offset)
+        is_here = self._node.replicas.get(replica.partition_id) is replica
+        if not is_here or start >= request.stop_offset:
+            return None
+        source, voters = await self._count_votes(replica, request._replace(start_offset=start))
+        if source == UNDECIDED or (source is None and voters < len(replica.record.replicas)):
+            offsets = f"offsets {start} to {request.stop_offset - 1}"
+            raise NotMendedError(f"its replicas differ in {offsets}, and there is no majority")
+        return source
+
+    async def _count_votes(
+        self, replica: Replica, request: ReplicaDigestRequest
+    ) -> tuple[int | None, int]:
+        """Give the answer of `source_of` for a piece, and the number of replicas that voted."""
         node, log, me = self._node, replica.stored.log, self._node.config.node_id
         digests = {me: await digest_of(node, request)}
         for broker_id in peers_of(replica, me):
@@ -329,14 +371,11 @@ class Scrubber:
         start, record = request.start_offset, replica.record
         digests = {key: each for key, each in digests.items() if cleaned_alike(log, each, start)}
         if me not in digests:
-            return
+            return None, 0
         cleaned = start < log.compaction.mark(log.high_watermark).clean_to
-        source = source_of(
-            digests, me, record.leader, cleaned=cleaned, replicas=len(record.replicas)
-        )
-        if source is not None:
-            why = f"broker {source} holds other records"
-            self._note(self._damage(replica, start, request.stop_offset, why), source)
+        replicas = len(record.replicas)
+        source = source_of(digests, me, record.leader, cleaned=cleaned, replicas=replicas)
+        return source, len(digests)
 
     def _damage(self, replica: Replica, start: int, stop: int, why: str) -> Damage:
         """Describe batches that are readable, but corrupt or different from the right ones."""

@@ -5,8 +5,8 @@ Rules:
     2. Among equally many, the majority wins; then the leader.
     3. Where compaction has passed, more batches prove nothing: a replica that has lost a key's last
        record keeps an older one. There the majority wins.
-    4. Without a majority there, a follower yields to a leader that has as many batches or more.
-       It waits while a replica has not voted.
+    4. Without a majority there, a follower yields to a leader that has as many batches or more,
+       once all replicas have voted. No replica gives batches up for a leader that has fewer.
 """
 
 from __future__ import annotations
@@ -19,6 +19,9 @@ if TYPE_CHECKING:
 
     from streambus_protocol import ReplicaDigestResponse
 
+UNDECIDED = -1
+"""This replica may be the wrong one, and the votes do not tell."""
+
 
 def source_of(
     digests: Mapping[int, ReplicaDigestResponse],
@@ -29,6 +32,8 @@ def source_of(
     replicas: int,
 ) -> int | None:
     """Choose the broker from which a replica copies the piece; None if it keeps its own.
+
+    The answer is `UNDECIDED` where rule 4 lets neither side yield, unless this side is fuller.
 
     Args:
         digests: The piece on each broker that could read it, this one included. All have run the
@@ -48,7 +53,11 @@ def source_of(
 
     best = max(digests, key=rank)
     theirs = digests[best]
-    is_tie = cleaned and votes[theirs.digest] == votes[mine.digest]
-    if is_tie and (theirs.batches < mine.batches or len(digests) < replicas):
+    if not cleaned or votes[theirs.digest] > votes[mine.digest]:
+        return None if theirs.digest == mine.digest else best
+    if theirs.digest == mine.digest:
+        rivals = (each for each in digests.values() if votes[each.digest] == votes[mine.digest])
+        return UNDECIDED if any(each.batches > mine.batches for each in rivals) else None
+    if theirs.batches < mine.batches:
         return None
-    return None if theirs.digest == mine.digest else best
+    return best if len(digests) == replicas else UNDECIDED
