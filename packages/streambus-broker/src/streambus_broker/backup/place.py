@@ -130,7 +130,7 @@ class Place:
 
     def failed(self, error: OSError) -> BackupError:
         """The error for a store that fails."""
-        remedy = "look at its credentials, rights, room and network; the backup goes on by itself"
+        remedy = "look at its credentials, rights, room and network; a running backup resumes"
         return BackupError(self.url, f"cannot be used: {error}", remedy)
 
     # --- objects -------------------------------------------------------------------------------
