@@ -17,7 +17,7 @@ groups:
           summary: "The storage of {{ $value }} broker(s) takes no writes."
           description: "Make room on their disks, or replace them: streambus cluster members names them."
       - alert: StreambusBrokerDown
-        expr: "up{job=\"streambus\"} == 0"
+        expr: "up{job=~\"streambus.*\", job!~\".*-groups\"} == 0"
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -136,12 +136,12 @@ groups:
           summary: "{{ $labels.instance }} met errors that should not be."
           description: "Run streambus diagnose, and report them."
       - alert: StreambusJobFails
-        expr: "sum by (instance, job) (increase(streambus_job_failures_total[15m])) > 3"
+        expr: "increase(streambus_job_failures_total[15m]) > 3"
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Background work of {{ $labels.instance }} keeps failing."
-          description: "streambus cluster health names it."
+          summary: "Background work of {{ $labels.instance }} keeps failing: {{ $labels.work }}."
+          description: "streambus cluster health says why."
       - alert: StreambusLinkBehind
         expr: "max by (job, link) (streambus_link_lag_seconds) > 60"
         for: 5m
@@ -178,7 +178,7 @@ groups:
           summary: "The backup of {{ $labels.job }} cannot be written or restored."
           description: "streambus backup status names the cause."
       - alert: StreambusFilesRunOut
-        expr: "process_open_fds{job=\"streambus\"} / process_max_fds > 0.9"
+        expr: "process_open_fds{job=~\"streambus.*\", job!~\".*-groups\"} / process_max_fds > 0.9"
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -3,7 +3,9 @@ rule_files: [alerts.yml]
 scrape_configs:
   - job_name: streambus
     metrics_path: /metrics
+    scrape_interval: 15s
     static_configs: [{targets: ["127.0.0.1:9192"]}]
   - job_name: streambus-groups
     metrics_path: /metrics/kafka
+    scrape_interval: 15s
     static_configs: [{targets: ["127.0.0.1:9192"]}]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Any
 
 from tests.repository.conftest import ROOT
@@ -44,6 +45,7 @@ def scraping() -> str:
     """A configuration of Prometheus, to be filled in: groups are asked of every broker, too."""
     jobs = "".join(
         f"  - job_name: {name}\n    metrics_path: {path}\n"
+        "    scrape_interval: 15s\n"  # a rate needs two samples in a minute
         '    static_configs: [{targets: ["127.0.0.1:9192"]}]\n'
         for name, path in (("streambus", "/metrics"), ("streambus-groups", "/metrics/kafka"))
     )
@@ -54,6 +56,14 @@ def dashboard(name: str) -> str:
     """One dashboard, as Grafana imports it."""
     rows = [row for row in TABLE if row.dashboard == name]
     source = {"name": "source", "type": "datasource", "query": "prometheus", "label": "Prometheus"}
+    cluster = {
+        "name": "cluster",
+        "type": "query",
+        "label": "Cluster",
+        "datasource": SOURCE,
+        "query": "label_values(streambus_ready, job)",
+        "refresh": 2,  # when the time range changes
+    }
     whole = {
         "uid": f"streambus-{name}",
         "title": TITLES[name],
@@ -61,10 +71,17 @@ def dashboard(name: str) -> str:
         "schemaVersion": 39,
         "refresh": "30s",
         "time": {"from": "now-3h", "to": "now"},
-        "templating": {"list": [source]},
+        "templating": {"list": [source, cluster]},
         "panels": [_panel(number, row) for number, row in enumerate(rows)],
     }
     return json.dumps(whole, indent=1) + "\n"
+
+
+def of_one_cluster(expression: str) -> str:
+    """Limit a curve to the chosen cluster, and let its rates cover each step of the graph."""
+    expression = re.sub(r"\b(streambus|process)_\w+", r'\g<0>{job="$cluster"}', expression)
+    expression = re.sub(r"\bkafka_\w+", r'\g<0>{job="${cluster}-groups"}', expression)
+    return expression.replace("[1m]", "[$__rate_interval]")
 
 
 def _panel(number: int, row: Row) -> dict[str, Any]:
@@ -81,7 +98,7 @@ def _panel(number: int, row: Row) -> dict[str, Any]:
             {
                 "refId": chr(65 + at),
                 "datasource": SOURCE,
-                "expr": expression,
+                "expr": of_one_cluster(expression),
                 "legendFormat": legend,
             }
             for at, (expression, legend) in enumerate(row.curves)

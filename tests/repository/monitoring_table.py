@@ -49,6 +49,8 @@ class Row(NamedTuple):
     alarms: tuple[Alarm, ...] = ()
 
 
+_BROKER_JOBS = '{job=~"streambus.*", job!~".*-groups"}'
+"""Selects metrics that other programs have, too. Each cluster has a job of its own."""
 _HANDLING = (
     "sum by (api) (rate(streambus_request_handling_seconds_sum[1m]))"
     " / (sum by (api) (rate(streambus_request_handling_seconds_count[1m])) > 0)"
@@ -70,7 +72,7 @@ TABLE = (
                 "Make room on their disks, or replace them: streambus cluster members names them.",
             ),
             Alarm(
-                "StreambusBrokerDown", 'up{job="streambus"} == 0', "5m", False,
+                "StreambusBrokerDown", f"up{_BROKER_JOBS} == 0", "5m", False,
                 "{{ $labels.instance }} does not answer.", "See its log and whether it runs.",
             ),
         ),
@@ -267,9 +269,9 @@ TABLE = (
             ),
             Alarm(
                 "StreambusJobFails",
-                "sum by (instance, job) (increase(streambus_job_failures_total[15m])) > 3",
-                "15m", False, "Background work of {{ $labels.instance }} keeps failing.",
-                "streambus cluster health names it.",
+                "increase(streambus_job_failures_total[15m]) > 3", "15m", False,
+                "Background work of {{ $labels.instance }} keeps failing: {{ $labels.work }}.",
+                "streambus cluster health says why.",
             ),
         ),
     ),
@@ -320,16 +322,15 @@ TABLE = (
         BROKERS, "Connections", "short", (("streambus_connections", "{{instance}}"),),
     ),
     Row(
-        BROKERS, "Memory", "bytes", (("process_resident_memory_bytes{job=\"streambus\"}",
-                                      "{{instance}}"),),
+        BROKERS, "Memory", "bytes", (("process_resident_memory_bytes", "{{instance}}"),),
     ),
     Row(
         BROKERS, "Open files", "percentunit",
-        (('process_open_fds{job="streambus"} / process_max_fds', "{{instance}}"),),
+        (("process_open_fds / process_max_fds", "{{instance}}"),),
         (
             Alarm(
                 "StreambusFilesRunOut",
-                'process_open_fds{job="streambus"} / process_max_fds > 0.9', "5m", False,
+                f"process_open_fds{_BROKER_JOBS} / process_max_fds > 0.9", "5m", False,
                 "{{ $labels.instance }} has nearly as many files open as it may.",
                 "Raise LimitNOFILE of its service.",
             ),

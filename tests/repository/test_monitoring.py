@@ -17,6 +17,7 @@ from streambus_broker import BrokerConfig, EmbeddedBroker
 from streambus_broker.http import backup_metrics, security_metrics
 from streambus_broker.http.cluster_metrics import PROBLEMS
 from streambus_broker.http.metrics import Metrics
+from streambus_broker.kubernetes.command import manifests
 from streambus_client import Admin, Producer
 from tests.client.test_command_line import streambus
 from tests.repository import monitoring_files
@@ -64,12 +65,26 @@ def test_every_metric_exists() -> None:
         assert running.broker is not None
         metrics = Metrics(running.broker)
         text = b"".join(asyncio.run(metrics.page(name)) for name in ("small", "kafka")).decode()
+    assert not re.search(r'[{,](job|instance)="', text), "Prometheus sets these labels itself"
     # These exist only with certificates, or with a backup.
     text += inspect.getsource(security_metrics) + inspect.getsource(backup_metrics)
     named = set(re.findall(r"\b(?:streambus|kafka|process)_\w+", " ".join(EXPRESSIONS)))
     assert len(named) > 25
     for name in named:
         assert re.search(rf"\b{name}\b", text) or re.search(rf"\b{name}_total\b", text), name
+
+
+def test_prometheus_and_the_chart_name_their_jobs_as_rules_and_dashboards_expect() -> None:
+    monitor = manifests({"serviceMonitor": True}, "bus", "shop")[-1]["spec"]["endpoints"]
+    from_chart = [(each["relabelings"][0]["replacement"], each["interval"]) for each in monitor]
+    plain = re.findall(r"job_name: (.+)\n.+\n +scrape_interval: (.+)", monitoring_files.scraping())
+    selector = re.search(r'up\{job=~"(.+?)", job!~"(.+?)"', " ".join(EXPRESSIONS))
+    assert selector is not None
+    for (brokers, interval), groups in (from_chart, plain):
+        assert re.fullmatch(selector[1], brokers)
+        assert not re.fullmatch(selector[2], brokers)
+        assert groups == (f"{brokers}-groups", interval)
+        assert interval == "15s"  # Grafana assumes it; with Prometheus' default, rates are empty
 
 
 def test_all_that_a_check_of_the_cluster_knows_raises_an_alarm() -> None:

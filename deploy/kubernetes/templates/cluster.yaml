@@ -330,7 +330,15 @@ spec:
     - port: "http"
       path: "/metrics"
       scheme: {{ if .Values.securitySecret }}https{{ else }}http{{ end }}
+      interval: "15s"
+      relabelings:
+        - targetLabel: "job"
+          replacement: "streambus-{{ .Release.Namespace }}-{{ .Release.Name }}"
     - port: "http"
       path: "/metrics/kafka"
       scheme: {{ if .Values.securitySecret }}https{{ else }}http{{ end }}
+      interval: "15s"
+      relabelings:
+        - targetLabel: "job"
+          replacement: "streambus-{{ .Release.Namespace }}-{{ .Release.Name }}-groups"
 {{- end }}

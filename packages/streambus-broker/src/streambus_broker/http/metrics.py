@@ -340,8 +340,9 @@ def _broker(broker: BrokerView) -> Iterator[Metric]:
     yield _gauge("uptime_seconds", "Time since the data port opened.", health.uptime_ms / 1000)
     runs = {job.name: job.runs for job in broker.jobs.jobs}
     failures = {job.name: job.failures for job in broker.jobs.jobs}
-    yield _labelled("job_runs", "Runs of background work.", "job", runs)
-    yield _labelled("job_failures", "Runs of background work that failed.", "job", failures)
+    # Prometheus sets the label `job` itself, and would rename ours.
+    yield _labelled("job_runs", "Runs of background work.", "work", runs)
+    yield _labelled("job_failures", "Runs of background work that failed.", "work", failures)
 
 
 def metrics_routes(broker: BrokerView) -> Sequence[Route]:

@@ -109,9 +109,18 @@ def _network() -> dict[str, Any]:
 
 
 def _monitor() -> dict[str, Any]:
-    scheme = Either("securitySecret", "https", "http")
-    pages = ("/metrics", "/metrics/kafka")
-    endpoints = [{"port": "http", "path": page, "scheme": scheme} for page in pages]
+    """Names the jobs as alerts and dashboards expect them; both would have the service's name."""
+    job = f"streambus-{NAMESPACE}-{NAME}"
+    endpoints = [
+        {
+            "port": "http",
+            "path": page,
+            "scheme": Either("securitySecret", "https", "http"),
+            "interval": "15s",
+            "relabelings": [{"targetLabel": "job", "replacement": name}],
+        }
+        for page, name in (("/metrics", job), ("/metrics/kafka", f"{job}-groups"))
+    ]
     spec = {"selector": {"matchLabels": LABELS | EACH}, "endpoints": endpoints}
     return _named("ServiceMonitor", "monitoring.coreos.com/v1", NAME, spec)
 
