@@ -41,7 +41,7 @@ async def compact(site: Site, *brokers: Broker) -> None:
     await site.admin.alter_topic(TOPIC, config=COMPACTED)
     async with asyncio.timeout(10):
         for broker in brokers:
-            while not log_of(broker).compaction.cleaned_to:  # noqa: ASYNC110 - virtual
+            while not log_of(broker).compaction.cleaned_to:
                 await asyncio.sleep(0.001)
 
 
