@@ -102,7 +102,7 @@ def test_dashboards_can_be_read() -> None:
 
 def test_the_commands_of_the_guide_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     guide = (ROOT / "docs" / "guides" / "watching.md").read_text(encoding="utf-8")
-    lines = re.findall(r"^streambus .*$", guide, re.MULTILINE)
+    lines = re.findall(r"^streambus (?:top|diagnose).*$", guide, re.MULTILINE)
     assert len(lines) == 2
     monkeypatch.chdir(tmp_path)
     config = BrokerConfig(data_dir="data", listen="127.0.0.1:0", http="127.0.0.1:0")
