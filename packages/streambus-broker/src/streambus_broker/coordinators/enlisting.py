@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from streambus_broker.coordinators.entries import Participant
+from streambus_broker.coordinators.markers import leader_of
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
@@ -65,7 +67,7 @@ class Enlisting:
         leader = -1 if topic is None else topic.partitions[number].leader
         try:
             if leader == node.config.node_id:
-                return await self.decide(number, asked)
+                return await self.decide(number, asked, leader)
             link = self._transport.link(leader)
             if link is None:
                 detail = "the transaction's coordinator cannot be reached"
@@ -78,13 +80,26 @@ class Enlisting:
             detail = f"the transaction's coordinator has not answered: {error}"
             return [PartitionAnswer(ErrorCode.LEADER_NOT_AVAILABLE, detail)] * len(asked)
 
-    async def decide(self, number: int, asked: Sequence[Enlistment]) -> Sequence[PartitionAnswer]:
+    async def decide(
+        self, number: int, asked: Sequence[Enlistment], broker_id: int
+    ) -> Sequence[PartitionAnswer]:
         """Add partitions to their transactions at a coordinator on this broker.
 
+        The metadata here must name the asking broker as their leader. Otherwise the marker could go
+        to a deposed leader, which finds nothing open and confirms it.
+
         Raises:
-            RefusedError: The coordinator is on another broker, or the write's outcome is unknown.
+            RefusedError: The coordinator is on another broker, one of the two brokers has old
+                metadata, or the write's outcome is unknown.
         """
         coordinator = await self._coordinators.loaded(number)
+        for each in asked:
+            if leader_of(self._node.state, Participant(*each[2:5])) != broker_id:
+                detail = (
+                    f"the transaction's coordinator does not know broker {broker_id} as the leader"
+                    f" of {each.topic}[{each.partition}]; try again"
+                )
+                raise RefusedError(ErrorCode.LEADER_NOT_AVAILABLE, detail)
         answers = coordinator.transactor.enlist(asked)
         await coordinator.committed()
         return answers

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable, Iterable, Sequence
 
+    from streambus_broker.controller.state import ClusterState
     from streambus_broker.coordinators.entries import Participant, TransactionValue
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.raft_transport import RaftTransport
@@ -32,6 +33,17 @@ _MARKERS_MAX = 1_000
 _TIMEOUT_S = 15.0
 _PAUSE_S = 0.1
 _GONE = -1
+
+
+def leader_of(state: ClusterState, participant: Participant) -> int | None:
+    """A partition's leader; `_GONE` while it has none, None if it was deleted."""
+    partition_id, name, number = participant
+    topic = state.topics.get(name)
+    if topic is not None and number < len(topic.partitions):
+        record = topic.partitions[number]
+        if record.partition_id == partition_id:
+            return record.leader if record.leader >= 0 else _GONE
+    return None if partition_id < state.cluster.next_partition_id else _GONE
 
 
 class _Due(NamedTuple):
@@ -96,7 +108,7 @@ class Markers:
     def _put(self, due: _Due) -> None:
         if self._node.closing or not due.counts():
             return
-        leader = self._leader_of(due.participant)
+        leader = leader_of(self._node.state, due.participant)
         if leader is None:
             due.told(due.participant.partition_id)
         elif leader == _GONE:
@@ -106,17 +118,6 @@ class Markers:
             if leader not in self._tasks:
                 task = self._node.loop.create_task(self._serve(leader))
                 self._tasks[leader] = task
-
-    def _leader_of(self, participant: Participant) -> int | None:
-        """A partition's leader; `_GONE` while it has none, None if it was deleted."""
-        partition_id, name, number = participant
-        state = self._node.state
-        topic = state.topics.get(name)
-        if topic is not None and number < len(topic.partitions):
-            record = topic.partitions[number]
-            if record.partition_id == partition_id:
-                return record.leader if record.leader >= 0 else _GONE
-        return None if partition_id < state.cluster.next_partition_id else _GONE
 
     async def _serve(self, leader: int) -> None:
         """Send queued markers to one leader until its queue is empty."""

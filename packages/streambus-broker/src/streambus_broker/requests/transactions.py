@@ -101,22 +101,23 @@ class TransactionsApi:
         if len(numbers) > 1:
             detail = "the transactions have different coordinators"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-        answers = await self._enlisting.decide(numbers.pop(), request.partitions)
+        answers = await self._enlisting.decide(numbers.pop(), request.partitions, request.broker_id)
         return EnlistResponse(tuple(answers))
 
     async def markers(self, call: Call, request: WriteMarkersRequest) -> WriteMarkersResponse:
         """A coordinator says how transactions have ended.
 
         Raises:
-            RefusedError: The sender is deposed. Its late marker could end a later transaction of a
-                producer that reuses its id and epoch.
+            RefusedError: The metadata here does not name the sender as the coordinator. If the
+                sender is deposed, its marker could end a later transaction of the same id. If the
+                metadata is old, a deposed coordinator could admit a batch behind the marker.
         """
         del call
         topic = self._node.state.topics.get(COORDINATION_TOPIC)
         for marker in request.markers:
             number = transaction_coordinator(marker.transaction_id)
             leader = None if topic is None else topic.partitions[number].leader
-            if marker.reused and leader != request.broker_id:
+            if leader != request.broker_id:
                 detail = f"broker {request.broker_id} does not coordinate this transaction"
                 raise RefusedError(ErrorCode.FENCED_LEADER_EPOCH, detail)
         return WriteMarkersResponse(await write_markers(self._node, request.markers))
