@@ -6,6 +6,7 @@ Its next batch opened the transaction again, and the commit counted for the late
 from __future__ import annotations
 
 import asyncio
+import time
 from random import Random
 
 import pytest
@@ -17,14 +18,15 @@ from streambus_client.errors import TransactionAbortedError
 from tests.cluster.calm import CalmCluster
 
 
-@pytest.mark.parametrize("forgotten", [False, True], ids=["for hours", "for weeks"])
+@pytest.mark.parametrize("pause", ["for hours", "for weeks", "for weeks, suspended"])
 def test_a_transaction_that_has_paused_is_not_committed(
-    forgotten: bool, monkeypatch: pytest.MonkeyPatch
+    pause: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(broker, "EXPIRE_S", 0.5)
     monkeypatch.setattr(transactions, "KEEP_MS", 1000)
-    if forgotten:
+    if pause != "for hours":
         monkeypatch.setattr(transactions, "KEEP_ABORTED_MS", 1000)
+    if pause == "for weeks":
         monkeypatch.setattr(_transactions, "AGE_S_MAX", 9.0)
     cluster = CalmCluster(3)
     address = cluster.hosts.bootstrap
@@ -40,6 +42,9 @@ def test_a_transaction_that_has_paused_is_not_committed(
                 async with producer.transaction() as transaction:
                     await transaction.send("t", bytes(300), partition=0)  # a full batch leaves
                     await asyncio.sleep(12)  # it is aborted after 8 s
+                    if pause == "for weeks, suspended":  # the monotonic clock misses that time
+                        woken_ns = time.time_ns() + 14 * 86_400 * 10**9
+                        monkeypatch.setattr(time, "time_ns", lambda: woken_ns)
                     await transaction.send("t", bytes(150), partition=1)
 
     cluster.run(script)

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_client._idempotence import Sequencer
 from streambus_client._operations import NO_ANSWER, Operation, Session, at_leader, leader
+from streambus_client._options import wall_clock_ms
 from streambus_client._producing import new_sequencer
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
@@ -114,6 +115,7 @@ class TransactionCore:
         self._producer_id: int | None = None
         self._count = 0
         self._began_s = self._ended_s = 0.0
+        self._began_ms = 0
         self._commit_sent = False
         self._sequencer: Sequencer | None = None
         core.new_sequencer = self._new_sequencer
@@ -133,7 +135,7 @@ class TransactionCore:
             )
         self.is_open, self._commit_sent = True, False
         self._coordinator = coordination_partition(group) if group else self._home
-        self._began_s = self._session.clock()
+        self._began_s, self._began_ms = self._session.clock(), wall_clock_ms()
         if self._has_id() and self._began_s - self._ended_s > IDLE_S:
             self._count += 1
         self._sequencer = self._core.sender.sequencer = None
@@ -186,7 +188,7 @@ class TransactionCore:
         """
         if not self._has_written and not consumed.claims:
             return
-        if self._has_written and self._session.clock() - self._began_s > AGE_S_MAX:
+        if self._has_written and self._age_s() > AGE_S_MAX:
             detail = "it was open for too long; begin another"
             raise TransactionAbortedError(ErrorCode.TRANSACTION_ENDED, "the transaction", detail)
         if self._sequencer is None:
@@ -202,6 +204,10 @@ class TransactionCore:
             if error.retriable:  # an earlier attempt may have been carried out
                 raise uncertain(error) from error
             raise
+
+    def _age_s(self) -> float:
+        """By both clocks: the monotonic one stands still while the machine is suspended."""
+        return max(self._session.clock() - self._began_s, (wall_clock_ms() - self._began_ms) / 1000)
 
     def may_be_committed(self, error: BaseException | None) -> bool:
         """Whether the coordinator may have committed, although the block ended with this error."""

@@ -387,6 +387,8 @@ class Coordinator:
         silent = groups.dead(group, attendance, now_s)
         if silent:
             self._decide(name, groups.leave(group, silent))
+            for line in filter(None, (self._lines.find(name, each) for each in silent)):
+                self._lines.forget(line)
             self._node.cluster_logger.info(
                 "group", "members were silent for too long", group=name, members=silent
             )

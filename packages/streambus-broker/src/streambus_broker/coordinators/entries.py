@@ -176,6 +176,7 @@ class TransactionValue(NamedTuple):
             marker.
         reused: Whether the producer's next transaction has the same id, as with Kafka's clients.
         reserved: Whether it was opened before its producer began it: see `reserving`.
+        imposed: Whether a timeout or an operator has aborted it, so that its producer may not know.
     """
 
     state: State
@@ -186,6 +187,7 @@ class TransactionValue(NamedTuple):
     partitions: tuple[Participant, ...]
     reused: bool = False
     reserved: bool = False
+    imposed: bool = False
 
 
 class ProducerValue(NamedTuple):

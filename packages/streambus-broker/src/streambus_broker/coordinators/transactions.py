@@ -40,7 +40,7 @@ OPEN_MAX = 10_000
 KEEP_MS = 3600 * 1000
 """How long the outcome of a producer's last transaction is kept."""
 KEEP_ABORTED_MS = 7 * 24 * KEEP_MS
-"""How long that outcome is kept if it is an abort, of which the producer may not know.
+"""How long that outcome is kept if it is an imposed abort, of which the producer may not know.
 
 Once it is forgotten, a batch would open the transaction again, and a commit would count for the
 later records alone. So clients commit no transaction of nearly that age."""
@@ -228,6 +228,10 @@ def abort(known: Transactions, transaction_id: int, now_ms: int) -> list[Entry]:
     if entries and name is not None:  # fence later sends of this epoch
         raised = known.producers[name].bumped(now_ms, committed=False)
         entries.append(Entry(Key(Kind.PRODUCER, name, ""), raised))
+    elif entries:
+        key, value = entries.pop()
+        assert isinstance(value, TransactionValue)
+        entries.append(Entry(key, value._replace(imposed=not value.reused)))
     return entries
 
 
@@ -248,7 +252,7 @@ def forget(known: Transactions, now_ms: int) -> list[Entry]:
     """Drop transactions that ended long ago and have no markers outstanding."""
     entries: list[Entry] = []
     for transaction_id, value in known.by_id.items():
-        keep_ms = KEEP_ABORTED_MS if value.state is State.ABORTED and not value.reused else KEEP_MS
+        keep_ms = KEEP_ABORTED_MS if value.imposed else KEEP_MS
         if transaction_id not in known.unsettled and now_ms - value.ended_ms >= keep_ms:
             entries.append(Entry(key_of(transaction_id), None))
             name = known.names.get(transaction_id)
