@@ -234,7 +234,8 @@ class ReplicaFetchRequest(NamedTuple):
     """A follower's fetch: the partitions with a new position, and the dropped partitions.
 
     The others of the fetch session (one for each connection) stay as they are. Waits until there is
-    something, at most ``wait_max_ms``.
+    something, at most ``wait_max_ms``. ``metadata_index``: the last command of the metadata log
+    that the follower has applied; -1 where it does not say.
     """
 
     broker_id: Int32
@@ -244,6 +245,7 @@ class ReplicaFetchRequest(NamedTuple):
     bytes_max: UInt32
     partitions: tuple[ReplicaPosition, ...]
     forgotten: tuple[Int64, ...]
+    metadata_index: Annotated[Int64, Since(1)] = -1
 
 
 class ReplicaData(NamedTuple):

@@ -128,7 +128,7 @@ class FetchSessions:
             self._forget(connection, session, partition_id)
         errors = []
         for position in request.partitions:
-            answer = self._take_position(connection, session, position)
+            answer = self._take_position(connection, session, position, request.metadata_index)
             if answer is not None:
                 errors.append(answer)
         answers = errors + self._gather(session)
@@ -177,9 +177,9 @@ class FetchSessions:
         return None
 
     def _take_position(
-        self, connection: Connection, session: _Session, position: ReplicaPosition
+        self, connection: Connection, session: _Session, position: ReplicaPosition, index: int
     ) -> ReplicaData | None:
-        """Judge a position that a follower named; give an answer where that ends it."""
+        """Judge a position that a follower named at a metadata index; an answer ends it."""
         node = self._node
         partition_id = position.partition_id
         self._forget(connection, session, partition_id)
@@ -193,6 +193,10 @@ class FetchSessions:
             return _error(position, code)
         if session.broker_id not in replica.leading.followers:
             return _error(position, ErrorCode.INVALID_REQUEST)
+        if 0 <= index < replica.changed_at and session.broker_id not in replica.leading.in_sync:
+            # Its replica may have been taken away and given back: it has yet to delete this log.
+            replica.leading.lost(session.broker_id)
+            return _error(position, ErrorCode.FENCED_LEADER_EPOCH)
         diverging = epochs.divergence(position.offset, position.last_epoch, log.next_offset)
         if diverging is not None and diverging.end_offset >= 0:
             return ReplicaData(

@@ -202,8 +202,9 @@ class Fetcher:
             raise PeerError("this broker is not registered")
         named, forgotten = self.session.request(node.loop.time())
         return ReplicaFetchRequest(
-            me.broker_id, me.epoch, me.incarnation, _WAIT_MS, _BYTES_MAX, named, forgotten
-        )
+            me.broker_id, me.epoch, me.incarnation, _WAIT_MS, _BYTES_MAX, named, forgotten,
+            node.state.index,
+        )  # fmt: skip
 
     def _take(self, response: ReplicaFetchResponse, asked_s: float) -> None:
         if response.error:

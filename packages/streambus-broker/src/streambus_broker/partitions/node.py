@@ -353,6 +353,8 @@ class Node:
     def _take_place(self, replica: Replica, record: PartitionRecord, topic: TopicRecord) -> None:
         """Lead, follow or wait, as the record says."""
         before, replica.record = replica.record, record
+        if record.partition_epoch != before.partition_epoch:
+            replica.changed_at = self.state.index
         me = self.me if self._rewind(replica, topic) else None
         if me is None or record.leader != me.broker_id:
             if replica.leading is not None:

@@ -40,6 +40,7 @@ class Replica:
         partition: The partition's number within the topic.
         stored: Its log.
         record: The partition's metadata.
+        changed_at: The index of the metadata at which this broker last saw that record change.
         leading: The leader's replication state; None while it does not lead.
         follows: The broker that it follows, NOBODY for none.
         lingering: Its markers that wait for records; None until a marker has come.
@@ -47,6 +48,7 @@ class Replica:
 
     __slots__ = (
         "_count",
+        "changed_at",
         "follows",
         "leading",
         "lingering",
@@ -64,6 +66,7 @@ class Replica:
         self.partition = partition
         self.stored = stored
         self.record = record
+        self.changed_at = 0
         self.leading: LeaderReplication | None = None
         self.follows = NOBODY
         self.lingering: Lingering | None = None
