@@ -7,6 +7,7 @@ memory map, which outlives the process as the page cache does.
 
 After the kill, the parent opens the tree and compares every entry with the operations that the seed
 gives. All returned operations must be there, begun operations may be, and nothing else may.
+A reader that was open all the while catches up before that opening, and must see the same entries.
 
 A write that has returned survives the death of its process without any sync; that is the
 contract (loss of power is the simulator's subject: ``hatch run simulate storage``).
@@ -25,7 +26,7 @@ import sys
 import tempfile
 import threading
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -190,9 +191,24 @@ class Loop:
         Raises:
             AssertionError: the disk's contents differ from the writes.
         """
-        life = self.kills
-        state = ExpectedState(self.directory / "expected")
-        state.clear()
+        life, path = self.kills, self.directory / "tree"
+        with closing(ExpectedState(self.directory / "expected")) as state:
+            state.clear()
+            if not life:  # there is no tree to read yet
+                self._live_and_kill(state, life)
+                self._verify(state, life)
+                return
+            with LSMTree.open(path, read_only=True) as reader:
+                self._live_and_kill(state, life)
+                reader.catch_up()
+                followed = dict(reader.scan())
+            self._verify(state, life)
+        expected = {key: value for model in self.models for key, value in model.entries.items()}
+        assert followed == expected, (
+            f"seed {self.seed} life {life}, the reader: {_difference(followed, expected)}"
+        )
+
+    def _live_and_kill(self, state: ExpectedState, life: int) -> None:
         draw = random_source(self.seed, f"kill {life}")
         gc.collect()
         child = os.fork()
@@ -210,8 +226,6 @@ class Loop:
         _, status = os.waitpid(child, 0)
         assert os.WIFSIGNALED(status), f"seed {self.seed} life {life}: the child ended by itself"
         self.kills += 1
-        self._verify(state, life)
-        state.close()
 
     def _wait(self, state: ExpectedState, child: int, draw: random.Random) -> None:
         """Until the tree is open and then for a random time; at times the opening is killed."""
