@@ -57,6 +57,14 @@ def one_column_longer(writer: TableWriter) -> None:
     writer._counts.append(1)
 
 
+def a_key_that_is_a_number(writer: TableWriter) -> None:
+    writer._last_keys[0] = 7  # type: ignore[call-overload]  # the forgery
+
+
+def an_offset_that_is_text(writer: TableWriter) -> None:
+    writer._offsets[1] = "7"  # type: ignore[call-overload]  # the forgery
+
+
 def no_hashes(writer: TableWriter) -> None:
     writer._hashes[:] = writer._hashes[:1] * len(writer._hashes)
 
@@ -67,6 +75,8 @@ def no_hashes(writer: TableWriter) -> None:
         (fewer_keys, "not as many keys"),
         (another_last_key, "does not end as the index says"),
         (one_column_longer, "no four columns"),
+        (a_key_that_is_a_number, "no four columns"),
+        (an_offset_that_is_text, "none of a file"),
         (no_hashes, "the filter does not know"),
     ],
 )

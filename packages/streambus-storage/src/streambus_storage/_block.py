@@ -8,7 +8,7 @@ the wrong place. `_data_block` describes the payload of a data block.
 from __future__ import annotations
 
 import struct
-from typing import Any
+from typing import Any, TypeVar
 
 import msgpack
 from xxhash import xxh3_64_intdigest
@@ -22,6 +22,8 @@ TRAILER_BYTES = _TRAILER.size
 
 INFLATED_BYTES_MAX = 1 << 31
 """No block is larger; a damaged length must not take the memory of the machine."""
+
+Stored = TypeVar("Stored", bytes, memoryview)
 
 
 class CodecMissingError(StorageError):
@@ -76,7 +78,7 @@ def seal(payload: bytes, offset: int, codec: int = CODEC_NONE) -> bytes:
     return tagged + xxh3_64_intdigest(tagged, offset).to_bytes(8, "little")
 
 
-def opened(data: bytes, path: str, offset: int) -> tuple[bytes, int]:
+def opened(data: Stored, path: str, offset: int) -> tuple[Stored | bytes, int]:
     """Return the payload of a stored block, checked and expanded, and its size.
 
     An uncompressed block is returned as it is: its trailer follows the payload.
@@ -89,21 +91,21 @@ def opened(data: bytes, path: str, offset: int) -> tuple[bytes, int]:
     if size < 0:
         raise CorruptionError(path, offset, "a block is cut short")
     codec, checksum = _TRAILER.unpack_from(data, size)
-    if checksum != xxh3_64_intdigest(data[: size + 1], offset):  # a view costs more than a copy
+    if checksum != xxh3_64_intdigest(data[: size + 1], offset):  # 8 KiB: a view costs more
         raise CorruptionError(path, offset, "a block's checksum does not match")
     if codec == CODEC_NONE:
         return data, size
-    payload = _expand(data[:size], codec, path, offset)
+    payload = _expand(bytes(data[:size]), codec, path, offset)
     return payload, len(payload)
 
 
-def unseal(data: bytes, path: str, offset: int) -> bytes:
-    """Return the payload of a stored block alone; raises as `opened`."""
-    payload, size = opened(data, path, offset)
-    return payload[:size]
+def unseal(data: bytes, path: str, offset: int) -> memoryview:
+    """Return the payload of a large block, without a copy; raises as `opened`."""
+    payload, size = opened(memoryview(data), path, offset)
+    return memoryview(payload)[:size]
 
 
-def unpack(payload: bytes, path: str, offset: int) -> Any:
+def unpack(payload: memoryview, path: str, offset: int) -> Any:
     """Decode msgpack of ours.
 
     Raises:

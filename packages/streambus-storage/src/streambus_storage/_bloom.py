@@ -63,11 +63,12 @@ def build_slices(
     yield Filter(words)
 
 
-def from_bytes(data: bytes) -> Filter | None:
+def from_bytes(data: bytes | memoryview) -> Filter | None:
     """Return the filter stored as ``data``, or None if there is none (no whole word)."""
     if not data or len(data) % 8:
         return None
-    words = array("Q", data)
+    words = array("Q")
+    words.frombytes(data)
     if sys.byteorder == "big":  # pragma: no cover - no such machine at hand
         words.byteswap()
     return Filter(words)

@@ -3,10 +3,11 @@
 Order of an opening for writing:
 
 1. Lock. Read CURRENT and the manifest; read the log back (`_wal_reader`).
-2. Sync every replayed segment that was not sealed, before anything read from it is served: a
-   reader may act on what it saw (KAFKA-10101).
+2. Sync every segment that holds writes and was not sealed, before anything read from it is served:
+   a reader may act on what it saw (KAFKA-10101).
 3. Create a new segment; write a new manifest that seals the old segments at their valid ends
-   and leaves out the torn ones; switch to it.
+   and leaves out the empty and the torn ones. One sync of the directory makes both names durable.
+   Switch to the new manifest.
 4. Remove the files that belong to nothing.
 
 A crash at any step leaves the old manifest or the new one valid, and both describe the same
@@ -169,14 +170,11 @@ def _open_locked(
         lost = segment_path(path, min(kept - set(listing.segments)))
         raise CorruptionError(lost, 0, MISSING_SEGMENT)
     with translate(path, "recover"):
-        for segment, end in replayed.ends.items():
-            if state.segments[segment].sealed is None:
-                _sync_segment(fs, path, segment)
-                state.segments[segment].sealed = end
-        useful = {memtable.segment for memtable in replayed.memtables}
-        for segment in list(state.segments):
-            if segment not in useful:
-                del state.segments[segment]
+        state.segments = {m.segment: state.segments[m.segment] for m in replayed.memtables}
+        for segment in state.segments.values():
+            if segment.sealed is None:
+                _sync_segment(fs, path, segment.number)
+                segment.sealed = replayed.ends[segment.number]
         state.next_segment = max([state.next_segment - 1, *listing.segments]) + 1
         state.next_table = max([state.next_table - 1, *listing.tables]) + 1
         active = SegmentWriter.create(options, path, state.next_segment)

@@ -196,7 +196,7 @@ class Table:
             raise CorruptionError(self.path, offset, "a block is cut short")
         return data
 
-    def _payload(self, offset: int, length: int) -> bytes:
+    def _payload(self, offset: int, length: int) -> memoryview:
         """Read and check one block that is not data."""
         return unseal(self._stored(offset, length), self.path, offset)
 
@@ -220,14 +220,12 @@ class Table:
             and len(columns) == 4
             and all(isinstance(column, list) for column in columns)
             and len({len(column) for column in columns}) == 1
-            and columns[0]
-            and all(type(key) is bytes for key in columns[0])
-            and all(type(cell) is int for column in columns[1:] for cell in column)
+            and set(map(type, columns[0])) == {bytes}
         ):
             raise CorruptionError(self.path, footer.index_offset, "the index has no four columns")
         try:
             index = TableIndex(columns[0], *(array("Q", column) for column in columns[1:]))
-        except OverflowError as exc:
+        except (OverflowError, TypeError) as exc:
             reason = "the index has numbers that are none of a file"
             raise CorruptionError(self.path, footer.index_offset, reason) from exc
         with self._lock:

@@ -384,18 +384,18 @@ class Store:
             manifest.state.next_segment += 1  # never reuse a number, even of a failed attempt
             wants_room = self.rotations and not self.options.raw_values_in_log
             room = self.options.memtable_bytes if wants_room else 0
-            try:
-                writer = SegmentWriter.create(self.options, self.directory, number, room)
-            except OSError as exc:
-                path = segment_path(self.directory, number)
-                with contextlib.suppress(OSError):
-                    self.file_system.unlink(path)
-                raise translated(path, "create", exc) from exc
-            try:
+            with contextlib.ExitStack() as on_failure:
+                try:
+                    writer = SegmentWriter.create(self.options, self.directory, number, room)
+                    on_failure.callback(writer.file.close)
+                    self.file_system.sync_directory(self.directory)
+                except OSError as exc:
+                    path = segment_path(self.directory, number)
+                    with contextlib.suppress(OSError):
+                        self.file_system.unlink(path)
+                    raise translated(path, "create", exc) from exc
                 self._write_edit(ManifestEdit(segments=[Segment(number)]))
-            except BaseException:
-                writer.file.close()
-                raise
+                on_failure.pop_all()
             return writer
 
     def segment_length(self, number: int) -> int | None:

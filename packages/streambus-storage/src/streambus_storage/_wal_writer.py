@@ -35,7 +35,7 @@ class SegmentWriter:
     def create(
         cls, options: Options, directory: str, number: int, room_bytes: int = 0
     ) -> SegmentWriter:
-        """Create a segment whose name and header are durable.
+        """Create a segment whose header is durable; the caller syncs the directory.
 
         Args:
             options: The tree's options.
@@ -46,16 +46,14 @@ class SegmentWriter:
         Raises:
             OSError: That failed; a file may be left, which the next open removes.
         """
-        file_system = options.file_system
         header = encode_wal_header(number, options.randomness.getrandbits(32))
-        file = file_system.create(segment_path(directory, number))
+        file = options.file_system.create(segment_path(directory, number))
         try:
             file.append(header)
             if room_bytes:
                 with contextlib.suppress(OSError):  # then each append finds room for itself
                     file.reserve(room_bytes)
             file.sync()
-            file_system.sync_directory(directory)
         except BaseException:
             file.close()
             raise
