@@ -16,8 +16,8 @@ END = b"\xff" * 9
 
 
 def add(order: KeyOrder, key: bytes) -> None:
-    order.pending.append(key)
-    if len(order.pending) >= RUN_KEYS:
+    order._entries[key] = b""
+    if len(order._entries) - order.ordered >= RUN_KEYS:
         order.seal()
 
 
@@ -52,7 +52,7 @@ def test_readers_find_the_keys_of_their_moment_while_others_are_added(
     print("seed", seed)
     source = random.Random(seed)
     keys = make(source, 30_000)
-    order, added = KeyOrder(), set[bytes]()
+    order, added = KeyOrder({}), set[bytes]()
     held: list[tuple[Moment, set[bytes]]] = []
     while len(added) < len(keys):
         for key in keys[len(added) : len(added) + source.choice((1, 20, 3_000))]:
@@ -74,7 +74,7 @@ def test_readers_find_the_keys_of_their_moment_while_others_are_added(
 
 
 def test_readers_who_stopped_go_on_although_the_order_was_made_anew() -> None:
-    order, keys = KeyOrder(), [b"%08d" % number for number in range(20_000)]
+    order, keys = KeyOrder({}), [b"%08d" % number for number in range(20_000)]
     for key in keys[1::2]:
         add(order, key)
     readers = [
@@ -93,7 +93,7 @@ def test_readers_who_stopped_go_on_although_the_order_was_made_anew() -> None:
 
 @pytest.mark.parametrize("make", [random_keys, ascending_keys, descending_keys])
 def test_short_reads_merge_few_keys(make: Callable[[random.Random, int], list[bytes]]) -> None:
-    order = KeyOrder()
+    order = KeyOrder({})
     for added, key in enumerate(make(random.Random(5), 100_000)):
         add(order, key)
         if added % 10_000 == 0:
@@ -104,11 +104,11 @@ def test_short_reads_merge_few_keys(make: Callable[[random.Random, int], list[by
 
 
 def test_keys_at_the_ends_are_found() -> None:
-    order = KeyOrder()
+    order = KeyOrder({})
     for key in (b"", b"\0", b"\xff" * 8):
         add(order, key)
     order.seal()
     assert read(order, order.moment()) == [b"", b"\0", b"\xff" * 8]
     assert read(order, order.moment(), b"", b"\0") == [b""]
     assert read(order, order.moment(), b"\0", b"\0") == []
-    assert read(KeyOrder(), KeyOrder().moment(), reverse=True) == []
+    assert read(KeyOrder({}), KeyOrder({}).moment(), reverse=True) == []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_storage._keys import as_key, as_value
+from streambus_storage._keys import UNCHECKED_BYTES_MAX, as_key, as_value
 from streambus_storage._options import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from streambus_storage._prefixes import Divisible, prefixed_bounds, prefixed_key
 from streambus_storage.errors import InvalidArgumentError, InvalidTypeError
@@ -60,7 +60,7 @@ class WriteBatch(Divisible["WriteBatch"]):
         """
         if type(key) is not bytes or len(key) > KEY_BYTES_MAX:
             key = as_key(key)
-        if type(value) is not bytes or len(value) > VALUE_BYTES_MAX:
+        if type(value) is not bytes or len(value) > UNCHECKED_BYTES_MAX:
             value = as_value(value)
         self.keys.append(prefixed_key(self._prefix, key) if self._prefix else key)
         self.values.append(value)

@@ -1,16 +1,16 @@
 """The order of a memtable's keys: made late, and only where somebody reads.
 
-Theory of operation: writers append new keys to a list; every `RUN_KEYS` of them are sorted into a
-run. Readers want the order over all runs, but mostly only for a few keys. So all keys are cut into
-spans of about `SPAN_KEYS`, at bounds drawn from a sample of the runs. A span is merged when it is
-first read, and kept. (200,000 random keys: the first reader pays a millisecond for the bounds, each
-span 0.5 ms once, and ten keys then take 3 µs.)
+Theory of operation: the memtable's dict lists new keys last; every `RUN_KEYS` of them are sorted
+into a run. Readers want the order over all runs, but mostly only for a few keys. So all keys are
+cut into spans of about `SPAN_KEYS`, at bounds drawn from a sample of the runs. A span is merged
+when it is first read, and kept. (200,000 random keys: the first reader pays a millisecond for the
+bounds, each span 0.5 ms once, and ten keys then take 3 µs.)
 
 Rules:
 
-- Each key is added once.
-- Adding to `KeyOrder.pending`, `seal` and `moment` are guarded by the tree's write lock; `some`
-  and `slices` are not.
+- No key is removed from the dict.
+- Adding to the dict, `seal` and `moment` are guarded by the tree's write lock; `some` and `slices`
+  are not.
 - Runs are immutable, and only ever appended. A span is a tuple that is replaced whole: readers
   who merge one at a time get equal results, and either of them may stay.
 - A reader may find keys that were added after its moment, and has to know them by their entries.
@@ -20,7 +20,8 @@ Rules:
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from typing import TYPE_CHECKING, NamedTuple
+from itertools import islice
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -72,43 +73,50 @@ class KeyOrder:
     """Keeps a memtable's keys in order, merging them lazily.
 
     Attributes:
-        pending: Keys that were added last, in no order.
+        ordered: Number of the dict's first keys that are in order. The others are pending.
     """
 
-    __slots__ = ("_late", "_runs", "_spans", "pending")
+    __slots__ = ("_entries", "_late", "_runs", "_spans", "ordered")
 
-    def __init__(self) -> None:
-        self.pending: list[bytes] = []
+    def __init__(self, entries: dict[bytes, Any]) -> None:
+        self._entries = entries
+        self.ordered = 0
         self._late: list[bytes] = []
         self._runs: list[list[bytes]] = []
         self._spans = _Spans([b""], [([], 0)], 0)
 
     def seal(self) -> None:
         """Sort the pending keys into a run. Call when there are `RUN_KEYS` of them."""
-        run = sorted(self.pending)  # O(n) where they came in ascending order
+        ordered = len(self._entries)
+        run = sorted(self._pending())  # O(n) where they came in ascending order
         self._runs += [run]
-        self.pending = []
+        self.ordered = ordered
+
+    def _pending(self) -> Iterator[bytes]:
+        """Iterate over the pending keys, newest first."""
+        return islice(reversed(self._entries), len(self._entries) - self.ordered)
 
     def moment(self, *, is_last: bool = False) -> Moment:
         """Return where the keys added so far are. Cost: O(keys added since the last call).
 
         ``is_last``: No more keys will be added, so that all of them may become runs.
         """
-        pending, late = self.pending, self._late
+        ordered, late = len(self._entries), self._late
+        pending = ordered - self.ordered
         if not pending and not (late and is_last):
             return len(self._runs), late
         if pending:
-            if len(pending) > INSERTED_MAX:
-                late = sorted(late + pending)
+            if pending > INSERTED_MAX:
+                late = sorted([*late, *self._pending()])
             else:
                 late = late.copy()  # readers have the old one
-                for key in pending:
+                for key in self._pending():
                     insort(late, key)
         runs = [late] if late and (is_last or len(late) >= LATE_KEYS_MAX) else []
         late = [] if runs else late
         moment = len(self._runs) + len(runs), late
         self._runs += runs  # no call from here on: see the module's last rule
-        self._late, self.pending = late, []
+        self._late, self.ordered = late, ordered
         return moment
 
     def some(
@@ -141,7 +149,7 @@ class KeyOrder:
 
         A short way for `some` at the present moment. Call under the write lock.
         """
-        if self.pending or self._late:
+        if self._late or self.ordered < len(self._entries):
             return None
         bounds, merged, _ = self._spans
         span, runs = merged[bisect_right(bounds, low) - 1]

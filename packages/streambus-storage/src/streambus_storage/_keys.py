@@ -17,6 +17,9 @@ if TYPE_CHECKING:
 END_OF_KEYS = b"\xff" * (KEY_BYTES_MAX + 1)
 """Greater than every allowed key: the stop of a range without end."""
 
+UNCHECKED_BYTES_MAX = VALUE_BYTES_MAX - 1
+"""Puts leave longer values to `as_value`. CPython compares faster with numbers below 2 ** 30."""
+
 
 def as_key(key: Buffer) -> bytes:
     """Return ``key`` as bytes.

@@ -1,7 +1,7 @@
 """The memtable: the writes that are not yet in a table.
 
-Theory of operation: a dict holds the newest version of each key. So a write costs a dict store and
-a list append, whatever the order of the keys. Order is made late and in bulk, see `_key_order`.
+Theory of operation: a dict holds the newest version of each key. So a write costs a dict store,
+whatever the order of the keys. Order is made late and in bulk, see `_key_order`.
 (Measured side by side, random keys: a SortedDict insert 3.0 µs, a dict store with sorting in runs
 0.6 µs.)
 
@@ -39,6 +39,8 @@ ENTRY_OVERHEAD_BYTES = 200
 NUMBER_BYTES = 88
 """The part of that overhead that a bare value saves: the tuple (56) and its number (32)."""
 
+BARE_OVERHEAD_BYTES = ENTRY_OVERHEAD_BYTES - NUMBER_BYTES
+
 RANGE_OVERHEAD_BYTES = 16_384
 """The size charged for a range delete: high, so that a memtable never holds many thousands."""
 
@@ -67,7 +69,7 @@ class MemTable:
     """
 
     __slots__ = (
-        "_bare_count",
+        "_numbered_count",
         "_range_deletes",
         "bytes",
         "entries",
@@ -90,10 +92,10 @@ class MemTable:
         self.intervals = Intervals()
         self.entries: dict[bytes, Stored] = {}
         self.is_numbered = False
-        self._bare_count = 0
+        self._numbered_count = 0
         self._range_deletes = 0
         self.places: dict[bytes, tuple[int, int]] = {}
-        self.order = KeyOrder()
+        self.order = KeyOrder(self.entries)
 
     def __del__(self) -> None:
         """Leave the entries to be freed in slices."""
@@ -108,57 +110,51 @@ class MemTable:
         ranges = self._range_deletes
         return (
             self.bytes
-            - ENTRY_OVERHEAD_BYTES * (operations - ranges)
+            - BARE_OVERHEAD_BYTES * (operations - ranges)
+            - NUMBER_BYTES * self._numbered_count
             - RANGE_OVERHEAD_BYTES * ranges
-            + NUMBER_BYTES * self._bare_count
         )
 
     def put(self, sequence: int, key: bytes, value: bytes | None, snapshot: int) -> None:
         """Store one version; ``snapshot`` is the newest live snapshot's sequence, or -1."""
         self.last_sequence = sequence  # before the entry: see `slices`
         entries = self.entries
-        size = len(key) + ENTRY_OVERHEAD_BYTES + (0 if value is None else len(value))
-        is_new = key not in entries
         if value and not self.is_numbered:
+            size = len(key) + len(value) + BARE_OVERHEAD_BYTES
             entries[key] = value
-            size -= NUMBER_BYTES
-            self._bare_count += 1
-        elif is_new:
-            entries[key] = (sequence, value)
         else:
-            entries[key] = _over(self.numbered(entries[key]), sequence, value, snapshot)
+            size = len(key) + len(value or b"") + ENTRY_OVERHEAD_BYTES
+            if key in entries:
+                entries[key] = _over(self.numbered(entries[key]), sequence, value, snapshot)
+            else:
+                entries[key] = (sequence, value)
+            self._numbered_count += 1
         self.bytes += size
-        if is_new:
-            pending = self.order.pending
-            pending.append(key)
-            if len(pending) >= RUN_KEYS:
-                self.order.seal()
+        if len(entries) - self.order.ordered >= RUN_KEYS:
+            self.order.seal()
 
     def put_columns(
         self, sequence: int, keys: list[bytes], values: list[bytes | None], size: int, snapshot: int
     ) -> None:
         """Store a version for each key, consecutive sequence numbers; ``size``: encoded bytes."""
-        entries = self.entries
-        stop = sequence + len(keys)
-        bare_count = len(keys) if not self.is_numbered and all(values) else 0
-        stored: Iterable[Any] = values
-        if not bare_count:
-            stored = zip(range(sequence, stop), values, strict=True)
-        fresh = dict(zip(keys, stored, strict=True))
-        if len(fresh) == len(keys) and entries.keys().isdisjoint(keys):
-            size += ENTRY_OVERHEAD_BYTES * len(keys) - NUMBER_BYTES * bare_count
-            self.last_sequence = stop - 1  # before the entries: see `slices`
-            entries |= fresh
-            pending = self.order.pending
-            pending += keys
-            self.bytes += size
-            self._bare_count += bare_count
-            if len(pending) >= RUN_KEYS:
-                self.order.seal()
+        entries, count = self.entries, len(keys)
+        fresh: Any
+        if not self.is_numbered and all(values):
+            fresh, numbered_count = zip(keys, values, strict=True), 0
         else:
-            for key, value in zip(keys, values, strict=True):
-                self.put(sequence, key, value, snapshot)
-                sequence += 1
+            versions = zip(range(sequence, sequence + count), values, strict=True)
+            fresh, numbered_count = dict(zip(keys, versions, strict=True)), count
+            if len(fresh) < count or not entries.keys().isdisjoint(keys):  # older versions matter
+                for key, value in zip(keys, values, strict=True):
+                    self.put(sequence, key, value, snapshot)
+                    sequence += 1
+                return
+        self.last_sequence = sequence + count - 1  # before the entries: see `slices`
+        entries |= fresh
+        self.bytes += size + BARE_OVERHEAD_BYTES * count + NUMBER_BYTES * numbered_count
+        self._numbered_count += numbered_count
+        if len(entries) - self.order.ordered >= RUN_KEYS:
+            self.order.seal()
 
     def delete_range(self, sequence: int, start: bytes, stop: bytes) -> None:
         """Delete the writes older than ``sequence`` in [start, stop)."""

@@ -23,9 +23,9 @@ from streambus_storage._durable import Durable
 from streambus_storage._edge import Undecided, edges_of_memtables, edges_of_tables, nearest
 from streambus_storage._engine import Engine
 from streambus_storage._few import FEW_ENTRIES_MAX, few_entries
-from streambus_storage._keys import as_key, as_range, as_value
+from streambus_storage._keys import UNCHECKED_BYTES_MAX, as_key, as_range, as_value
 from streambus_storage._mapping import Mapping
-from streambus_storage._options import KEY_BYTES_MAX, VALUE_BYTES_MAX, Options
+from streambus_storage._options import KEY_BYTES_MAX, Options
 from streambus_storage._prefixes import Divisible
 from streambus_storage._recovery import open_store
 from streambus_storage._scan import Capture, Scan, ShortScan
@@ -179,7 +179,7 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
         """
         if type(key) is not bytes or len(key) > KEY_BYTES_MAX:
             key = as_key(key)
-        if type(value) is not bytes or len(value) > VALUE_BYTES_MAX:
+        if type(value) is not bytes or len(value) > UNCHECKED_BYTES_MAX:
             value = as_value(value)
         sequence = self._writer.put(key, value)
         if sync:

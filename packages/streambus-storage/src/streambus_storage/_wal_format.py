@@ -44,6 +44,7 @@ _KEYED_HEAD = struct.Struct("<IIQQH")  # `_HEAD` and the key's length, which sta
 RECORD_HEADER_BYTES = _CHECKSUM.size + _HEAD.size
 _KEY_LENGTH = struct.Struct("<H")
 _WHOLE_PUT = struct.Struct("<QIIQQH")  # checksum, head and key length of a put
+_pack_keyed_head, _pack_checksum = _KEYED_HEAD.pack, _CHECKSUM.pack  # for `encode_put`
 
 _KEY_KINDS = frozenset((bytes,))
 _VALUE_KINDS = frozenset((bytes, type(None)))
@@ -120,8 +121,8 @@ def wal_seed(header: bytes) -> int:
 def encode_put(seed: int, sequence: int, durable: int, key: bytes, value: bytes) -> bytes:
     """Return the record of one put. On the hot path: one struct, one hash, one join."""
     size = len(key)
-    body = _KEYED_HEAD.pack(_PUT_TAG, 2 + size + len(value), sequence, durable, size) + key + value
-    return xxh3_64_intdigest(body, seed).to_bytes(8, "little") + body
+    body = _pack_keyed_head(_PUT_TAG, 2 + size + len(value), sequence, durable, size) + key + value
+    return _pack_checksum(xxh3_64_intdigest(body, seed)) + body
 
 
 def put_parts(

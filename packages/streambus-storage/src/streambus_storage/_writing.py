@@ -110,16 +110,16 @@ class Writer:
                 self._admit()
             segment, active = store.target
             sequence = store.last_sequence + 1
-            seed, durable = segment.seed, store.commit.durable
+            durable = store.commit.durable
             file = segment.file
             size = file.size
             try:
                 if value is None:
-                    file.append(encode_delete(seed, sequence, durable, key))
+                    file.append(encode_delete(segment.seed, sequence, durable, key))
                 elif len(value) < self._parts_bytes:
-                    file.append(encode_put(seed, sequence, durable, key, value))
+                    file.append(encode_put(segment.seed, sequence, durable, key, value))
                 else:
-                    file.append_parts(put_parts(seed, sequence, durable, key, value))
+                    file.append_parts(put_parts(segment.seed, sequence, durable, key, value))
                     if len(value) >= self._placed_bytes:
                         active.is_numbered = True
                         active.places[key] = sequence, file.size - len(value)
