@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left
+from itertools import accumulate
 from typing import Any
 
 import msgpack
@@ -21,6 +22,7 @@ from streambus_storage._data_block import (
     marks_of,
     short_ends,
 )
+from streambus_storage._piece import longest, running_totals
 
 keys = st.binary(max_size=3) | st.sampled_from([b"k" * size for size in (255, 256, 65_535)])
 stored = st.one_of(
@@ -73,6 +75,24 @@ def test_ends_of_short_entries_are_those_that_are_counted() -> None:
         assert encode_entries(*block, short_ends(lengths[begin:end], before)) == encode_entries(
             *block
         )
+
+
+@pytest.mark.parametrize("value_bytes", [0, 100, 255])
+def test_ends_of_entries_of_a_fixed_width_are_those_that_are_counted(value_bytes: int) -> None:
+    ordered, values = [b"%04d" % number for number in range(300)], [b"v" * value_bytes] * 300
+    lengths = running_totals([4] * 300, [value_bytes] * 300)
+    assert isinstance(lengths, range)
+    for begin, end in ((0, 300), (100, 107), (299, 300)):
+        block = ordered[begin:end], values[begin:end], marks(ordered[begin:end])
+        ends = short_ends(lengths[begin:end], lengths[begin - 1] if begin else 0)
+        assert encode_entries(*block, ends) == encode_entries(*block)
+
+
+@given(st.lists(st.tuples(st.integers(0, 1), st.integers(0, 1)), min_size=1, max_size=4))
+def test_running_totals_are_sums_whether_widths_differ_or_not(rows: list[tuple[int, int]]) -> None:
+    key_sizes, value_sizes = map(list, zip(*rows, strict=True))
+    assert list(running_totals(key_sizes, value_sizes)) == list(accumulate(map(sum, rows)))
+    assert longest(key_sizes) == max(key_sizes)
 
 
 @pytest.mark.parametrize(

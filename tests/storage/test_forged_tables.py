@@ -12,6 +12,7 @@ from streambus_storage._levels import VersionEdit
 from streambus_storage._manifest import Manifest
 from streambus_storage._manifest_format import ManifestEdit, ManifestState
 from streambus_storage._names import table_path
+from streambus_storage._piece import Piece
 from streambus_storage._sstable_writer import TableWriter
 from tests.storage.scenarios.disk import SMALL, new_world, open_tree, tables
 
@@ -35,7 +36,7 @@ def forged(
     directory.mkdir()
     fs = RealFileSystem()
     writer = TableWriter(fs, table_path(str(directory), 1), SMALL_BLOCKS, lambda _: None)
-    writer.extend(keys, [b"value" if key[-1] % 2 else None for key in keys])
+    writer.extend(Piece(keys, [b"value" if key[-1] % 2 else None for key in keys]))
     forge(writer)
     meta = forge_meta(writer.finish(1, 0))
     state = ManifestState(next_table=2)

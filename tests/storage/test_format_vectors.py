@@ -24,6 +24,7 @@ from streambus_storage._manifest_format import (
 )
 from streambus_storage._open_files import OpenFiles
 from streambus_storage._sstable_reader import Table
+from streambus_storage._piece import Piece
 from streambus_storage._sstable_writer import TableWriter
 from streambus_storage._wal_format import (
     WAL_HEADER_BYTES,
@@ -130,7 +131,7 @@ def test_sstable_vector_reads_and_is_written_again(tmp_path: Path) -> None:
     again = tmp_path / "again.sst"
     options = Options(raw_value_bytes=64, block_bytes=64)
     writer = TableWriter(RealFileSystem(), str(again), options, lambda _: None)
-    writer.extend([key for key, _ in entries], [value for _, value in entries])
+    writer.extend(Piece([key for key, _ in entries], [value for _, value in entries]))
     assert writer.finish(1, 0) == meta
     assert again.read_bytes() == data
 

@@ -22,7 +22,7 @@ from streambus_storage.errors import CorruptionError
 
 if TYPE_CHECKING:
     from array import array
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
 
     from streambus_storage._cache import Place
 
@@ -107,14 +107,18 @@ def encode_entries(
     return b"".join((entries, starts, marks, _COUNT.pack(size)))
 
 
-def short_ends(lengths: list[int], before: int) -> Iterable[int]:
+def short_ends(lengths: Sequence[int], before: int) -> Iterable[int]:
     """Return where the entries of a block end, if all keys and values are short.
 
     Args:
         lengths: The cumulative length of keys and values up to each entry.
         before: The total length of keys and values before the block.
     """
-    return map(add, lengths, count(2 * SHORT_HEAD_BYTES - before, 2 * SHORT_HEAD_BYTES))
+    heads = 2 * SHORT_HEAD_BYTES
+    if isinstance(lengths, range):  # entries of a fixed width
+        width = lengths.step + heads
+        return range(width, width * len(lengths) + 1, width)
+    return map(add, lengths, count(heads - before, heads))
 
 
 def _packed_bytes(item: Any) -> int:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left
 from itertools import accumulate
-from operator import add
 from typing import TYPE_CHECKING, Any
 
 import msgpack
@@ -21,6 +20,7 @@ from streambus_storage._data_block import SHORT_BYTES, encode_entries, marks_of,
 from streambus_storage._kept_segment import InLog
 from streambus_storage._keys import successor
 from streambus_storage._levels import TableMeta
+from streambus_storage._piece import Piece, longest, running_totals
 from streambus_storage._sstable_format import Footer, encode_footer
 
 if TYPE_CHECKING:
@@ -66,10 +66,10 @@ class TableWriter:
         self._lengths: list[int] = []
         self._counts: list[int] = []
         self._lower = b""
-        self._left: tuple[list[bytes], list[Any]] = ([], [])  # less than a block, waiting
+        self._left = Piece([], [])  # less than a block, waiting
         self._log: LogPart | None = None
 
-    def extend(self, keys: list[bytes], values: list[Any]) -> None:
+    def extend(self, piece: Piece) -> None:
         """Append entries, at least one, greater than all before.
 
         A value is bytes, None (a delete), or `InLog`: then only its place is written.
@@ -78,31 +78,25 @@ class TableWriter:
             OSError: Writing failed; call `abandon`.
         """
         if not self.entries:
-            self._lower = keys[0]
-        self.entries += len(keys)
-        self._hashes.fromlist(list(map(hash_key, keys)))
-        left_keys, left_values = self._left
-        if left_keys:
-            keys, values = left_keys + keys, left_values + values
-        self._write_blocks(keys, values, final=False)
+            self._lower = piece.keys[0]
+        self.entries += len(piece.keys)
+        self._hashes.fromlist(list(map(hash_key, piece.keys)))
+        self._left.extend(piece)
+        self._write_blocks(final=False)
 
-    def _write_blocks(self, keys: list[bytes], values: list[Any], *, final: bool) -> None:
-        """Cut entries into blocks and write them; what does not fill one waits, unless final."""
-        raw_least = self._options.raw_value_bytes
-        try:
-            sizes, has_deletes = list(map(len, values)), False
-        except TypeError:  # looking for None first would cost as much as the lengths
-            sizes, has_deletes = [0 if value is None else len(value) for value in values], True
-        longest = max(sizes)
-        has_raw = longest >= raw_least
+    def _write_blocks(self, *, final: bool) -> None:
+        """Write the waiting entries in blocks; what does not fill one waits on, unless final."""
+        raw_least, left = self._options.raw_value_bytes, self._left
+        keys, values, sizes = left.keys, left.values, left.value_sizes
+        value_bytes_max = longest(sizes)
+        has_raw = value_bytes_max >= raw_least
         inline = [size if size < raw_least else 24 for size in sizes] if has_raw else sizes
-        key_sizes = list(map(len, keys))
-        is_short = longest < min(raw_least, SHORT_BYTES) and not has_deletes
-        is_short = is_short and max(key_sizes) < SHORT_BYTES
-        ends = list(accumulate(map(add, inline, key_sizes)))
+        is_short = max(value_bytes_max, longest(left.key_sizes)) < SHORT_BYTES
+        is_short = is_short and not (has_raw or left.has_deletes)
+        ends = running_totals(left.key_sizes, inline)
         raw_ends = list(accumulate(s if s >= raw_least else 0 for s in sizes)) if has_raw else []
         begin, done, raw_done, count = 0, 0, 0, len(keys)
-        written = self.entries - count
+        marks = marks_of(self._hashes[self.entries - count :])
         target = self._options.block_bytes
         parts: list[Buffer] = []
         position = self._file.size
@@ -118,9 +112,8 @@ class TableWriter:
             if has_raw:
                 block_values, position = self._place_raw(block_values, parts, position)
                 raw_done = raw_ends[end - 1]
-            marks = marks_of(self._hashes[written + begin : written + end])
             places = short_ends(ends[begin:end], done) if is_short else None
-            payload = encode_entries(keys[begin:end], block_values, marks, places)
+            payload = encode_entries(keys[begin:end], block_values, marks[begin:end], places)
             stored = seal(payload, position, self._codec)
             parts.append(stored)
             self._last_keys.append(keys[end - 1])
@@ -134,9 +127,9 @@ class TableWriter:
                 self._file.append_parts(parts)
                 parts = []
             self._tick(len(stored))
-        if has_deletes:
+        if left.has_deletes:
             self._tombstones += values[:begin].count(None)
-        self._left = (keys[begin:], values[begin:])
+        self._left = Piece(keys[begin:], values[begin:])
         if parts:
             self._file.append_parts(parts)
 
@@ -172,9 +165,8 @@ class TableWriter:
         Raises:
             OSError: Writing or syncing failed; call `abandon`.
         """
-        keys, values = self._left
-        if keys:
-            self._write_blocks(keys, values, final=True)
+        if self._left.keys:
+            self._write_blocks(final=True)
         filter_offset, filter_length = self._file.size, 0
         if self._options.filter_bits_per_key:
             for built in build_slices(self._hashes, self._options.filter_bits_per_key):

@@ -10,6 +10,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Any
 
+from streambus_storage._piece import Piece
 from streambus_storage._sstable_writer import TableWriter
 
 if TYPE_CHECKING:
@@ -104,22 +105,19 @@ class TableBuilder:
 
     def _add_pieces(self, keys: list[bytes], values: list[Any]) -> None:
         for begin in range(0, len(keys), PIECE_KEYS):
-            piece_keys, piece_values = (
-                keys[begin : begin + PIECE_KEYS],
-                values[begin : begin + PIECE_KEYS],
-            )
-            size = bytes_of(piece_keys, piece_values)
-            if size > self._options.table_bytes and len(piece_keys) > 1:
-                middle = len(piece_keys) // 2
-                self._add_pieces(piece_keys[:middle], piece_values[:middle])
-                self._add_pieces(piece_keys[middle:], piece_values[middle:])
+            piece = Piece(keys[begin : begin + PIECE_KEYS], values[begin : begin + PIECE_KEYS])
+            size = piece.size_bytes
+            if size > self._options.table_bytes and len(piece.keys) > 1:
+                middle = len(piece.keys) // 2
+                self._add_pieces(piece.keys[:middle], piece.values[:middle])
+                self._add_pieces(piece.keys[middle:], piece.values[middle:])
                 continue
             if self._file_bytes and self._file_bytes + size > self._options.table_bytes:
                 self._end_file()
             if self._writer is None:
                 self._number, path = self._new_path()
                 self._writer = TableWriter(self._file_system, path, self._options, self._tick)
-            self._writer.extend(piece_keys, piece_values)
+            self._writer.extend(piece)
             self._file_bytes += size
             self._partition_bytes += size
 
