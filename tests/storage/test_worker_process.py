@@ -121,6 +121,35 @@ def test_replayed_memtable_is_flushed_by_the_helper(tmp_path: Path) -> None:
         assert len(list(tree.scan())) == 1500
 
 
+@pytest.mark.parametrize("meanwhile", ["nothing", "range delete", "death", "close"])
+def test_helper_begins_the_next_flush_ahead(tmp_path: Path, meanwhile: str) -> None:
+    expected = {b"%05d" % number: b"new" for number in range(COUNT)}
+    with LSMTree.open(tmp_path / "tree") as tree:
+        flusher = tree._flusher
+        flusher.worker.stop()  # this thread takes its steps
+        for value in (b"old", b"new"):
+            for key in expected:
+                tree.put(key, value)
+            tree._writer.rotate(force=True)
+        assert flusher._step()
+        [process] = running(tree)
+        assert flusher._helper._begun is not None
+        assert len(list((tmp_path / "tree").glob("*.sst"))) == 1
+        if meanwhile == "range delete":
+            tree.delete_range(b"00100", None)
+            expected = {key: value for key, value in expected.items() if key < b"00100"}
+        elif meanwhile == "death":
+            process.kill()
+        if meanwhile != "close":
+            assert flusher._step()
+            assert tree._store.present().tables.level0[0].meta.entries == len(expected)
+            assert (running(tree) == [process]) == (meanwhile == "nothing")
+    assert process.returncode is not None
+    with LSMTree.open(tmp_path / "tree") as tree:
+        assert dict(tree.scan()) == expected
+        assert tree.verify()
+
+
 def test_helper_that_is_killed_is_replaced_by_the_thread(tmp_path: Path) -> None:
     with LSMTree.open(str(tmp_path / "tree")) as tree:
         for number in range(COUNT):

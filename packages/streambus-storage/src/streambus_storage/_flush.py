@@ -183,9 +183,21 @@ class Flusher:
             helper=self._helper,
             job=self._job(memtable, deleted) if part is None else None,
         ) as tables:
+            self._begin_next()
             store.install(lambda version: self._edit(version, memtable, tables), flushed=memtable)
         store.counters.flushes += 1
         store.counters.flush_bytes += sum(table.size for table in tables)
+
+    def _begin_next(self) -> None:
+        """Let the helper read the next frozen memtable while the oldest one is installed.
+
+        Not where range deletes or values in the log would change its job: those need a sync first.
+        """
+        state = self._store.present()
+        if len(state.frozen) < 2 or any(m.intervals or m.places for m in state.memtables):
+            return
+        if (job := self._job(state.frozen[-2])) is not None:
+            self._helper.begin(job)
 
     def _staying_part(self, memtable: MemTable) -> LogPart | None:
         """Return the memtable's segment, durable, if large values shall stay in it; else None.

@@ -8,7 +8,7 @@ segment holds the same writes.
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from streambus_storage._cache import BlockCache
@@ -202,7 +202,7 @@ class FlushJob:
     """
 
     directory: str
-    options: Options
+    options: Options = field(compare=False)
     segment: int
     length: int
     first_sequence: int

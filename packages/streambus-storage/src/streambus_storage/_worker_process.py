@@ -11,7 +11,8 @@ Rules:
   key partitioner. The worker's thread then does the job, and raises any error.
 - It is started for the first large job, and ended when it has been idle for a while.
 - It ends with its tree, however that ends: its input ends then.
-- One job at a time, and only from one worker.
+- One job at a time, and only from one worker. A job may `begin` ahead of its `run`: it gets no
+  number for a table before that, so it leaves no file.
 """
 
 from __future__ import annotations
@@ -103,6 +104,7 @@ class Helper:
             and sys.executable
             and not getattr(sys, "frozen", False)
         )
+        self._begun: Job | None = None  # sent, and waiting for its `run`
         self._used = 0.0  # when the last job ended
         self._import_path = _absolute(sys.path)  # the program may change its directory
 
@@ -115,6 +117,24 @@ class Helper:
         with contextlib.suppress(OSError):  # the job will find out
             self._start()
         self._used = self._store.scheduler.now()
+
+    def begin(self, job: Job) -> None:
+        """Let the helper start on a job that it `takes`; it is dropped if another is run first."""
+        if job == self._begun:
+            return
+        if self._begun is not None:
+            self._kill()
+        try:
+            request = pickle.dumps(job)
+        except Exception as exc:  # noqa: BLE001 - a key partitioner that is a lambda, say
+            self._give_up(f"its job cannot be sent: {exc!r}")
+            return
+        try:
+            send(self._start()[0], request)
+        except OSError as exc:
+            self._lose(exc)
+        else:
+            self._begun = job
 
     def run(self, job: Job, cancelled: Callable[[], bool]) -> list[TableMeta] | None:
         """Run a job in the helper process.
@@ -141,14 +161,12 @@ class Helper:
         self, job: Job, cancelled: Callable[[], bool], paths: list[str]
     ) -> list[TableMeta] | None:
         """Send the job, give out numbers, and wait for the outcome."""
-        try:
-            request = pickle.dumps(job)
-        except Exception as exc:  # noqa: BLE001 - a key partitioner that is a lambda, say
-            self._give_up(f"its job cannot be sent: {exc!r}")
+        self.begin(job)
+        if self._begun is None:
             return None
+        self._begun = None
         try:
             requests, answers = self._start()
-            send(requests, request)
             self._meanwhile()
             ready = select.poll()
             ready.register(answers, select.POLLIN)
@@ -164,8 +182,7 @@ class Helper:
                 paths.append(path)
                 send(requests, pickle.dumps(number))
         except (OSError, EOFError) as exc:
-            self._kill()
-            self._give_up(f"it does not start, or died: {exc!r}")
+            self._lose(exc)
             return None
         return self._outcome(kind, content)
 
@@ -181,6 +198,10 @@ class Helper:
             return None
         logger.info("a helper process failed, its job is done in this one: %s", content)
         return None
+
+    def _lose(self, error: Exception) -> None:
+        self._kill()
+        self._give_up(f"it does not start, or died: {error!r}")
 
     def _give_up(self, reason: str) -> None:
         """Stop using the helper: this failure would repeat."""
@@ -220,7 +241,9 @@ class Helper:
         return None
 
     def stop(self) -> None:
-        """End the helper, if there is one. It has no job."""
+        """End the helper, if there is one. No job is being run."""
+        if self._begun is not None:
+            self._kill()
         process = self._process
         if process is None:
             return
@@ -238,7 +261,7 @@ class Helper:
             self._reap()
 
     def _reap(self) -> None:
-        process, self._process = self._process, None
+        process, self._process, self._begun = self._process, None, None
         assert process is not None
         process.wait()
         for pipe in (process.stdin, process.stdout):
