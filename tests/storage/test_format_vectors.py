@@ -23,8 +23,8 @@ from streambus_storage._manifest_format import (
     encode_manifest_header,
 )
 from streambus_storage._open_files import OpenFiles
-from streambus_storage._sstable_reader import Table
 from streambus_storage._piece import Piece
+from streambus_storage._sstable_reader import Table
 from streambus_storage._sstable_writer import TableWriter
 from streambus_storage._wal_format import (
     WAL_HEADER_BYTES,

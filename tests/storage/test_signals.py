@@ -8,6 +8,7 @@ import shutil
 import signal
 import threading
 import time
+from functools import partialmethod
 from typing import TYPE_CHECKING
 
 import pytest
@@ -136,16 +137,17 @@ def test_interrupted_writes_are_done_or_not_and_harm_no_other(
 def interrupted_after_append(tree: LSMTree, times: int) -> Iterator[None]:
     """Raise as soon as the record is in the log, and when the write is then finished."""
     segment, active = tree._store.target
-    put, left = type(active).put, [times]
+    left = [times]
 
-    def raising(self: object, *arguments: object) -> None:
+    def raising(self: object, method: Callable[..., None], *arguments: object) -> None:
         if left[0]:
             left[0] -= 1
             raise Interrupted
-        put(self, *arguments)  # type: ignore[arg-type]  # handed on as they came
+        method(self, *arguments)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(type(active), "put", raising)
+        for name in ("put", "put_columns"):
+            patch.setattr(type(active), name, partialmethod(raising, getattr(type(active), name)))
         yield
     assert tree._store.target[0] is segment
 
