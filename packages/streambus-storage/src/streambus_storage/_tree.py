@@ -219,7 +219,8 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
         """Write a batch atomically; return the sequence number of its last operation.
 
         An empty batch writes nothing, and returns the last sequence number there is.
-        Raises as `put`; InvalidTypeError: it is no `WriteBatch`.
+        Raises as `put`; InvalidTypeError: it is no `WriteBatch`. InvalidArgumentError: an exception
+        has left one of its operations half added.
         """
         if not isinstance(batch, WriteBatch):
             raise InvalidTypeError(f"a batch must be a WriteBatch, not {type(batch).__name__}")

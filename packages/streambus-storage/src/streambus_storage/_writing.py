@@ -143,6 +143,8 @@ class Writer:
         """
         store = self._store
         keys, values, ranges = list(batch.keys), list(batch.values), list(batch.ranges)
+        if len(keys) != len(values):
+            raise InvalidArgumentError("a key of the batch has no value: adding it was interrupted")
         operations = len(keys) + len(ranges)
         if not operations:
             if store.gate:
