@@ -80,7 +80,7 @@ def test_block_that_does_not_expand(codec: int) -> None:
 
 def test_block_read_from_the_wrong_place_or_cut_short() -> None:
     sealed = seal(b"payload", 100)
-    assert unseal(sealed, "1.sst", 100) == b"payload"
+    assert bytes(unseal(sealed, "1.sst", 100)) == b"payload"
     with pytest.raises(CorruptionError, match="checksum"):
         unseal(sealed, "1.sst", 101)
     with pytest.raises(CorruptionError, match="cut short"):

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 def test_block_that_is_cut_moved_or_of_an_unknown_codec_is_corruption() -> None:
     stored = seal(b"payload", 100)
-    assert unseal(stored, "x", 100) == b"payload"
+    assert bytes(unseal(stored, "x", 100)) == b"payload"
     for data, offset in ((stored, 101), (stored[:5], 100), (stored[:-1], 100)):
         with pytest.raises(CorruptionError) as caught:
             unseal(data, "x", offset)

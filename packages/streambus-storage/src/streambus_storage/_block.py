@@ -105,7 +105,7 @@ def unseal(data: bytes, path: str, offset: int) -> memoryview:
     return memoryview(payload)[:size]
 
 
-def unpack(payload: memoryview, path: str, offset: int) -> Any:
+def unpack(payload: bytes | memoryview, path: str, offset: int) -> Any:
     """Decode msgpack of ours.
 
     Raises:
