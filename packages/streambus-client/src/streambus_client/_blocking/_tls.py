@@ -6,11 +6,14 @@ bytes for itself, where ``poll`` does not see them. Here ``recv`` always gives a
 
 from __future__ import annotations
 
-import socket
 import ssl
 import time
+from typing import TYPE_CHECKING
 
 from streambus_client._sockets import NO_TLS, SelfClosingSocket, tls_reason
+
+if TYPE_CHECKING:
+    import socket
 
 _PIECE_BYTES = 256 * 1024
 _RECEIVE_BYTES = 128 * 1024
