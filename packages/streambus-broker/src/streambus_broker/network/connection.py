@@ -52,7 +52,7 @@ _BURST_BYTES_MAX = 512 * 1024  # libuv reads up to 32 times in a row, before any
 _RESPONSE = int(FrameFlags.RESPONSE)
 _ERROR = int(FrameFlags.RESPONSE | FrameFlags.ERROR)
 _TRACED = int(FrameFlags.TRACED)
-_HANDSHAKE, _HEARTBEAT = int(ApiKey.HANDSHAKE), int(ApiKey.GROUP_HEARTBEAT)
+_HANDSHAKE = int(ApiKey.HANDSHAKE)
 NEVER_TICK = 1 << 62
 _TLS_HANDSHAKE = 0x16  # the first byte of a client that speaks TLS
 _NO_TLS = "a client speaks TLS, and this broker has no certificates"
@@ -83,7 +83,7 @@ class ApiStats:
 class Route:
     """Where requests of one API and version go."""
 
-    __slots__ = ("api", "handler", "stats", "version")
+    __slots__ = ("api", "handler", "keeps_vigil", "stats", "version")
 
     def __init__(
         self,
@@ -91,7 +91,10 @@ class Route:
         version: int,
         handler: Callable[[Connection, int, int, bytes], bytes | None],
         stats: ApiStats,
+        *,
+        keeps_vigil: bool,
     ) -> None:
+        self.keeps_vigil = keeps_vigil
         self.api = api
         self.version = version
         self.handler = handler
@@ -367,7 +370,7 @@ class Connection(asyncio.Protocol):
         stats.buckets[took_ns.bit_length()] += 1
         vigil = server.vigil
         vigil.last_ns = now_ns
-        if vigil.may_begin and route.api != _HEARTBEAT:  # that member is silent for seconds now
+        if vigil.may_begin and route.keeps_vigil:
             vigil.begin()
 
     def _serve_all(self, frames: list[Frame]) -> None:

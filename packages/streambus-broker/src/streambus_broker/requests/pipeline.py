@@ -76,6 +76,7 @@ class Row(NamedTuple):
         shown: Filters an answer down to the resources that the caller may see.
         lane: Puts a fast lane before the pipeline.
         changes: Describes a request's change for the audit log (`requests.changed`).
+        keeps_vigil: Whether the client's next request is often near: see `network.vigil`.
     """
 
     api: ApiKey
@@ -87,6 +88,7 @@ class Row(NamedTuple):
     lane: Callable[[Serve], Serve] | None = None
     shown: Callable[[Any, Callable[[Resource], bool]], Any] | None = None
     changes: Callable[[Any], Mapping[str, Any] | None] | None = None
+    keeps_vigil: bool = True
 
 
 def _result(answer: Any) -> str:
@@ -125,7 +127,7 @@ class Pipeline:
             if row.lane is not None:
                 serve = row.lane(serve)
             for version in range(APIS[row.api].version_min, APIS[row.api].version_max + 1):
-                route = Route(row.api, version, serve, stats)
+                route = Route(row.api, version, serve, stats, keeps_vigil=row.keeps_vigil)
                 server.routes[row.api << 8 | version] = route
 
     @property
