@@ -42,7 +42,7 @@ _NUMBERS = struct.Struct(">qqq")
 _MARKS = (0x7FFF_0000_7FFF_0001,) * 3
 """Stand-ins for the three numbers that change from answer to answer."""
 _HEAD, _POSITION, _OFFSET = struct.Struct(">ii"), struct.Struct(">iiq"), struct.Struct(">q")
-_LENGTH_BYTES_MAX = 4
+_LENGTH_BYTES = 4
 _LAST_TAGS = b"\0\0\0"
 """In flexible versions, the empty tags of the last partition, its topic, and the message."""
 _FRAME_BYTES_MAX = 16 * 1024
@@ -97,13 +97,7 @@ class Lane:
 
     def _length(self, size: int) -> bytes:
         """Encode the length that stands before records."""
-        if not self._is_flexible:
-            return size.to_bytes(4)
-        rest, digits = size + 1, []
-        while rest > 127:
-            digits.append(rest & 127 | 128)
-            rest >>= 7
-        return bytes((*digits, rest))
+        return kafka.write_varint(size + 1) if self._is_flexible else size.to_bytes(4)
 
     def _cut(self, found: Any) -> tuple[bytes, bytes]:
         """Encode an answer; give its bytes between correlation id and `_MARKS`, and behind them."""
@@ -165,10 +159,13 @@ class ProduceLane(Lane):
         is_alike = frame.startswith(self._before, ID_TO) and frame.endswith(self._tags)
         if not is_alike or stop > _FRAME_BYTES_MAX:
             return None
-        for start in range(at + 1, min(at + _LENGTH_BYTES_MAX + 1, stop)):
-            if frame[at:start] == self._length(stop - start):
-                return memoryview(frame)[start:stop]
-        return None
+        if self._is_flexible:  # a varint; two bytes hold the length of every such batch
+            start = at + 1 + (at < stop and frame[at] > 127)
+        else:
+            start = at + _LENGTH_BYTES
+        if start >= stop or frame[at:start] != self._length(stop - start):
+            return None
+        return memoryview(frame)[start:stop]
 
 
 class FetchLane(Lane):

@@ -20,11 +20,9 @@ from streambus_protocol import (
 from streambus_protocol.errors import BatchError, UnsupportedBatchError
 from streambus_protocol.kafka import (
     KafkaErrorCode,
-    check_produced_records,
     decode_record_batch,
     kafka_code_of,
-    read_record_batch_header,
-    wrap_record_batch,
+    wrap_produced_batch,
 )
 from streambus_protocol.kafka.messages.produce import (
     BatchIndexAndErrorMessage,
@@ -184,14 +182,10 @@ def checked_batch(
     """
     if not records:
         raise UnsupportedBatchError("a partition without a batch")
-    header = read_record_batch_header(records)
-    if header.size != len(records):
-        raise UnsupportedBatchError("a partition takes one batch from each request")
-    stored = wrap_record_batch(records)
-    if log is not None and node.config.kafka_check_records:
-        limit = _EXPANSION_MAX * log.settings.max_message_bytes
-        check_produced_records(records, decompressed_bytes_max=limit)
-    return header, stored
+    if log is None or not node.config.kafka_check_records:
+        return wrap_produced_batch(records, check_inside=False)
+    limit = _EXPANSION_MAX * log.settings.max_message_bytes
+    return wrap_produced_batch(records, decompressed_bytes_max=limit)
 
 
 def _failed(partition: int, code: KafkaErrorCode, detail: str | None) -> PartitionProduceResponse:

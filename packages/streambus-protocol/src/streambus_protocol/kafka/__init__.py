@@ -12,7 +12,6 @@ Many names here are those of StreamBus's own protocol, one level up, so import t
 
 from streambus_protocol.kafka._apis import APIS, Api, find_api
 from streambus_protocol.kafka._batches import (
-    check_produced_records,
     decode_record_batch,
     encode_marker,
     encode_record_batch,
@@ -45,8 +44,10 @@ from streambus_protocol.kafka._records import RecordColumns, decode_records, enc
 from streambus_protocol.kafka._stored import (
     detach_record_batch,
     unwrap_record_batch,
+    wrap_produced_batch,
     wrap_record_batch,
 )
+from streambus_protocol.kafka._varint import write_varint
 
 __all__ = [
     "APIS",
@@ -60,7 +61,6 @@ __all__ = [
     "RecordColumns",
     "RequestHeader",
     "Response",
-    "check_produced_records",
     "check_record_batch",
     "decode_message",
     "decode_record_batch",
@@ -83,5 +83,7 @@ __all__ = [
     "read_request_header",
     "set_record_batch_producer",
     "unwrap_record_batch",
+    "wrap_produced_batch",
     "wrap_record_batch",
+    "write_varint",
 ]

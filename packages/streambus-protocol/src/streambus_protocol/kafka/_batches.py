@@ -13,7 +13,6 @@ from streambus_protocol._batch_header import RECORDS_MAX, BatchFlags
 from streambus_protocol._codec import DECOMPRESSED_BYTES_MAX
 from streambus_protocol._columns import NO_PRODUCER, Columns, ProducerStamp, check_columns
 from streambus_protocol.errors import CorruptBatchError, InvalidRecordError
-from streambus_protocol.kafka._checking import check_records
 from streambus_protocol.kafka._compression import compress_records, decompress_records
 from streambus_protocol.kafka._old_messages import decode_old_messages
 from streambus_protocol.kafka._record_batch import (
@@ -153,26 +152,6 @@ def decode_record_batch(
     header = check_record_batch(batch) if verify else read_record_batch_header(batch)
     section = memoryview(batch)[RECORD_BATCH_HEADER_BYTES : header.size]
     return open_records(header, section, decompressed_bytes_max)
-
-
-def check_produced_records(
-    batch: bytes | memoryview, *, decompressed_bytes_max: int = DECOMPRESSED_BYTES_MAX
-) -> None:
-    """Check the inside of a producer's batch, as a broker must before consumers see it.
-
-    Args:
-        batch: one whole batch; its checksum is not verified here.
-        decompressed_bytes_max: the most memory that its records section may take.
-
-    Raises:
-        BatchError: a record is malformed, the offsets have gaps, or the batch is too large.
-    """
-    header = read_record_batch_header(batch)
-    if header.last_offset_delta != header.record_count - 1:
-        raise CorruptBatchError("the offsets of a produced batch have gaps")
-    section = memoryview(batch)[RECORD_BATCH_HEADER_BYTES : header.size]
-    records = decompress_records(header.codec, section, decompressed_bytes_max)
-    check_records(records, header.record_count)
 
 
 def open_records(header: RecordBatchHeader, section: memoryview, bytes_max: int) -> Columns:

@@ -6,7 +6,6 @@ time: one slice holds the same byte of each record. Other records are walked one
 
 from __future__ import annotations
 
-from contextlib import suppress
 from functools import cache
 
 from streambus_protocol.errors import CorruptBatchError
@@ -34,9 +33,11 @@ def check_records(section: bytes, count: int) -> None:
         CorruptBatchError: it does not.
     Cost: about half as much as ``decode_records``, and far less for records of one size.
     """
-    with suppress(IndexError, CorruptBatchError):
+    try:
         if _is_sound(section, count):
             return
+    except (IndexError, CorruptBatchError):
+        pass  # the decoder names the fault
     try:
         if decode_any(section, count).offset_deltas:
             raise CorruptBatchError("the offsets of a produced batch have gaps")

@@ -160,7 +160,7 @@ def check_record_batch(data: bytes | memoryview, position: int = 0) -> RecordBat
         ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.
     """
     header = read_record_batch_header(data, position)
-    covered = memoryview(data)[position + CHECKED_FROM : position + header.size]
+    covered = memoryview(data)[position + CHECKED_FROM : position + LENGTH_FROM + header.length]
     if crc32c_function()(covered) != header.crc:
         raise CorruptBatchError(
             f"checksum of a batch of {header.size} bytes does not match: it was damaged"

@@ -23,9 +23,11 @@ from streambus_protocol._batch_header import (
     check_batch,
     read_batch_header,
 )
+from streambus_protocol._codec import DECOMPRESSED_BYTES_MAX
 from streambus_protocol._columns import Columns, decode_columns
-from streambus_protocol.errors import CorruptBatchError, InvalidRecordError
+from streambus_protocol.errors import CorruptBatchError, InvalidRecordError, UnsupportedBatchError
 from streambus_protocol.kafka._batches import UNKNOWN_MARKER_KEY, seal_record_batch
+from streambus_protocol.kafka._checking import check_records
 from streambus_protocol.kafka._compression import decompress_records
 from streambus_protocol.kafka._record_batch import (
     APPEND_TIME,
@@ -63,6 +65,40 @@ def wrap_record_batch(batch: bytes | memoryview) -> bytes:
     """
     header = check_record_batch(batch)
     return _wrapped(header, memoryview(batch)[RECORD_BATCH_HEADER_BYTES : header.size])
+
+
+def wrap_produced_batch(
+    batch: bytes | memoryview,
+    *,
+    check_inside: bool = True,
+    decompressed_bytes_max: int = DECOMPRESSED_BYTES_MAX,
+) -> tuple[RecordBatchHeader, bytes]:
+    """Check a producer's batch, as a broker must before consumers see it, and wrap it.
+
+    Args:
+        batch: exactly one batch of magic 2; its CRC32C is verified.
+        check_inside: check each record, too.
+        decompressed_bytes_max: the most memory that its records section may take for that.
+
+    Returns:
+        Kafka's header, and the batch as ``wrap_record_batch`` gives it.
+
+    Raises:
+        BatchError: as for ``wrap_record_batch``; or bytes follow the batch, a record is malformed,
+            the offsets have gaps, or the batch is too large.
+        ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.
+    """
+    header = check_record_batch(batch)
+    if header.length + LENGTH_FROM != len(batch):
+        raise UnsupportedBatchError("a partition takes one batch from each request")
+    section = memoryview(batch)[RECORD_BATCH_HEADER_BYTES:]
+    stored = _wrapped(header, section)
+    if check_inside:
+        if header.last_offset_delta != header.record_count - 1:
+            raise CorruptBatchError("the offsets of a produced batch have gaps")
+        records = decompress_records(header.codec, section, decompressed_bytes_max)
+        check_records(records, header.record_count)
+    return header, stored
 
 
 def detach_record_batch(batch: bytes | memoryview) -> bytes:

@@ -31,7 +31,11 @@ def read_varint(data: bytes | memoryview, at: int) -> tuple[int, int]:
 
 
 def write_varint(value: int) -> bytes:
-    """Encode an unsigned number."""
+    """Encode an unsigned number as a varint, as flexible versions do with lengths (KIP-482).
+
+    Args:
+        value: 0 or more. The length of a compact field is written as that length plus 1.
+    """
     if value < 128:
         return value.to_bytes(1, "big")
     parts = bytearray()
