@@ -74,7 +74,7 @@ class _Server(uvicorn.Server):
         yield
 
 
-MOUNTS: tuple[Mount, ...] = (health_routes, metrics_routes, schema_routes, console_routes)
+MOUNTS: tuple[Mount, ...] = (schema_routes, health_routes, metrics_routes, console_routes)
 
 
 def _gone(request: Request, error: Exception) -> Response:

@@ -6,6 +6,7 @@ descriptor is kept as the text that compiles to it (`protobuf_text`).
 
 from __future__ import annotations
 
+import atexit
 import base64
 import binascii
 import contextlib
@@ -68,6 +69,7 @@ message Decimal {
 """,
 }
 """Files that Confluent's serializers take for known, and never register."""
+_kept: dict[str, BinaryIO] = {}
 
 
 class ProtobufSchema(NamedTuple):
@@ -142,11 +144,10 @@ def _compile(text: str, others: Iterable[tuple[str, str]]) -> ProtobufSchema:
             if not _NAME.fullmatch(name) or ".." in name:
                 raise InvalidSchemaError(f"{name!r:.200} is no name to import: use a/b.proto")
             descriptor = _descriptor(content)
-            file = stack.enter_context(_nameless())
-            file.write((content if descriptor is None else to_text(descriptor)).encode())
-            file.seek(0)
+            file = _emptied("schema") if name == MAIN else stack.enter_context(_nameless())
+            _fill(file, content if descriptor is None else to_text(descriptor))
             paths[os.path.normpath(name)] = _path(file)
-        out = stack.enter_context(_nameless())
+        out = _emptied("descriptors")
         sources = [f"-I{name}={path}" for name, path in paths.items()]
         said = _run(
             ["protoc", *sources, f"-I{_GOOGLE}", f"-o{_path(out)}", "--include_imports", MAIN]
@@ -161,8 +162,26 @@ def _compile(text: str, others: Iterable[tuple[str, str]]) -> ProtobufSchema:
 def _nameless() -> BinaryIO:
     """Open a file that ends with this process, in memory where the system can."""
     if hasattr(os, "memfd_create"):
-        return open(os.memfd_create("schema"), "w+b")
-    return tempfile.TemporaryFile()
+        return open(os.memfd_create("schema"), "w+b", buffering=0)
+    return tempfile.TemporaryFile(buffering=0)
+
+
+def _emptied(purpose: str) -> BinaryIO:
+    """A file that every compilation needs; making it anew would cost half the compiler's time."""
+    file = _kept.get(purpose)
+    if file is None:
+        file = _kept[purpose] = _nameless()
+        atexit.register(file.close)
+    file.seek(0)
+    file.truncate()
+    return file
+
+
+def _fill(file: BinaryIO, text: str) -> None:
+    left = text.encode()
+    while left:
+        left = left[file.write(left) :]
+    file.seek(0)
 
 
 def _path(file: BinaryIO) -> str:
@@ -172,18 +191,17 @@ def _path(file: BinaryIO) -> str:
 def _run(arguments: list[str]) -> str | None:
     """Run the compiler in this process; return its output if it fails, or None."""
     sys.stderr.flush()
-    with _nameless() as said:
-        stderr = os.dup(2)
-        os.dup2(said.fileno(), 2)
-        try:
-            code = _protoc_compiler.run_main([each.encode() for each in arguments])
-        finally:
-            os.dup2(stderr, 2)
-            os.close(stderr)
-        if code == 0:
-            return None
-        said.seek(0)
-        return said.read(4000).decode("utf-8", "replace")
+    said, stderr = _emptied("errors"), os.dup(2)
+    os.dup2(said.fileno(), 2)
+    try:
+        code = _protoc_compiler.run_main([each.encode() for each in arguments])
+    finally:
+        os.dup2(stderr, 2)
+        os.close(stderr)
+    if code == 0:
+        return None
+    said.seek(0)
+    return said.read(4000).decode("utf-8", "replace")
 
 
 def _problems(said: str, names: Mapping[str, str]) -> str:
