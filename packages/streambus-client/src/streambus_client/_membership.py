@@ -377,11 +377,10 @@ class Membership:
     def commits(self, only: Iterable[Claim] | None = None) -> list[tuple[Claim, Committable]]:
         """The uncommitted progress of these claims, or of all claims."""
         claims = self.claims.values() if only is None else only
-        found = [(claim, claim.progress.committable()) for claim in claims]
-        return [(claim, ready) for claim, ready in found if ready is not None]
+        return [(claim, ready) for claim in claims if (ready := claim.progress.committable())]
 
 
 def claim_offset(claim: Claim, ready: Committable, leader_epoch: int) -> ClaimOffset:
     """The claim's progress in the form of a commit."""
-    finished = tuple(OffsetRange(start, stop) for start, stop in ready.finished)
+    finished = tuple(map(OffsetRange._make, ready.finished))
     return ClaimOffset(claim.epoch, ready.offset, leader_epoch, finished, claim.progress.rewound)

@@ -153,7 +153,7 @@ class Patience:
         self._session = session
         self._what = what
         self._deadline = deadline
-        self._backoff = session.backoff()
+        self._backoff: Backoff | None = None  # most operations need none
         self._began = session.clock()
 
     def __enter__(self) -> Patience:
@@ -175,6 +175,7 @@ class Patience:
         if isinstance(failure, BrokerUnreachableError):
             reason = "; ".join(f"{address}: {why}" for address, why in failure.reasons.items())
         self._session.waits.note(self._what, reason, self._began)
+        self._backoff = self._backoff or self._session.backoff()
         return Pause(min(self._backoff.next_wait_s(), left_s))
 
 

@@ -11,6 +11,7 @@ Every function returns the entries to store, and leaves the state unchanged.
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import (
@@ -39,6 +40,8 @@ USE_NOTED_MS = 60_000
 """How often a group's use is recorded while its Kafka clients commit no new offsets."""
 FORGET_AFTER = 12
 """A group whose offsets expired is forgotten after so many times the retention."""
+_STORED = ClaimResult(ErrorCode.NONE, None)
+_progress = attrgetter("offset", "leader_epoch", "finished", "metadata")
 
 
 class Committed(NamedTuple):
@@ -84,14 +87,14 @@ def commit(
         moved = claim._replace(
             offset=offset.offset,
             leader_epoch=offset.leader_epoch,
-            finished=tuple((start, stop) for start, stop in offset.finished),
+            finished=offset.finished,
             committed_ms=now_ms,
             metadata="",
         )
         late = offset.offset < claim.offset and not offset.rewinds
-        if not late and moved._replace(committed_ms=claim.committed_ms) != claim:
+        if not late and _progress(moved) != _progress(claim):
             entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), moved))
-        results.append(ClaimResult(ErrorCode.NONE, None))
+        results.append(_STORED)
     return Committed(entries, results)
 
 

@@ -335,7 +335,8 @@ class BlockingConnection:
         """Receive until an answer is whole, or the time is over, or it is given up."""
         until = deadline if watch is None else min(watch[0].at, deadline)
         while True:
-            answers = self.receive(max(until - time.monotonic(), 0.0))
+            # In whole milliseconds: most requests then find their timeout set already.
+            answers = self.receive(max(math.ceil((until - time.monotonic()) * 1000), 0) / 1000)
             if answers:
                 return self._expected(answers, correlation_id)
             now = time.monotonic()

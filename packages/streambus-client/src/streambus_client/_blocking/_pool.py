@@ -192,14 +192,16 @@ class ConnectionPool:
         return [connection for connection in found if connection is not None]
 
     def _idle_one(self, address: Address) -> BlockingConnection | None:
-        idle = self.idle(address)
+        idle = self._idle[address]
         while idle:
-            with contextlib.suppress(IndexError):  # another thread was faster
+            try:
                 connection = idle.pop()
-                if time.monotonic() >= connection.renew_at:
-                    connection.close()
-                if not connection.closed:
-                    return connection
+            except IndexError:  # another thread was faster
+                break
+            if time.monotonic() >= connection.renew_at:
+                connection.close()
+            if not connection.closed:
+                return connection
         return None
 
     def _wait(self, address: Address, timeout_s: float) -> None:
