@@ -1,7 +1,7 @@
 """``hatch run bench groups``: a consumer group on three brokers of one machine.
 
     hatch run bench groups                           # everything, a few minutes
-    hatch run bench groups --only commits --commits 2000
+    hatch run bench groups --only commits --commits 400
     hatch run bench groups --only moves --partitions 12
 
 A commit, and a transaction, stand beside a ``send`` with ``acks=all`` to the same brokers, in
@@ -33,7 +33,7 @@ def main(arguments: list[str]) -> int:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
-    parser.add_argument("--commits", type=int, default=500, help="in each of five rounds")
+    parser.add_argument("--commits", type=int, default=100, help="in each of 25 rounds")
     parser.add_argument("--partitions", type=int, default=100, help="of the topic that is shared")
     parser.add_argument("--groups", type=int, default=1000, help="of ten members each")
     parser.add_argument("--record", action="store_true", help="keep the figures for the README")

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 _OURS, _KAFKA = "StreamBus", "Apache Kafka"
-_COUNT_MAX = 50
+_COUNT_MAX = 10
 """Steps in a round. With 500, the transactions of confluent-kafka took several minutes."""
 _WORKER = f"""
 import sys

@@ -16,7 +16,7 @@ from streambus_client import Admin, Consumer, Producer
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-ROUNDS = 5
+ROUNDS = 25
 RESULTS = "results"
 _SEND = "send, acks=all"
 
@@ -64,7 +64,7 @@ def measurements(
 
 
 def rows(count: int) -> list[Row]:
-    """Medians over five rounds of each, in turns."""
+    """Medians over many short rounds of each, in turns."""
     with (
         tempfile.TemporaryDirectory(prefix="streambus-bench-") as directory,
         cluster(directory) as brokers,
