@@ -47,7 +47,7 @@ SENTENCES = {
         """
     ``send`` waits for the acknowledgement; tasks that send at the same time share a connection.
     ``submit`` and ``submit_many`` hand records to a background task, which sends them in batches;
-    they wait only for room in the buffer. Records of one partition keep the order of the calls,
+    they wait for room in the buffer. Records of one partition keep the order of the calls,
     if one task makes them.
 
     Use it in an ``async with`` block, or ``await close()`` at the end, in whatever task: both
@@ -56,7 +56,7 @@ SENTENCES = {
 """: """
     ``send`` writes to its socket from the calling thread and waits for the acknowledgement.
     ``submit`` and ``submit_many`` hand records to a background thread, which sends them in
-    batches; they wait only for room in the buffer. Records of one partition keep the order of the
+    batches; they wait for room in the buffer. Records of one partition keep the order of the
     calls, whichever of the three is used.
 
     Use it in a ``with`` block, or ``close`` it at the end: both flush. If the block is left by

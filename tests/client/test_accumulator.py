@@ -109,7 +109,7 @@ def test_columns_fill_in_when_the_first_key_header_or_other_time_comes() -> None
     assert batch.values == [b"1", b"2", b"3", b"4"]
     assert batch.keys == [None, b"k", None, None]
     assert batch.headers == [None, ["h", b"x"], None, None]
-    assert batch.timestamps_ms == [5, 6, 5, 5]
+    assert list(map(batch.timestamp_of, range(4))) == [5, 6, 5, 5]
 
 
 def test_what_a_signal_handler_submits_meanwhile_is_counted() -> None:

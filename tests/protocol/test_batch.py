@@ -311,3 +311,13 @@ def test_a_detached_batch_keeps_all_but_its_producer() -> None:
     assert (header.source_epoch, header.base_offset) == (6, 50)
     assert check_batch(made).source_epoch == -1
     assert decode_columns(detached)[1:] == decode_columns(made)[1:]
+
+
+def test_a_batch_is_the_same_without_the_check_of_types_and_keeps_the_other_checks() -> None:
+    values, keys = [b"a", None], [None, b"k"]
+    rest: dict[str, Any] = {"base_timestamp_ms": 5, "flat_headers": [["h", b"1"], None]}
+    assert encode_batch(values, keys, verify=False, **rest) == encode_batch(values, keys, **rest)
+    with pytest.raises(InvalidRecordError, match="a column of 1 entries"):
+        encode_batch(values, keys[:1], verify=False, **rest)
+    with pytest.raises(InvalidRecordError, match="timestamp deltas"):
+        encode_batch(values, timestamp_deltas=[0, 2**63 - 1], verify=False, **rest)

@@ -86,6 +86,11 @@ class Accumulator:
         """Whether this partition has batches that have not ended."""
         return where in self._queues
 
+    def is_behind(self, where: TopicPartition) -> bool:
+        """Whether a full batch of this partition waits behind the one that is sent first."""
+        queue = self._queues.get(where)
+        return queue is not None and len(queue.batches) > 2
+
     def batch_limit(self, topic: str) -> int:
         """How large a batch of a topic may grow, in bytes."""
         return self._limits.get(topic, self._batch_bytes_max)

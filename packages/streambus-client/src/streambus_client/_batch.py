@@ -28,7 +28,7 @@ class PendingBatch:
         count: how many records it has; columns may be longer after an interrupted add.
         keys: None while no record has a key.
         headers: None while no record has any.
-        timestamps_ms: None while all have ``timestamp_ms``.
+        timestamp_deltas: milliseconds after ``timestamp_ms``; None while all are 0.
         timestamp_ms: the timestamp of the first record.
         size_bytes: an estimate of the encoded size, compression aside.
         pinned: runs of indexes; these records are for this partition and no other.
@@ -63,8 +63,8 @@ class PendingBatch:
         "retry_at",
         "size_bytes",
         "stamp",
+        "timestamp_deltas",
         "timestamp_ms",
-        "timestamps_ms",
         "topic",
         "topic_id",
         "uncertain",
@@ -79,7 +79,7 @@ class PendingBatch:
         self.keys: list[bytes | None] | None = None
         self.values: list[bytes | None] = []
         self.headers: list[FlatHeaders | None] | None = None
-        self.timestamps_ms: list[int] | None = None
+        self.timestamp_deltas: list[int] | None = None
         self.timestamp_ms = timestamp_ms
         self.pinned: tuple[range, ...] = ()
         self.adding = False
@@ -124,11 +124,12 @@ class PendingBatch:
         elif headers:
             self.headers = [None] * index
             self.headers.append(headers)
-        if self.timestamps_ms is not None:
-            self.timestamps_ms.append(timestamp_ms)
-        elif timestamp_ms != self.timestamp_ms:
-            self.timestamps_ms = [self.timestamp_ms] * index
-            self.timestamps_ms.append(timestamp_ms)
+        delta = timestamp_ms - self.timestamp_ms
+        if self.timestamp_deltas is not None:
+            self.timestamp_deltas.append(delta)
+        elif delta:
+            self.timestamp_deltas = [0] * index
+            self.timestamp_deltas.append(delta)
         self.size_bytes += size_bytes
         self.count = index + 1
         self.adding = False
@@ -170,21 +171,25 @@ class PendingBatch:
         elif headers is not None:
             self.headers = [None] * index
             self.headers.extend(headers)
-        if self.timestamps_ms is not None:
-            self.timestamps_ms.extend([timestamp_ms] * added)
-        elif timestamp_ms != self.timestamp_ms:
-            if index == 0:
-                self.timestamp_ms = timestamp_ms
-            else:
-                self.timestamps_ms = [self.timestamp_ms] * index + [timestamp_ms] * added
+        delta = timestamp_ms - self.timestamp_ms
+        if self.timestamp_deltas is not None:
+            self.timestamp_deltas.extend([delta] * added)
+        elif delta:
+            self.timestamp_deltas = [0] * index + [delta] * added
         self.size_bytes += size_bytes
         self.count = index + added
 
     @property
     def hurried(self) -> bool:
-        """Whether the last two records came in the same millisecond."""
-        times = self.timestamps_ms
-        return self.count > 1 and (times is None or times[-1] == times[-2])
+        """Whether two of the last three records came in the same millisecond."""
+        deltas = self.timestamp_deltas
+        if deltas is None or self.count < 3:
+            return self.count > 1 and deltas is None
+        return deltas[-2] in (deltas[-1], deltas[-3])
+
+    def timestamp_of(self, index: int) -> int:
+        """The timestamp of a record, in milliseconds."""
+        return self.timestamp_ms + (self.timestamp_deltas[index] if self.timestamp_deltas else 0)
 
     def settle(self) -> None:
         """Take the records of the burst into the columns; again, where that was interrupted."""
@@ -198,7 +203,7 @@ class PendingBatch:
         burst.close()
         futures, values, keys, headers, size_bytes = burst.columns()
         if values and self.count == burst.start:
-            for column in (self.values, self.keys, self.headers, self.timestamps_ms):
+            for column in (self.values, self.keys, self.headers, self.timestamp_deltas):
                 if column is not None:
                     del column[self.count :]
             for index, future in enumerate(futures, burst.start):
@@ -252,13 +257,13 @@ class PendingBatch:
 
     def _part(self, indexes: Sequence[int], outcome: Outcome) -> PendingBatch:
         """Some records of this batch, closed and not sent yet; the caller tells their bytes."""
-        times = self.timestamps_ms and [self.timestamps_ms[index] for index in indexes]
-        time_ms = times[0] if times else self.timestamp_ms
+        time_ms = self.timestamp_of(indexes[0])
         part = PendingBatch(self.topic, self.partition, time_ms, self.opened_at, self.deadline)
         part.values = [self.values[index] for index in indexes]
         part.keys = self.keys and [self.keys[index] for index in indexes]
         part.headers = self.headers and [self.headers[index] for index in indexes]
-        part.timestamps_ms = times
+        if self.timestamp_deltas:
+            part.timestamp_deltas = [self.timestamp_of(index) - time_ms for index in indexes]
         for place, index in enumerate(indexes if self.pinned else ()):
             if any(index in run for run in self.pinned):
                 part.pin(place, 1)

@@ -31,8 +31,9 @@ if TYPE_CHECKING:
 Future = TypeVar("Future", bound=Submitted)
 _FIELDS = 4
 """The list items for each record: its future, value, key and headers."""
-_ITEMS_MAX = 500 * _FIELDS
-"""A burst keeps its futures alive, and 700 new objects start the garbage collector."""
+RECORDS_USUAL = 500
+"""A burst has room for so many records of its batch's average size. It keeps its futures alive,
+and 700 new objects start the garbage collector."""
 _UNUSUAL = None, 0
 
 
@@ -102,7 +103,7 @@ class Burst(Generic[Future]):
                 return None
             size_bytes += headers_bytes
         records, clock, kind = self._records, self._clock, self._kind
-        if clock() >= self._until or len(records) >= _ITEMS_MAX or size_bytes > self._room_bytes:
+        if clock() >= self._until or size_bytes > self._room_bytes:
             return None
         self._room_bytes -= size_bytes
         future = kind()

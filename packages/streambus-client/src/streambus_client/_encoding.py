@@ -8,7 +8,7 @@ protocol's general encoder.
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from xxhash import xxh3_64_intdigest
 
@@ -52,25 +52,28 @@ def encode_pending(batch: PendingBatch, codec: int) -> bytes:
         InvalidArgumentError: a record cannot be encoded.
     """
     if batch.encoded is None:
-        deltas, count = None, batch.count
-        if batch.timestamps_ms is not None:
-            base = batch.timestamp_ms
-            deltas = [timestamp_ms - base for timestamp_ms in batch.timestamps_ms[:count]]
-        keys, headers = batch.keys, batch.headers
+        columns = batch.values, batch.keys, batch.timestamp_deltas, batch.headers
+        values, keys, deltas, headers = (_cut(column, batch.count) for column in columns)
         try:
             batch.encoded = encode_batch(
-                batch.values if len(batch.values) == count else batch.values[:count],
-                keys if keys is None or len(keys) == count else keys[:count],
+                values,
+                keys,
                 base_timestamp_ms=batch.timestamp_ms,
                 timestamp_deltas=deltas,
-                flat_headers=None if headers is None else headers[:count],
+                flat_headers=headers,
                 codec=codec,
                 producer=batch.stamp or NO_PRODUCER,
                 flags=batch.flags,
+                verify=False,  # each record was checked when it was submitted
             )
-        except Exception as error:  # whatever it is, it must end this batch alone
+        except (InvalidRecordError, struct.error, TypeError, MemoryError) as error:
             raise InvalidArgumentError("record", f"cannot be encoded: {error}") from error
     return batch.encoded
+
+
+def _cut(column: list[Any] | None, count: int) -> Any:
+    """A column without the rest that an interrupted call has left in it."""
+    return column if column is None or len(column) == count else column[:count]
 
 
 def encode_record(

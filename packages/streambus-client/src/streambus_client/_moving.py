@@ -71,8 +71,7 @@ def _move_one(
     key = batch.keys[index] if batch.keys is not None else None
     value = batch.values[index]
     headers = batch.headers[index] if batch.headers is not None else None
-    times = batch.timestamps_ms
-    timestamp_ms = times[index] if times is not None else batch.timestamp_ms
+    timestamp_ms = batch.timestamp_of(index)
     size_bytes = RECORD_OVERHEAD_BYTES + len(key or b"") + len(value or b"")
     size_bytes += header_bytes(headers) if headers else 0
     taken, start = accumulator.append(

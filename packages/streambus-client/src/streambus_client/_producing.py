@@ -5,6 +5,7 @@ Pure, and not thread-safe: the shells hold their lock around every call.
 
 from __future__ import annotations
 
+import math
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -18,7 +19,7 @@ from streambus_client._arguments import (
     headers_of,
 )
 from streambus_client._batch import PendingBatch, slices
-from streambus_client._burst import Burst, Bursts
+from streambus_client._burst import RECORDS_USUAL, Burst, Bursts
 from streambus_client._idempotence import SEQUENCE_CODES, Sequencer, Verdict, judge
 from streambus_client._operations import (
     Operation,
@@ -61,6 +62,9 @@ if TYPE_CHECKING:
     from streambus_client._arguments import FlatHeaders
     from streambus_client._outcome import Submitted
 
+GIVE_WAY_S = 0.0005
+"""How long a submitting program waits for a background that is behind: see ``gives_way``."""
+_GIVE_WAY_EVERY_S = 0.002
 _UNSEEN_MAX = 100
 RECORD_BYTES_MAX = FRAME_BYTES_MAX - REQUEST_OVERHEAD_BYTES
 
@@ -112,6 +116,7 @@ class ProducerCore:
         self.sender = Sender(session, self.accumulator, options, choose)
         self.bursts: dict[str, Burst[Any] | Bursts[Any]] = {}
         self._unseen: list[PendingBatch] = []
+        self._gives_way_at = -math.inf
         self.ack_timeout_ms = int(session.options.request_timeout_s * 1000)
         self.new_sequencer: Callable[[float, float], Operation[Sequencer]] = partial(
             new_sequencer, session
@@ -151,6 +156,18 @@ class ProducerCore:
             batch.pin(index, 1)
         return batch, index
 
+    def gives_way(self, where: TopicPartition) -> bool:
+        """Whether a program that submits should wait until a batch ends, for `GIVE_WAY_S` at most.
+
+        A program that never waits lets the background run once in 5 ms, in a thread or on an event
+        loop. Each batch needs several such turns. The records would pile up in the buffer, while
+        the broker idles.
+        """
+        if not self.accumulator.is_behind(where) or self.session.clock() < self._gives_way_at:
+            return False
+        self._gives_way_at = self.session.clock() + _GIVE_WAY_EVERY_S
+        return True
+
     def open_burst(
         self,
         batch: PendingBatch,
@@ -174,7 +191,8 @@ class ProducerCore:
         count = self.session.cluster.partition_count(topic) or 0
         if not batch.hurried or not chosen_alone(self.options.partitioner, key, count):
             return
-        bytes_max = self.accumulator.burst_room(batch)
+        usual_bytes = RECORDS_USUAL * batch.size_bytes // batch.count
+        bytes_max = min(self.accumulator.burst_room(batch), usual_bytes)
         if bytes_max <= 0:
             return
         burst = Burst(

@@ -145,6 +145,7 @@ def encode_batch(
     producer: ProducerStamp = NO_PRODUCER,
     base_offset: int = 0,
     leader_epoch: int = -1,
+    verify: bool = True,
 ) -> bytes:
     """Encode records into one batch.
 
@@ -160,6 +161,8 @@ def encode_batch(
         producer: who sends it, for deduplication.
         base_offset: for a caller that writes a log itself; a leader overwrites it.
         leader_epoch: the epoch of that log's writer; a leader overwrites it, too.
+        verify: check the types of values, keys and headers; False only where the caller has done
+            so for each record. A batch with a wrong type in it cannot be read.
 
     Raises:
         InvalidRecordError: columns of different lengths, none or too many records, or a value,
@@ -168,12 +171,12 @@ def encode_batch(
     count = len(values)
     if not 0 < count <= RECORDS_MAX:
         raise InvalidRecordError(f"a batch holds 1 to {RECORDS_MAX} records, not {count}")
-    if not set(map(type, values)) <= _BYTES_OR_NONE:
+    if verify and not set(map(type, values)) <= _BYTES_OR_NONE:
         raise InvalidRecordError("every value is bytes or None: encode other types first")
     max_timestamp_ms = base_timestamp_ms
     columns = [values, keys, timestamp_deltas, flat_headers, offset_deltas]
     if columns[1:] != _ALL_DEFAULT:
-        check_columns(count, keys, columns)
+        check_columns(count, keys, columns, verify=verify)
         if timestamp_deltas is not None:
             max_timestamp_ms += max(timestamp_deltas)
     try:
@@ -207,14 +210,17 @@ def encode_batch(
     return PREFIX.pack(base_offset, leader_epoch, xxh3_64_intdigest(checked)) + checked
 
 
-def check_columns(count: int, keys: Sequence[bytes | None] | None, columns: list[Any]) -> None:
+def check_columns(
+    count: int, keys: Sequence[bytes | None] | None, columns: list[Any], *, verify: bool = True
+) -> None:
     """Refuse columns that a decoder would refuse; values were checked before."""
     for column in columns:
         if column is not None and len(column) != count:
             raise InvalidRecordError(f"a column of {len(column)} entries beside {count} values")
-    if keys is not None and not set(map(type, keys)) <= _BYTES_OR_NONE:
+    if verify and keys is not None and not set(map(type, keys)) <= _BYTES_OR_NONE:
         raise InvalidRecordError("every key is bytes or None: encode other types first")
-    problem = _invalid_rest(*columns[2:])
+    _, _, deltas, flat_headers, offset_deltas = columns
+    problem = _invalid_rest(deltas, flat_headers if verify else None, offset_deltas)
     if problem:
         raise InvalidRecordError(problem)
 

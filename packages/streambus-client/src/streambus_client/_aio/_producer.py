@@ -31,7 +31,7 @@ class AsyncProducer(AsyncSendingClient):
 
     ``send`` waits for the acknowledgement; tasks that send at the same time share a connection.
     ``submit`` and ``submit_many`` hand records to a background task, which sends them in batches;
-    they wait only for room in the buffer. Records of one partition keep the order of the calls,
+    they wait for room in the buffer. Records of one partition keep the order of the calls,
     if one task makes them.
 
     Use it in an ``async with`` block, or ``await close()`` at the end, in whatever task: both
@@ -181,7 +181,9 @@ class AsyncProducer(AsyncSendingClient):
     ) -> AsyncSendFuture:
         """Hand one record to the background, which sends it in a batch.
 
-        Waits while the buffer is full, never fails for it. The arguments are those of ``send``.
+        Waits while the buffer is full, never fails for it. While full batches are waiting, a call
+        lets the background run now and then, for a millisecond at most. The arguments are those of
+        ``send``.
 
         Returns:
             A future of the record's place.

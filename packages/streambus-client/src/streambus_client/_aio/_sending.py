@@ -20,6 +20,7 @@ from streambus_client._encoding import encode_record
 from streambus_client._operations import partition_count, refresh
 from streambus_client._options import EXIT_S, time_of_record
 from streambus_client._producing import (
+    GIVE_WAY_S,
     RECORD_BYTES_MAX,
     OneRecord,
     ProducerCore,
@@ -229,6 +230,8 @@ class AsyncSendingClient(AsyncClient):
         the last wait, and refuses the record by raising.
         """
         background = self._background
+        if self._core.gives_way(where):
+            await background.done.wait(GIVE_WAY_S)
         if (
             self._closing
             or not self._core.accumulator.has_room(size_bytes)

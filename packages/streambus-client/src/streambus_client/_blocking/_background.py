@@ -14,10 +14,11 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_client._blocking import _lifetime
-from streambus_client._blocking._signal import Signal
+from streambus_client._blocking._signal import Signal, owned
 from streambus_client._callbacks import call_back
 from streambus_client._encoding import encode_pending
 from streambus_client._operations import refresh
+from streambus_client._producing import GIVE_WAY_S
 from streambus_client.errors import ClientError, ConnectionLostError
 
 if TYPE_CHECKING:
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from streambus_client._blocking._driver import Runner
     from streambus_client._producing import ProducerCore
     from streambus_client._sender import Callbacks, ProduceCall
+    from streambus_client._types import TopicPartition
     from streambus_protocol import ProduceResponse
 
 _JOIN_S = 2.0
@@ -66,6 +68,15 @@ class Background:
                 _lifetime.finish_at_exit(self)
                 self._spawn(None, "streambus-producer", self._look_around)
         self.work.notify()
+
+    def batch_changed(self) -> None:
+        """A batch was opened or closed: the threads have to find out when it is due."""
+        self.rouse()
+
+    def give_way(self, where: TopicPartition) -> None:
+        """Let the threads run for a moment, until they have caught up with a partition."""
+        if not owned(self._lock):
+            self.ended.wait_for(lambda: not self._core.accumulator.is_behind(where), GIVE_WAY_S)
 
     def flush(self, timeout_s: float | None) -> bool:
         """Send all submitted records and wait for their outcomes; False on timeout."""
@@ -223,31 +234,33 @@ class Background:
             pause_s = sender.pause_s(now)
         if call is None:
             return self._rest(waiter, pause_s)
-        self._deliver(call)
-        return True
-
-    def _deliver(self, call: ProduceCall) -> None:
-        core = self._core
-        answer: ProduceResponse | None = None
-        failure: ClientError | None = None
         try:
-            if self._encode(call):
-                answer = self._exchange(call)
-        except ClientError as error:
-            failure = error
+            result = self._deliver(call)
         except Exception as error:  # noqa: BLE001 - a bug of ours ends these batches, and no others
-            failure = ClientError(f"the producer's background failed: {error!r}")
-        with self._lock:
-            now = core.session.clock()
-            if not call.batches:
-                core.sender.given_back(call)
-                callbacks: Callbacks = []
-            elif failure is not None:
-                callbacks = core.sender.failed(call, failure, now)
-            else:
-                callbacks = core.sender.succeeded(call, answer, now)
+            result = ClientError(f"the producer's background failed: {error!r}")
+        callbacks = self._report(call, result)
         self.work.notify()
         self._finish(callbacks)
+        return True
+
+    def _deliver(self, call: ProduceCall) -> ProduceResponse | ClientError | None:
+        """Carry a call out; give its answer, or why it failed. None where there is neither."""
+        try:
+            return self._exchange(call) if self._encode(call) else None
+        except ClientError as error:
+            return error
+
+    def _report(self, call: ProduceCall, result: ProduceResponse | ClientError | None) -> Callbacks:
+        """Tell the sender how a call has ended."""
+        sender = self._core.sender
+        with self._lock:
+            now = self._core.session.clock()
+            if not call.batches:
+                sender.given_back(call)
+                return []
+            if isinstance(result, ClientError):
+                return sender.failed(call, result, now)
+            return sender.succeeded(call, result, now)
 
     def _encode(self, call: ProduceCall) -> bool:
         """Encode the call's batches, failing unencodable ones; return whether any is left."""

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_client._arguments import timeout_of
 from streambus_client._blocking._sending import SendingClient
+from streambus_client._arguments import timeout_of
 from streambus_client._options import (
     Acks,
     ClientOptions,
@@ -34,7 +34,7 @@ class Producer(SendingClient):
 
     ``send`` writes to its socket from the calling thread and waits for the acknowledgement.
     ``submit`` and ``submit_many`` hand records to a background thread, which sends them in
-    batches; they wait only for room in the buffer. Records of one partition keep the order of the
+    batches; they wait for room in the buffer. Records of one partition keep the order of the
     calls, whichever of the three is used.
 
     Use it in a ``with`` block, or ``close`` it at the end: both flush. If the block is left by
@@ -187,7 +187,9 @@ class Producer(SendingClient):
     ) -> SendFuture:
         """Hand one record to the background, which sends it in a batch.
 
-        Waits while the buffer is full, never fails for it. The arguments are those of ``send``.
+        Waits while the buffer is full, never fails for it. While full batches are waiting, a call
+        lets the background run now and then, for a millisecond at most. The arguments are those of
+        ``send``.
 
         Returns:
             A future of the record's place.

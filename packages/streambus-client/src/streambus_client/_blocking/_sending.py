@@ -391,7 +391,9 @@ class SendingClient(Client):
                         break
                 self._wait_for_room(size_bytes)
             if index == 0 or batch.closed:
-                background.rouse()
+                background.batch_changed()
+            if core.gives_way(where):
+                background.give_way(where)
         except BaseException:
             self._rouse_after_interruption()
             raise
@@ -426,7 +428,7 @@ class SendingClient(Client):
                     self._wait_for_room(part.size_bytes)
                 parts.append((batch.outcome, index, part.where, len(part.values)))
                 if index == 0 or batch.closed:
-                    background.rouse()
+                    background.batch_changed()
         except BaseException:
             self._rouse_after_interruption()
             raise
