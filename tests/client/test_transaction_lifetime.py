@@ -159,6 +159,26 @@ def test_a_send_that_outlives_its_transaction_joins_no_other(
     wait_until(lambda: values(address, known) == values(address, topic) == [b"next"])
 
 
+@pytest.mark.parametrize("reason", ["full", "old"])
+def test_records_leave_before_the_end_when_their_batch_is(
+    reason: str, address: str, new_topic: Callable[..., str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if reason == "old":
+        monkeypatch.setattr("streambus_client._transactions.HOLD_S", 0.2)
+        monkeypatch.setattr("streambus_client._blocking._transactions._LOOK_S", 0.02)
+    topic, value = new_topic(), bytes(600)
+    with (
+        Producer(address, batch_bytes_max=1_000) as producer,
+        Consumer(address, topic, start="earliest", isolation="uncommitted") as consumer,
+    ):
+        for number in range(3):  # the later ones find the threads asleep
+            with producer.transaction() as transaction:
+                transaction.send(topic, value, key=b"%d" % number)
+                if reason == "full":
+                    transaction.send(topic, value)
+                wait_until(lambda: any(record.key for record in consumer.poll(timeout=1)))
+
+
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_each_input_counts_once_after_an_exception_at_any_line(
     address: str, new_topic: Callable[..., str]

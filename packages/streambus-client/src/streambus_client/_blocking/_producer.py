@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_client._blocking._sending import SendingClient
 from streambus_client._arguments import timeout_of
+from streambus_client._blocking._sending import SendingClient
 from streambus_client._options import (
     Acks,
     ClientOptions,

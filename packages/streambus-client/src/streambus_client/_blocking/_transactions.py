@@ -16,6 +16,7 @@ from streambus_client._blocking._sending import SendingClient
 from streambus_client._burial import ELSEWHERE, Burial, options_of_letters
 from streambus_client._consumption import Consumption
 from streambus_client._transactions import (
+    HOLD_S,
     NOTHING,
     TransactionCore,
     repeats,
@@ -42,15 +43,46 @@ if TYPE_CHECKING:
     from streambus_client._types import Headers
     from streambus_client._workers import Task
 
+_LOOK_S = HOLD_S / 10
 _log = logging.getLogger("streambus_client")
 
 
 class _TransactionBackground(Background):
-    """The threads that send the records of transactions."""
+    """The threads that send the records of transactions.
+
+    A short transaction wakes none of them: each wake-up costs a tenth of its time. They look for
+    batches that were held for too long by themselves, and the committing thread sends the rest.
+    """
 
     def __init__(self, core: ProducerCore, runner: Runner, transactions: TransactionCore) -> None:
         super().__init__(core, runner)
         self._transactions = transactions
+
+    def batch_changed(self) -> None:
+        """Wake the threads only for a full batch."""
+        with self._lock:
+            is_due = bool(self._core.accumulator.sendable(time.monotonic()))
+        if is_due or not self._threads:
+            self.rouse()
+
+    def _rest(self, waiter: threading.Lock, pause_s: float | None) -> bool:
+        return super()._rest(waiter, _LOOK_S if pause_s is None else min(pause_s, _LOOK_S))
+
+    def flush(self, timeout_s: float | None) -> bool:
+        """Send from this thread if one leader is due, then flush.
+
+        An exception may leave that request unreported. It aborts the transaction, which ends all
+        batches.
+        """
+        sender = self._core.sender
+        with self._lock:
+            self._core.accumulator.close_all()
+            now = time.monotonic()
+            nodes = sender.nodes_due(now)
+            call = sender.take(nodes.pop(), now) if len(nodes) == 1 else None
+        if call is not None:
+            self._finish(self._report(call, self._deliver(call)))
+        return super().flush(timeout_s)
 
     def finish(self, deadline: float) -> None:
         """Abort an open transaction: it would hold up readers until its timeout."""
