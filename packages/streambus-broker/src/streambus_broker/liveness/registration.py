@@ -351,4 +351,5 @@ class Registration:
             async with asyncio.timeout(self._timeout_s * 2):
                 await self._quorum.propose(c.LeaveBroker(me.broker_id, me.epoch))
         except (RefusedError, UncertainError, TimeoutError) as error:
-            self._node.cluster_logger.info("leave", f"leadership could not be handed over: {error}")
+            why = str(error) or "the metadata quorum has not answered in time"
+            self._node.cluster_logger.info("leave", f"leadership could not be handed over: {why}")
