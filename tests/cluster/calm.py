@@ -34,11 +34,12 @@ class CalmCluster:
     Args:
         seed: Decides latencies and elections.
         shape: The cluster's configuration.
+        keep_trace: Keep the trace as text.
     """
 
-    def __init__(self, seed: int, shape: Shape | None = None) -> None:
+    def __init__(self, seed: int, shape: Shape | None = None, *, keep_trace: bool = False) -> None:
         self.shape = shape or calm()
-        self.simulation = Simulation(seed)
+        self.simulation = Simulation(seed, keep_trace=keep_trace)
         self.hosts = Hosts(self.simulation, self.shape)
         self.history = History(self.shape.partitions, 1)
         self.clients = Clients(self.simulation, self.hosts.bootstrap, self.history)

@@ -1,0 +1,1 @@
+"""Partitions that move while a broker has old metadata, under virtual time."""

@@ -1,0 +1,163 @@
+"""Transactions go on while partitions and coordinators move, and one broker hears of it late.
+
+The controller cannot reach that broker for a moment. Its lease lasts, so it leads, follows and
+coordinates by old metadata. At the end no transaction is open, and each counts as its producer
+was told.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import Counter
+from dataclasses import dataclass, field, replace
+from itertools import count
+from random import Random
+
+from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
+from streambus_client.errors import ClientError
+from streambus_protocol import COORDINATION_TOPIC
+from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.hosts import PORT
+
+_TOPIC = "t"
+_PRODUCERS = 3
+_ROUNDS = 7
+_RECORD_BYTES = 300
+"""More than a batch takes, so that records leave before their transaction ends."""
+
+
+class _GivenUpError(Exception):
+    """A producer aborts its transaction."""
+
+
+@dataclass
+class Outcome:
+    """What a run did."""
+
+    acknowledged: int
+    consumed: int
+    virtual_s: float
+    counts: Counter[str]
+    lines: list[str] = field(repr=False)
+
+
+class MovesScenario:
+    """One run; see the module.
+
+    Args:
+        seed: Decides everything.
+        duration_s: About how many virtual seconds partitions move; None for the usual.
+        keep_trace: Keep the trace as text.
+    """
+
+    def __init__(
+        self, seed: int, duration_s: float | None = None, *, keep_trace: bool = False
+    ) -> None:
+        shape = replace(calm(), session_ms=1800)
+        self._cluster = CalmCluster(seed, shape, keep_trace=keep_trace)
+        self.simulation = self._cluster.simulation
+        self._dice = Random(seed)
+        self._rounds = _ROUNDS if duration_s is None else round(duration_s)
+        self._is_over = False
+        self._told: dict[bytes, tuple[bool | None, int]] = {}  # committed, and how many records
+        self._read: Counter[bytes] = Counter()
+        self._counts: Counter[str] = Counter()
+
+    def run(self) -> Outcome:
+        """Run it.
+
+        Raises:
+            AssertionError: A transaction hangs, or counts otherwise than its producer was told.
+        """
+        self._cluster.run(self._script, 900)
+        for name, (committed, records) in self._told.items():
+            allowed = {True: (records,), False: (0,), None: (0, records)}[committed]
+            assert self._read[name] in allowed, (name, committed, records, self._read[name])
+        return Outcome(
+            sum(records for committed, records in self._told.values() if committed),
+            self._read.total(),
+            self.simulation.loop.time(),
+            self._counts,
+            self.simulation.lines,
+        )
+
+    def _new_dice(self) -> Random:
+        return Random(self._dice.getrandbits(32))
+
+    async def _script(self) -> None:
+        cluster, address = self._cluster, self._cluster.hosts.bootstrap
+        await cluster.ready()
+        controller = cluster.controller().name
+        async with AsyncAdmin(f"{controller}:{PORT}", random=self._new_dice()) as admin:
+            await admin.create_topic(_TOPIC, partitions=2)
+            await admin.reset_group("first", {})  # has the coordination log made
+            producing = asyncio.gather(*map(self._produce, range(_PRODUCERS)))
+            await asyncio.sleep(0.5)
+            for _ in range(self._rounds):
+                await self._move_unheard(admin, controller)
+            self._is_over = True
+            await producing
+        await cluster.until(self._nothing_is_open, "the end of all transactions", 25, 0.2)
+        async with AsyncConsumer(
+            address, _TOPIC, start="earliest", random=self._new_dice()
+        ) as consumer:
+            while records := await consumer.poll(timeout=2):
+                self._read.update((record.value or b"").strip() for record in records)
+
+    async def _produce(self, number: int) -> None:
+        dice, address = self._new_dice(), self._cluster.hosts.bootstrap
+        names = (b"%d-%d" % (number, each) for each in count())
+        async with AsyncProducer(address, batch_bytes_max=200, random=dice) as producer:
+            while not self._is_over:
+                name, partitions = next(names), dice.sample((0, 1), dice.choice((1, 2, 2)))
+                transaction = producer.transaction()
+                with contextlib.suppress(ClientError, _GivenUpError):
+                    async with transaction:
+                        for each in partitions:
+                            await transaction.send(
+                                _TOPIC, name.ljust(_RECORD_BYTES), partition=each
+                            )
+                            await asyncio.sleep(dice.choice((0, 0, 0.002, 0.05, 0.3)))
+                        if dice.random() < 0.3:
+                            raise _GivenUpError
+                self._told[name] = transaction.committed, len(partitions)
+
+    async def _move_unheard(self, admin: AsyncAdmin, controller: str) -> None:
+        """Move partitions up to three times, mostly while one broker cannot hear of it."""
+        dice, network, hosts = self._dice, self.simulation.network, self._cluster.hosts.all
+        if dice.random() < 0.8:
+            network.block(controller, dice.choice([h.name for h in hosts if h.name != controller]))
+            self._counts["old metadata"] += 1
+        for _ in range(dice.randint(1, 3)):
+            moves = {
+                where: dice.sample([host.node_id for host in hosts], dice.choice((1, 2, 2, 3)))
+                for where in self._busy_partitions()
+                if dice.random() < 0.6
+            }
+            with contextlib.suppress(ClientError):
+                if moves:
+                    await admin.reassign(moves)
+                    self._counts["move"] += len(moves)
+                await asyncio.sleep(dice.random() * 0.2)
+                if dice.random() < 0.5:
+                    await admin.elect_leaders()
+        await asyncio.sleep(dice.random() * 0.8)
+        network.heal()
+        await asyncio.sleep(dice.random() * 0.3)
+
+    def _busy_partitions(self) -> list[TopicPartition]:
+        """The topic's partitions, and those of the coordination log that have been written."""
+        return sorted(
+            {
+                TopicPartition(*where)
+                for host in self._cluster.hosts.all
+                if host.node is not None
+                for where, log in host.node.logs.items()
+                if where[0] == _TOPIC or (where[0] == COORDINATION_TOPIC and log.next_offset)
+            }
+        )
+
+    def _nothing_is_open(self) -> bool:
+        nodes = [host.node for host in self._cluster.hosts.all if host.node is not None]
+        return not any(log.transactions.open for node in nodes for log in node.logs.values())
