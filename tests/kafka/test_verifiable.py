@@ -47,7 +47,7 @@ def test_transactional_message_copier_under_chaos(cluster: Site) -> None:
         "--input-topic", "input", "--input-partition", "0", "--output-topic", "output",
         "--transactional-id", "copier", "--consumer-group", "copiers", "--enable-random-aborts",
         # The successor asks for its position before it fences the first. With offsets in an open
-        # transaction, that waits for the timeout, which begins anew when the coordinator moves.
+        # transaction, that waits for the timeout, which restarts when the coordinator moves.
         "--transaction-timeout", "20000",
     )  # fmt: skip
     copier = cluster.start(*command, "--transaction-size", "5")

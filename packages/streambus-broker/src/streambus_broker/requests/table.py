@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.requests.audit import AuditApi
@@ -50,6 +51,9 @@ if TYPE_CHECKING:
     from streambus_broker.requests.logins import Logins
     from streambus_broker.schemas.registry import Registry
     from streambus_broker.telemetry.health import Health
+
+_rare = partial(Row, keeps_vigil=False)
+"""Makes the row of an API whose clients are silent for seconds after a request."""
 
 
 class Handlers(NamedTuple):
@@ -123,15 +127,7 @@ def make_table(
         Row(key.ALTER_TOPICS, topics.alter, client, manage, _topics),
         Row(key.DELETE_TOPICS, topics.delete, client, manage, _names),
         Row(key.DESCRIBE_TOPICS, topics.describe, client, describe, _names),
-        Row(
-            key.GROUP_HEARTBEAT,
-            groups.heartbeat,
-            client,
-            read,
-            _subscription,
-            lane=groups.lane,
-            keeps_vigil=False,
-        ),
+        _rare(key.GROUP_HEARTBEAT, groups.heartbeat, client, read, _subscription, lane=groups.lane),
         Row(key.COMMIT_OFFSETS, groups.commit, client, read, _group),
         Row(key.DESCRIBE_GROUPS, groups.describe, client, describe, _groups, shown=_groups_shown),
         Row(key.ALTER_GROUP, groups.alter, client, manage, _group),
