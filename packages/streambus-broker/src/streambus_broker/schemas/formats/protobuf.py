@@ -167,7 +167,7 @@ def _nameless() -> BinaryIO:
 
 
 def _emptied(purpose: str) -> BinaryIO:
-    """A file that every compilation needs; making it each time would cost half the compiler's time."""
+    """A file that every compilation needs; making it costs half the compiler's time."""
     file = _kept.get(purpose)
     if file is None:
         file = _kept[purpose] = _nameless()
