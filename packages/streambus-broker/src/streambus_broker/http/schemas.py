@@ -71,7 +71,7 @@ def schema_routes(broker: BrokerView) -> Sequence[Route]:
         ask = Ask(
             request.method,
             tuple(unquote(part) for part in path.strip("/").split("/")),
-            request.query_params.multi_items() if request.scope["query_string"] else (),
+            request.query_params.multi_items(),
             bytes(body),
             visitor.principal,
             address,

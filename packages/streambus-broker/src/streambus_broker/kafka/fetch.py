@@ -15,7 +15,6 @@ from streambus_protocol import (
     FetchRequest,
     encode_batch,
     iterate_batches,
-    read_batch_header,
 )
 from streambus_protocol.errors import BatchError
 from streambus_protocol.kafka import KafkaErrorCode, unwrap_record_batch
@@ -136,6 +135,5 @@ def kafka_records(batches: bytes) -> bytes:
     """
     if not batches:
         return b""
-    if read_batch_header(batches).length == len(batches):
-        return unwrap_record_batch(batches, verify=False)
-    return b"".join([unwrap_record_batch(one, verify=False) for _, one in iterate_batches(batches)])
+    pieces = [unwrap_record_batch(view, verify=False) for _, view in iterate_batches(batches)]
+    return pieces[0] if len(pieces) == 1 else b"".join(pieces)

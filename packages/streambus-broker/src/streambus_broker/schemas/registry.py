@@ -8,6 +8,7 @@ one id to two schemas, or two ids to one.
 from __future__ import annotations
 
 import asyncio
+from functools import lru_cache
 from typing import TYPE_CHECKING, TypeVar
 
 from streambus_broker.errors import RefusedError, SchemaError, UncertainError
@@ -347,16 +348,8 @@ class Registry:
 
 def _once_a_revision(decide: Decide[_T]) -> Decide[_T]:
     """Keep a decision for as long as the schemas stay as they are."""
-    kept: dict[tuple[Schemas, int], tuple[ChangeSchemas | None, _T]] = {}
-
-    def once(schemas: Schemas) -> tuple[ChangeSchemas | None, _T]:
-        state = schemas, schemas.revision
-        if state not in kept:
-            kept.clear()
-            kept[state] = decide(schemas)
-        return kept[state]
-
-    return once
+    kept = lru_cache(maxsize=1)(lambda schemas, _revision: decide(schemas))
+    return lambda schemas: kept(schemas, schemas.revision)
 
 
 def _same(schemas: Schemas, subject: str, sent: Sent, digest: bytes) -> int | None:

@@ -192,7 +192,7 @@ class ConnectionPool:
         return [connection for connection in found if connection is not None]
 
     def _idle_one(self, address: Address) -> BlockingConnection | None:
-        idle = self._idle[address]
+        idle = self.idle(address)
         while idle:
             try:
                 connection = idle.pop()
