@@ -87,7 +87,7 @@ class Accumulator:
         return where in self._queues
 
     def is_behind(self, where: TopicPartition) -> bool:
-        """Whether a full batch of this partition waits behind the one that is sent first."""
+        """Whether this partition has more than two batches: the sender has fallen behind."""
         queue = self._queues.get(where)
         return queue is not None and len(queue.batches) > 2
 

@@ -50,8 +50,8 @@ _log = logging.getLogger("streambus_client")
 class _TransactionBackground(Background):
     """The threads that send the records of transactions.
 
-    A short transaction wakes none of them: each wake-up costs a tenth of its time. They look for
-    batches that were held for too long by themselves, and the committing thread sends the rest.
+    A short transaction wakes no thread: the committing thread sends its batches. The threads wake
+    by themselves to send batches that were held for too long.
     """
 
     def __init__(self, core: ProducerCore, runner: Runner, transactions: TransactionCore) -> None:
