@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from streambus_client._operations import Look, Session
 
 Callbacks = list[Callable[[], None]]
+CallResult = ProduceResponse | ClientError | None
 
 _LOOK_AROUND_S = 0.1
 _PAUSE_S_MIN = 0.001
@@ -238,9 +239,14 @@ class Sender:
         """Every batch has ended: no broker has to answer before it is sent another."""
         self._busy.clear()
 
-    def given_back(self, call: ProduceCall) -> None:
-        """A call that became empty before it was sent is over."""
-        self._busy.discard(call.node_id)
+    def report(self, call: ProduceCall, result: CallResult, now: float) -> Callbacks:
+        """A call has ended with an answer or an error, or became empty before it was sent."""
+        if not call.batches:
+            self._busy.discard(call.node_id)
+            return []
+        if isinstance(result, ClientError):
+            return self.failed(call, result, now)
+        return self.succeeded(call, result, now)
 
     def succeeded(self, call: ProduceCall, answer: ProduceResponse | None, now: float) -> Callbacks:
         """A broker answered; with ``acks=0`` the answer is None, and sent counts as written."""

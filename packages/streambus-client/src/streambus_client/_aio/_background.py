@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from streambus_client._aio._tasks import Tasks
     from streambus_client._operations import Look
     from streambus_client._producing import ProducerCore
-    from streambus_client._sender import Callbacks, ProduceCall
+    from streambus_client._sender import Callbacks, CallResult, ProduceCall
     from streambus_protocol import ProduceResponse
 
 _AFTER_BUG_S = 0.5
@@ -141,23 +141,15 @@ class AsyncBackground:
 
     async def _deliver(self, call: ProduceCall) -> None:
         core = self._core
-        answer: ProduceResponse | None = None
-        failure: ClientError | None = None
+        result: CallResult = None
         if self._encode(call):
             try:
-                answer = await self._exchange(call)
+                result = await self._exchange(call)
             except ClientError as error:
-                failure = error
+                result = error
             except Exception as error:  # noqa: BLE001 - a bug of ours ends these batches alone
-                failure = ClientError(f"the producer's background failed: {error!r}")
-        now = core.session.clock()
-        callbacks: Callbacks = []
-        if not call.batches:
-            core.sender.given_back(call)
-        elif failure is not None:
-            callbacks = core.sender.failed(call, failure, now)
-        else:
-            callbacks = core.sender.succeeded(call, answer, now)
+                result = ClientError(f"the producer's background failed: {error!r}")
+        callbacks = core.sender.report(call, result, core.session.clock())
         self.work.notify()
         self._finish(callbacks)
 

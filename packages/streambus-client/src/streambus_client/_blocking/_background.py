@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from streambus_client._blocking._driver import Runner
     from streambus_client._producing import ProducerCore
-    from streambus_client._sender import Callbacks, ProduceCall
+    from streambus_client._sender import Callbacks, CallResult, ProduceCall
     from streambus_client._types import TopicPartition
     from streambus_protocol import ProduceResponse
 
@@ -243,24 +243,17 @@ class Background:
         self._finish(callbacks)
         return True
 
-    def _deliver(self, call: ProduceCall) -> ProduceResponse | ClientError | None:
+    def _deliver(self, call: ProduceCall) -> CallResult:
         """Carry a call out; give its answer, or why it failed. None where there is neither."""
         try:
             return self._exchange(call) if self._encode(call) else None
         except ClientError as error:
             return error
 
-    def _report(self, call: ProduceCall, result: ProduceResponse | ClientError | None) -> Callbacks:
+    def _report(self, call: ProduceCall, result: CallResult) -> Callbacks:
         """Tell the sender how a call has ended."""
-        sender = self._core.sender
         with self._lock:
-            now = self._core.session.clock()
-            if not call.batches:
-                sender.given_back(call)
-                return []
-            if isinstance(result, ClientError):
-                return sender.failed(call, result, now)
-            return sender.succeeded(call, result, now)
+            return self._core.sender.report(call, result, self._core.session.clock())
 
     def _encode(self, call: ProduceCall) -> bool:
         """Encode the call's batches, failing unencodable ones; return whether any is left."""
