@@ -178,6 +178,7 @@ def local_addresses(count: int) -> list[str]:
 
     Their ports lie below the range that outgoing connections take theirs from (Linux: 32768 and
     up). So none is lost to a connection before its broker has started, or while it restarts.
+    For a minute, no other call on this machine gives the same ports.
     """
     choice = random.SystemRandom()
     with contextlib.ExitStack() as stack:
@@ -186,5 +187,17 @@ def local_addresses(count: int) -> list[str]:
             probe = stack.enter_context(contextlib.closing(socket.socket()))
             with contextlib.suppress(OSError):  # somebody listens there
                 probe.bind(("127.0.0.1", choice.choice(_PORTS)))
+                _reserve(probe)
                 addresses.append(f"127.0.0.1:{probe.getsockname()[1]}")
         return addresses
+
+
+def _reserve(probe: socket.socket) -> None:
+    """Leave a connection of this port in TIME_WAIT: then only SO_REUSEADDR can bind it.
+
+    Servers set that option, and probes bind without it.
+    """
+    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    probe.listen()
+    with socket.create_connection(probe.getsockname()):
+        probe.accept()[0].close()  # the side that closes first is the one that waits
