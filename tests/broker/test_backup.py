@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from streambus_broker.backup import ledger
 from streambus_broker.backup.format import OWNER, seal
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Consumer, Importer, Producer, TopicPartition
@@ -49,9 +51,15 @@ def status(broker: EmbeddedBroker) -> dict[str, Any]:
 
 
 def saved(broker: EmbeddedBroker) -> None:
-    """Wait until everything until now can be restored."""
-    with Admin(broker.address) as admin:
-        now_ms = admin.backup_status().last_ms or 0
+    """Wait until everything until now can be restored.
+
+    Only a moment after now proves that: the next save may bring a moment from before the last
+    write. An idle broker notes such a moment within a second here.
+    """
+    with Admin(broker.address) as admin, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ledger, "QUIET_MS", 0)
+        admin.backup_status()  # a moment that the broker was just noting gets its time before now
+        now_ms = time.time() * 1000
 
         def is_saved() -> bool:
             found = admin.backup_status()
