@@ -175,6 +175,7 @@ def test_a_topic_is_made_with_the_keyboard_alone(page: Page, tmp_path: Path) -> 
         page.keyboard.press("Enter")
         expect(page.locator("h1")).to_have_text("made-here")
         expect(page.locator(".empty").first).to_contain_text("The topic is empty")
+        page.goto("about:blank")  # else its next refresh may find the broker gone, and log an error
 
 
 def test_no_page_is_wider_than_a_telephone(browser: Browser, site: Site) -> None:
