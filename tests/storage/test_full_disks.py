@@ -7,8 +7,9 @@ import errno
 import os
 import shutil
 import subprocess
+import threading
 import traceback
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 import pytest
 
@@ -19,6 +20,8 @@ from streambus_storage import (
     RealFileSystem,
     TreeFailedError,
 )
+from streambus_storage._compaction_worker import Compactor
+from streambus_storage._flush import Flusher
 from streambus_storage.testing import SimulatedWorld
 from tests.storage.scenarios.disk import (
     PATH,
@@ -403,7 +406,20 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
         subprocess.run(["umount", str(mounted)], check=True)
 
 
-def test_real_file_system_that_is_full(small_disk: Path) -> None:
+def _turns(worker: type[Flusher | Compactor], monkeypatch: pytest.MonkeyPatch) -> threading.Lock:
+    """Give a lock that keeps a tree's worker between two of its steps."""
+    lock, step = threading.Lock(), worker._step
+
+    def locked(self: Any) -> bool:
+        with lock:
+            return step(self)
+
+    monkeypatch.setattr(worker, "_step", locked)
+    return lock
+
+
+def test_real_file_system_that_is_full(small_disk: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    no_flush, no_compaction = _turns(Flusher, monkeypatch), _turns(Compactor, monkeypatch)
     path = str(small_disk / "tree")
     options = Options(memtable_bytes=1 << 20, table_bytes=1 << 20, stall_seconds_max=60)
     reserve = os.path.join(path, "RESERVE")
@@ -414,15 +430,16 @@ def test_real_file_system_that_is_full(small_disk: Path) -> None:
         with pytest.raises(DiskFullError):
             for number in range(100_000):
                 tree.put(b"log%06d" % number, os.urandom(4000))
-        # Somebody takes the very last block.
-        with contextlib.suppress(OSError), open(small_disk / "other", "wb", 0) as other:
-            while True:
-                other.write(bytes(512))
-        assert os.statvfs(small_disk).f_bavail < 100  # the file system may give some back late
-        assert os.path.exists(reserve)
+        # Somebody takes the very last block. A failing worker would give half a table back.
+        with no_flush, no_compaction, open(small_disk / "other", "wb", 0) as other:
+            with contextlib.suppress(OSError):
+                while True:
+                    other.write(bytes(512))
+            assert os.statvfs(small_disk).f_bavail < 100  # the file system may give some back late
         with pytest.raises(DiskFullError):
-            for _ in range(100):
+            for _ in range(700):  # two log segments may have their room already
                 tree.put(b"more", b"x" * 4000)
+        assert os.path.exists(reserve)
         for number in range(0, 20_000, 100):  # as a retention does it, piece by piece
             tree.delete_range(b"log%06d" % number, b"log%06d" % (number + 100))
         wait_until(lambda: _has_room(lambda: tree.put(b"again", b"v")))
