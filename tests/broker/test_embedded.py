@@ -79,7 +79,7 @@ def test_what_is_written_counts_even_if_it_is_the_default() -> None:
 
 
 def test_an_embedded_broker_leaves_nothing_behind() -> None:
-    threads = threading.active_count()
+    threads = set(threading.enumerate())  # not counted: those of earlier tests may end meanwhile
     broker = EmbeddedBroker()
     for _ in range(2):
         with broker, RawClient(broker.address) as client:
@@ -87,7 +87,7 @@ def test_an_embedded_broker_leaves_nothing_behind() -> None:
             client.produce("t", b"v", acks=-1)
         assert broker.address == ""
         broker.stop()
-    assert threading.active_count() == threads
+    assert set(threading.enumerate()) <= threads
 
 
 def test_a_restarted_broker_that_is_started_twice_leaves_nothing_behind(

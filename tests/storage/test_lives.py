@@ -93,8 +93,8 @@ def test_program_ends_that_left_its_tree_open(program: str, entries: int, tmp_pa
 
 def test_dropped_tree_gives_lock_threads_and_files_back(tmp_path: Path) -> None:
     gc.collect()  # earlier tests may have left files to the collector
-    threads = threading.active_count()
-    files = len(os.listdir("/proc/self/fd")) if os.path.isdir("/proc") else 0
+    threads = set(threading.enumerate())  # not counted: those of earlier tests may end meanwhile
+    files = set(os.listdir("/proc/self/fd") if os.path.isdir("/proc") else ())
     for number in range(5):
         tree = LSMTree.open(tmp_path / "tree")
         assert len(list(tree.scan())) == number
@@ -106,9 +106,9 @@ def test_dropped_tree_gives_lock_threads_and_files_back(tmp_path: Path) -> None:
         assert "dropped, not closed" in str(said[0].message)
     with LSMTree.open(tmp_path / "tree") as tree:
         assert len(list(tree.scan())) == 5
-    assert threading.active_count() == threads
+    assert set(threading.enumerate()) <= threads
     if files:
-        assert len(os.listdir("/proc/self/fd")) == files
+        assert set(os.listdir("/proc/self/fd")) <= files
 
 
 def test_scan_and_snapshot_hold_their_tree(tmp_path: Path) -> None:
