@@ -163,6 +163,7 @@ def test_a_signal_handler_submits_too(address: str, new_topic: Callable[..., str
                 future = producer.submit(topic, value)
                 futures.append((value, future))
         finally:
+            signal.signal(signal.SIGPROF, lambda *_: None)  # a late one would set the timer again
             signal.setitimer(signal.ITIMER_PROF, 0)
             signal.signal(signal.SIGPROF, before)
     assert len(futures) > SUBMITTED, "no signal came"
