@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import signal
 from random import Random
 from typing import TYPE_CHECKING
@@ -56,8 +57,11 @@ def test_a_topic_shrinks_to_each_keys_last_record_though_its_broker_is_killed(
         process.end(signal.SIGKILL)  # at whatever it was cleaning
         process = Process(tmp_path, *flags)
 
-    def size_bytes() -> int:
-        return sum(path.stat().st_size for path in (tmp_path / "data").iterdir())
+    def size_bytes() -> float:
+        try:
+            return sum(path.stat().st_size for path in (tmp_path / "data").iterdir())
+        except FileNotFoundError:  # it is just deleting files
+            return math.inf
 
     wait_until(lambda: size_bytes() <= 1.3 * KEYS * VALUE_BYTES, pause_s=0.2)
     count, found = read(process.address)
