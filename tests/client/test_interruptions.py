@@ -28,8 +28,10 @@ from tests.client.interrupting import interrupted
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
+    from types import FrameType
 
     from streambus_client import Record
+    from tests.client.conftest import BrokerProcess
 
 # The interpreter swallows what a handler raises amid a finalizer, and says so.
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
@@ -330,3 +332,39 @@ def test_a_handler_may_send_while_it_interrupts_the_producer(
     log = read_all(address, topic)
     assert len(log) == 1 + len(outer) + len(inner)
     assert {offset: log[offset] for offset in offsets} == offsets
+
+
+@pytest.mark.parametrize("way", ["send", "transaction"])
+def test_a_handlers_timeout_error_ends_the_wait_for_a_frozen_broker(
+    way: str, broker_process: BrokerProcess
+) -> None:
+    """A socket raises the same class when its own time is over."""
+    topic = broker_process.new_topic()
+
+    def write() -> None:
+        if way == "send":
+            producer.send(topic, b"")
+        else:
+            with producer.transaction() as transaction:
+                transaction.send(topic, b"")
+
+    def handle(_: int, frame: FrameType | None) -> None:
+        if frame is not None and frame.f_code.co_name in ("exchange", "receive_bytes"):
+            signal.setitimer(signal.ITIMER_REAL, 0)
+            broker_process.send(signal.SIGCONT)
+            raise TimeoutError("the handler's")
+
+    with Producer(broker_process.address) as producer:
+        write()
+        broker_process.send(signal.SIGSTOP)
+        os.waitid(os.P_PID, broker_process.pid, os.WSTOPPED)
+        before = signal.signal(signal.SIGALRM, handle)
+        try:
+            signal.setitimer(signal.ITIMER_REAL, 0.05, 0.05)
+            with pytest.raises(TimeoutError, match="the handler's"):
+                write()
+        finally:
+            signal.setitimer(signal.ITIMER_REAL, 0)
+            signal.signal(signal.SIGALRM, before)
+            broker_process.revive()
+        write()

@@ -46,8 +46,9 @@ class SelfClosingSocket(socket.socket):
 
     __slots__ = ()
 
-    def __del__(self) -> None:
-        self.close()
+    # The method of the C type. It also works for a socket that the system could not make, and it
+    # runs no Python code, in which a Ctrl-C would get lost.
+    __del__ = socket.SocketType.close
 
 
 def prepare(connected: socket.socket) -> None:

@@ -16,7 +16,7 @@ import socket
 import struct
 import sys
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from streambus_client._blocking._spin import Spin, may_spin
 from streambus_client._connection import (
@@ -123,16 +123,16 @@ class BlockingConnection:
         for left, (family, kind, protocol, _, endpoint) in zip(
             range(len(found), 0, -1), found, strict=True
         ):
-            self.socket = SelfClosingSocket(family, kind, protocol)
-            self.socket.settimeout(max((deadline - time.monotonic()) / left, 0.001))
             try:
+                self.socket = SelfClosingSocket(family, kind, protocol)  # IPv6 may be missing
+                self.socket.settimeout(max((deadline - time.monotonic()) / left, 0.001))
                 if self.closed:
                     raise ConnectionAbortedError
                 self.socket.connect(endpoint)
                 if self._options.tls is not None:
                     self._encrypt(self._options.tls.context(), deadline)
             except OSError:
-                self.socket.close()
+                self._close_socket()
                 endpoints.silent(endpoint)
                 if left == 1 or self.closed:
                     raise
@@ -219,8 +219,7 @@ class BlockingConnection:
                 self._set_timeout(timeout_s)
             self.socket.sendall(frame)
         except OSError as error:
-            self.close()
-            raise ConnectionLostError(self.name, reason_of(error)) from error
+            self._fail(error)
         except BaseException:
             self.close()
             raise
@@ -229,11 +228,10 @@ class BlockingConnection:
             data = spin and spin.receive(self.socket, _SHORT_ANSWER_BYTES)
             if data is None:
                 data = self.socket.recv(_SHORT_ANSWER_BYTES)
-        except (BlockingIOError, TimeoutError):
-            return None
         except OSError as error:
-            self.close()
-            raise ConnectionLostError(self.name, reason_of(error)) from error
+            if self._is_time_over(error):
+                return None
+            self._fail(error)
         except BaseException:
             self.close()
             raise
@@ -262,8 +260,7 @@ class BlockingConnection:
         try:
             self.socket.sendall(frame)
         except OSError as error:
-            self.close()
-            raise ConnectionLostError(self.name, reason_of(error)) from error
+            self._fail(error)
         except BaseException:
             self.close()
             raise
@@ -281,11 +278,10 @@ class BlockingConnection:
                 if timeout_s != self._timeout_s:
                     self._set_timeout(timeout_s)
                 data = self.socket.recv(self._receive_bytes)
-        except (BlockingIOError, TimeoutError):
-            return None
         except OSError as error:
-            self.close()
-            raise ConnectionLostError(self.name, reason_of(error)) from error
+            if self._is_time_over(error):
+                return None
+            self._fail(error)
         if not data:
             self.close()
             raise ConnectionLostError(self.name, "the broker closed it")
@@ -317,7 +313,10 @@ class BlockingConnection:
     def close(self) -> None:
         """Close the socket; any number of times."""
         self.closed = True
-        with contextlib.suppress(OSError, AttributeError):
+        self._close_socket()
+
+    def _close_socket(self) -> None:
+        with contextlib.suppress(OSError, AttributeError):  # none may have been made yet
             self.socket.close()
 
     def shut(self) -> None:
@@ -325,6 +324,20 @@ class BlockingConnection:
         with contextlib.suppress(OSError, AttributeError):
             self.socket.shutdown(socket.SHUT_RDWR)
         self.close()
+
+    def _is_time_over(self, error: OSError) -> bool:
+        """Whether a read has ended by the socket's own timeout: the kernel's, or else Python's."""
+        if self.socket.gettimeout() is None:
+            return isinstance(error, BlockingIOError)
+        return isinstance(error, BlockingIOError | TimeoutError)
+
+    def _fail(self, error: OSError) -> NoReturn:
+        """Close after an error. The ``TimeoutError`` of a signal handler is raised as it is."""
+        self.close()
+        is_plain_timeout = isinstance(error, TimeoutError) and error.errno is None
+        if is_plain_timeout and self.socket.gettimeout() is None:  # such a socket raises none
+            raise error
+        raise ConnectionLostError(self.name, reason_of(error)) from error
 
     def _receive_until(
         self,
