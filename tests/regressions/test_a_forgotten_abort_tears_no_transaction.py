@@ -6,7 +6,6 @@ Its next batch opened the transaction again, and the commit counted for the late
 from __future__ import annotations
 
 import asyncio
-import time
 from random import Random
 
 import pytest
@@ -30,12 +29,15 @@ def test_a_transaction_that_has_paused_is_not_committed(
         monkeypatch.setattr(_transactions, "AGE_S_MAX", 9.0)
     cluster = CalmCluster(3)
     address = cluster.hosts.bootstrap
+    clock = {"now_ms": 1_700_000_000_000}
 
     async def script() -> None:
         await cluster.ready()
         async with (
             AsyncAdmin(address, random=Random(1)) as admin,
-            AsyncProducer(address, batch_bytes_max=200, random=Random(2)) as producer,
+            AsyncProducer(
+                address, batch_bytes_max=200, random=Random(2), now_ms=lambda: clock["now_ms"]
+            ) as producer,
         ):
             await admin.create_topic("t", partitions=2)
             with pytest.raises(TransactionAbortedError):
@@ -43,8 +45,7 @@ def test_a_transaction_that_has_paused_is_not_committed(
                     await transaction.send("t", bytes(300), partition=0)  # a full batch leaves
                     await asyncio.sleep(12)  # it is aborted after 8 s
                     if pause == "for weeks, suspended":  # the monotonic clock misses that time
-                        woken_ns = time.time_ns() + 14 * 86_400 * 10**9
-                        monkeypatch.setattr(time, "time_ns", lambda: woken_ns)
+                        clock["now_ms"] += 14 * 86_400_000
                     await transaction.send("t", bytes(150), partition=1)
 
     cluster.run(script)

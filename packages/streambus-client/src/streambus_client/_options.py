@@ -139,7 +139,7 @@ class ProducerOptions:
         retries_max: attempts after the first; None is without limit until the deadline.
         idempotent: whether batches are numbered, so that retries neither double nor reorder.
         tracing: whether to open spans.
-        now_ms: the clock of default timestamps.
+        now_ms: the wall clock, for default timestamps and a transaction's age.
     """
 
     acks: int

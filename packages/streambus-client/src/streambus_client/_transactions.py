@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_client._idempotence import Sequencer
 from streambus_client._operations import NO_ANSWER, Operation, Session, at_leader, leader
-from streambus_client._options import wall_clock_ms
 from streambus_client._producing import new_sequencer
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
@@ -109,6 +108,7 @@ class TransactionCore:
         self.is_open = False
         self._session = session
         self._core = core
+        self._now_ms = core.options.now_ms
         self._delivery_timeout_s = delivery_timeout_s
         self._home = session.options.random.randrange(COORDINATION_PARTITIONS)
         self._coordinator = self._home
@@ -135,7 +135,7 @@ class TransactionCore:
             )
         self.is_open, self._commit_sent = True, False
         self._coordinator = coordination_partition(group) if group else self._home
-        self._began_s, self._began_ms = self._session.clock(), wall_clock_ms()
+        self._began_s, self._began_ms = self._session.clock(), self._now_ms()
         if self._has_id() and self._began_s - self._ended_s > IDLE_S:
             self._count += 1
         self._sequencer = self._core.sender.sequencer = None
@@ -207,7 +207,7 @@ class TransactionCore:
 
     def _age_s(self) -> float:
         """By both clocks: the monotonic one stands still while the machine is suspended."""
-        return max(self._session.clock() - self._began_s, (wall_clock_ms() - self._began_ms) / 1000)
+        return max(self._session.clock() - self._began_s, (self._now_ms() - self._began_ms) / 1000)
 
     def may_be_committed(self, error: BaseException | None) -> bool:
         """Whether the coordinator may have committed, although the block ended with this error."""

@@ -72,7 +72,8 @@ class AsyncProducer(AsyncSendingClient):
             repeat a run.
         security: for an encrypted cluster, such as ``Security.from_profile()``; None connects
             without TLS.
-        now_ms: the wall clock of default timestamps, milliseconds since 1970-01-01 UTC.
+        now_ms: the wall clock, in milliseconds since 1970-01-01 UTC. It gives default timestamps.
+            A transaction that has been open for six days by this clock is not committed.
 
     Raises:
         InvalidArgumentError: a value cannot be used. Nothing is connected before the first call.
