@@ -42,6 +42,8 @@ class Outcome:
         error: why it failed, or why the first part that failed did; None otherwise.
         observed: whether a future of it was asked how it ended; a failure that nobody asked
             about is raised by ``flush``.
+        on_failure: called under the shell's lock, before any thread can see that the batch has
+            failed. A callback would come too late for a ``flush`` that is waiting.
     """
 
     __slots__ = (
@@ -53,12 +55,14 @@ class Outcome:
         "done",
         "error",
         "observed",
+        "on_failure",
         "partition",
     )
 
     def __init__(self) -> None:
         self.done = False
         self.observed = False
+        self.on_failure: Callable[[], None] | None = None
         self.base_offset = -1
         self.partition: int | None = None
         self.error: Exception | None = None
@@ -145,6 +149,9 @@ class Outcome:
         assert not self.done, "a batch ends once"
         self.base_offset = base_offset
         self.error = error
+        if error is not None and self.on_failure is not None:
+            self.on_failure()
+        self.on_failure = None  # it refers to the batch, which refers to this
         self.done = True
         callbacks, self._callbacks = self._callbacks, []
         for whole in self._wholes:

@@ -122,6 +122,13 @@ class ProducerCore:
             new_sequencer, session
         )
 
+    def get_sequencer(self, deadline: float, attempt_s_min: float) -> Operation[None]:
+        """Get the sender's sequencer; the timeouts are as in `ask_any`.
+
+        The operation's last step hands it over. A step later, another transaction may be open.
+        """
+        self.sender.sequencer = yield from self.new_sequencer(deadline, attempt_s_min)
+
     def place(
         self, topic: str, key: bytes | None, partition: int | None, count: int
     ) -> TopicPartition:
@@ -314,16 +321,13 @@ class ProducerCore:
                 )
 
     def _watch(self, batch: PendingBatch) -> None:
-        def note() -> None:
-            outcome = batch.outcome
-            if (
-                outcome.error is not None
-                and not outcome.observed
-                and len(self._unseen) < _UNSEEN_MAX
-            ):
-                self._unseen.append(batch)
+        batch.outcome.on_failure = partial(self._note_failure, batch)
 
-        batch.outcome.when_done(note)
+    def _note_failure(self, batch: PendingBatch) -> None:
+        if len(self._unseen) >= _UNSEEN_MAX:
+            self._unseen = [each for each in self._unseen if not each.outcome.observed]
+        if not batch.outcome.observed and len(self._unseen) < _UNSEEN_MAX:
+            self._unseen.append(batch)
 
 
 def take_record(

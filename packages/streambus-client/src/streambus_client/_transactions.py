@@ -154,21 +154,27 @@ class TransactionCore:
         return self._sequencer
 
     def _new_sequencer(self, deadline: float, attempt_s_min: float = 0.0) -> Operation[Sequencer]:
-        """Get the numbers of this transaction.
+        """Get the numbers of the open transaction.
+
+        The background may have asked for a transaction that was aborted meanwhile. A later one
+        keeps the id that it has by then: its records carry it.
 
         Raises:
             ClientError: no broker has assigned an id, or the coordinator is not known.
         """
-        if self._sequencer is not None:
-            return self._sequencer
+        if self._sequencer is None:
+            yield from self._prepare_id(deadline, attempt_s_min)
+        return self._sequencer or self._take_id()
+
+    def _prepare_id(self, deadline: float, attempt_s_min: float) -> Operation[None]:
         if not self._has_id():
             known = yield from new_sequencer(self._session, deadline, attempt_s_min)
-            self._producer_id, self._count = known.producer_id, 0
+            if not self._has_id():
+                self._producer_id, self._count = known.producer_id, 0
         # Asking has the coordinators' log made, without which no record is taken.
         where = TopicPartition(COORDINATION_TOPIC, self._coordinator)
         until = max(deadline, self._session.clock() + attempt_s_min)
         yield from leader(self._session, where, until)
-        return self._take_id()
 
     def deadline(self) -> float:
         """Until when all that was sent has to be acknowledged, from now on."""

@@ -111,8 +111,7 @@ class AsyncBackground:
         session, sender = self._core.session, self._core.sender
         callbacks: Callbacks = []
         try:
-            operation = self._core.new_sequencer(*sender.time_to_look(session.clock()))
-            sender.sequencer = await self._carry_out(operation)
+            await self._carry_out(self._core.get_sequencer(*sender.time_to_look(session.clock())))
         except ClientError as error:
             callbacks = sender.sequencer_failed(error, session.clock())
         self.work.notify()

@@ -201,14 +201,11 @@ class Background:
         session, sender = self._core.session, self._core.sender
         callbacks: Callbacks = []
         try:
-            operation = self._core.new_sequencer(*self._time_to_look())
-            sequencer = self._runner.run(operation)
+            self._runner.run(self._core.get_sequencer(*self._time_to_look()))
         except ClientError as error:
             with self._lock:
                 callbacks = sender.sequencer_failed(error, session.clock())
         else:
-            with self._lock:
-                sender.sequencer = sequencer
             self.work.notify()
         self._finish(callbacks)
 

@@ -238,12 +238,14 @@ class Transaction:
         try:
             if self._core is self._client.transactions:  # after a fork the parent ends it
                 self._thread = -1
-                if exc_type is None:
-                    self._commit()
-                else:
-                    self._abort()
-                self._release()
-        except BaseException:
+                try:
+                    if exc_type is None:
+                        self._commit()
+                    else:
+                        self._abort()
+                finally:
+                    self._release()
+        except BaseException:  # a signal handler's exception may have cut the release off
             self._release()
             raise
         return None
