@@ -12,6 +12,7 @@ from streambus_broker.demo.server import ServerProcess
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.quorum.origin import NoClusterError
 from streambus_client import Admin, Consumer, Producer
+from streambus_protocol import COORDINATION_TOPIC
 from tests.broker.conftest import config_for
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
@@ -47,6 +48,11 @@ def is_there(admin: Admin, number: int) -> bool:
     return any(each.node_id == number for each in admin.describe_cluster().members)
 
 
+def has_three(admin: Admin, topic: str) -> bool:
+    """Whether each partition of a topic has three in-sync replicas."""
+    return all(len(each.in_sync) == 3 for each in admin.describe_topic(topic).partitions)
+
+
 @pytest.mark.timeout(300)  # it starts three processes, and a busy machine takes its time
 def test_one_broker_grows_to_three_and_survives_the_loss_of_the_first(tmp_path: Path) -> None:
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
@@ -63,6 +69,9 @@ def test_one_broker_grows_to_three_and_survives_the_loss_of_the_first(tmp_path: 
             admin.create_topic("orders", partitions=1)
             load.start()
             wait_until(lambda: load.sent > 50 or load.error is not None, "it writes", PATIENCE_S)
+            with Consumer(addresses[0], "orders", group="g", start="earliest") as consumer:
+                found = [record.value for record in consumer.poll(10, timeout=PATIENCE_S)]
+                consumer.commit()  # by the only broker, in a topic with one replica
             for server in servers[1:]:
                 server.start()
             for number in (2, 3):
@@ -74,11 +83,8 @@ def test_one_broker_grows_to_three_and_survives_the_loss_of_the_first(tmp_path: 
                 PATIENCE_S,
             )
             admin.set_replication_factor("orders", 3)
-            wait_until(
-                lambda: len(admin.describe_topic("orders").partitions[0].in_sync) == 3,
-                "three replicas",
-                PATIENCE_S,
-            )
+            for topic in ("orders", COORDINATION_TOPIC):
+                wait_until(partial(has_three, admin, topic), f"replicas of {topic}", PATIENCE_S)
         before = load.sent
         servers[0].kill()
         wait_until(
@@ -87,8 +93,7 @@ def test_one_broker_grows_to_three_and_survives_the_loss_of_the_first(tmp_path: 
         load.enough.set()
         load.join(PATIENCE_S)
         assert load.error is None
-        with Consumer(addresses[1], "orders", start="earliest") as consumer:
-            found: list[bytes | None] = []
+        with Consumer(addresses[1], "orders", group="g", start="earliest") as consumer:
             while len(found) < load.sent:
                 found += [record.value for record in consumer.poll(timeout=PATIENCE_S)]
         assert found == [b"%d" % number for number in range(load.sent)]

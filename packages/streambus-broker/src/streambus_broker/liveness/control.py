@@ -6,9 +6,11 @@ Nothing here ends the broker. A failed step is retried in the next round.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
+from streambus_broker.controller.growing import more_replicas
 from streambus_broker.controller.lease import Office
 from streambus_broker.controller.living import Living
 from streambus_broker.controller.votes import answers, strangers
@@ -179,6 +181,7 @@ class Control:
                         {each for each, s in self._away_since_s.items() if now_s - s > _AWAY_S}
                     )
                     await self._finalizing.look(now_s)
+                    await self._grow()
             if now_s - balanced_s > node.config.leader_balance_ms / 1000:
                 balanced_s = now_s
                 await self._balance()
@@ -255,6 +258,15 @@ class Control:
         self._node.cluster_logger.warning(
             "fence", str(error), category="cluster", broker=broker_id, sparse=True
         )
+
+    async def _grow(self) -> None:
+        """Give the coordination log the replicas that a grown cluster needs."""
+        node, quorum = self._node, self._quorum
+        factor = node.default_replication_factor()
+        command = more_replicas(node.state, quorum.membership.voters, factor)
+        if command is not None:
+            with suppress(RefusedError, UncertainError):  # retried in the next round
+                await quorum.propose(command)
 
     async def _balance(self) -> None:
         """Give partitions back to their preferred leaders where those are in sync again."""
