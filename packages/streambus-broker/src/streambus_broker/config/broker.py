@@ -316,6 +316,10 @@ class BrokerConfig:
         MINUTE_MS, "time in ms that a transaction may be open before it is aborted",
         minimum=SECOND_MS, maximum=DAY_MS,
     )  # fmt: skip
+    transaction_outcomes_max: int = setting(
+        20_000, "producers whose last outcome each coordinator remembers; more are refused",
+        minimum=10, maximum=10_000_000,
+    )  # fmt: skip
     default_partitions: int = setting(
         1, "partitions of a topic that does not say how many", minimum=1, maximum=10_000
     )

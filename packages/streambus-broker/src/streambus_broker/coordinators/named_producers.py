@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 
 EPOCHS_END = 2**15 - 1
 """No producer gets this epoch: it is kept for fencing the one before it."""
+NAME_LENGTH_MAX = 1_000
+"""Characters of a new name, which the coordinator keeps in memory for a week."""
 
 
 def initialize(
@@ -54,10 +56,13 @@ def initialize(
         now_ms: The time.
 
     Raises:
-        RefusedError: The claimed identity is fenced.
+        RefusedError: The claimed identity is fenced, or a new name is too long.
     """
     producer = known.producers.get(name)
     if producer is None:
+        if len(name) > NAME_LENGTH_MAX:
+            detail = f"a transactional.id has {NAME_LENGTH_MAX} characters at most"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         return [_entry(name, ProducerValue(spare_id, 0, timeout_ms, now_ms, claimed), spare_id)]
     if claimed is not None:
         if claimed == producer.previous:

@@ -249,16 +249,19 @@ def told(known: Transactions, transaction_id: int, partition_ids: Collection[int
 
 
 def forget(known: Transactions, now_ms: int) -> list[Entry]:
-    """Drop transactions that ended long ago and have no markers outstanding."""
+    """Drop transactions that ended long ago and have no markers outstanding.
+
+    The entries may be stored in several batches, in their order.
+    """
     entries: list[Entry] = []
     for transaction_id, value in known.by_id.items():
         keep_ms = KEEP_ABORTED_MS if value.imposed else KEEP_MS
         if transaction_id not in known.unsettled and now_ms - value.ended_ms >= keep_ms:
-            entries.append(Entry(key_of(transaction_id), None))
             name = known.names.get(transaction_id)
             if name is not None:
                 used = known.producers[name]._replace(used_ms=now_ms)
                 entries.append(Entry(Key(Kind.PRODUCER, name, ""), used))
+            entries.append(Entry(key_of(transaction_id), None))
     entries += [
         Entry(Key(Kind.PRODUCER, name, ""), None)
         for name, producer in known.producers.items()

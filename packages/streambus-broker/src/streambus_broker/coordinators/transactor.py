@@ -21,6 +21,7 @@ from streambus_broker.coordinators.entries import (
     State,
     TransactionValue,
 )
+from streambus_broker.coordinators.room import check_room
 from streambus_broker.coordinators.shard import Group
 from streambus_broker.errors import RefusedError
 from streambus_broker.partitions.appending import leading_of
@@ -45,6 +46,8 @@ if TYPE_CHECKING:
 
 _TELL_S = 10.0
 _TURN_S = 0.002
+_FORGOTTEN_AT_ONCE = 1_000
+"""So many entries fit into one batch, even with the longest names."""
 
 
 class Transactor:
@@ -340,7 +343,9 @@ class Transactor:
         Raises:
             RefusedError: That could not be stored.
         """
-        self._coordinator.store(transactions.forget(self.known, self._node.own_time_ms()))
+        entries = transactions.forget(self.known, self._node.own_time_ms())
+        for start in range(0, len(entries), _FORGOTTEN_AT_ONCE):
+            self._coordinator.store(entries[start : start + _FORGOTTEN_AT_ONCE])
 
     def _expiry_s(self, transaction_id: int) -> float:
         """The deadline of a transaction that begins now."""
@@ -364,7 +369,16 @@ class Transactor:
         return min(lacking, default=math.inf)
 
     def _store(self, entries: Sequence[Entry]) -> None:
-        """Store a decision; once it is committed, the partitions are told."""
+        """Store a decision; once it is committed, the partitions are told.
+
+        Raises:
+            RefusedError: This coordinator is full, or the decision could not be appended.
+        """
+        try:
+            check_room(self.known, entries, self._node.config.transaction_outcomes_max)
+        except RefusedError as error:
+            self._node.cluster_logger.warning("transaction", error.detail, sparse=True)
+            raise
         ended = []
         for key, value in entries:
             if isinstance(value, TransactionValue) and value.state is not State.OPEN:

@@ -1,0 +1,113 @@
+"""A coordinator that remembers its most refuses new producers, and forgets no outcome early."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.coordinators import room, transactions
+from streambus_broker.coordinators.named_producers import NAME_LENGTH_MAX
+from streambus_broker.errors import RefusedError
+from streambus_broker.testing import SimulatedCluster
+from streambus_client import AsyncAdmin
+from streambus_protocol import COORDINATION_PARTITIONS, EndTransactionRequest, Enlistment, ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from streambus_broker.coordinators.transactor import Transactor
+
+LIMIT = 20
+
+
+def id_of(producer: int, number: int = 0) -> int:
+    return (producer << 32) + number * COORDINATION_PARTITIONS
+
+
+def end(transactor: Transactor, transaction_id: int, *, commit: bool, wrote: bool = False) -> int:
+    try:
+        transactor.end(EndTransactionRequest(transaction_id, commit, wrote, "", "", ()))
+    except RefusedError as error:
+        return error.code
+    return 0
+
+
+def enlist(transactor: Transactor, transaction_id: int) -> int:
+    return transactor.enlist([Enlistment(transaction_id, 0, 1, "t", 0, "", False)])[0].error
+
+
+def play(script: Callable[[Transactor], Awaitable[None]], limit: int = LIMIT) -> None:
+    cluster = SimulatedCluster(brokers=1, seed=1, transaction_outcomes_max=limit)
+
+    async def whole() -> None:
+        async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
+            await admin.create_topic("t")
+            await admin.reset_group("first", {})  # has the coordination log made
+        broker = cluster.machines[1].broker
+        assert broker is not None
+        await script((await broker.coordinators.loaded(0)).transactor)
+
+    cluster.run(whole)
+
+
+def test_a_flood_of_producers_is_refused_and_every_outcome_stays() -> None:
+    async def script(transactor: Transactor) -> None:
+        assert not enlist(transactor, id_of(1)) and not enlist(transactor, id_of(2))
+        transactor.abort(id_of(2))
+        codes = [end(transactor, id_of(each), commit=each % 2 == 0) for each in range(3, 200)]
+        assert codes == [0] * (LIMIT - 2) + [ErrorCode.TOO_BUSY] * (199 - LIMIT)
+        assert enlist(transactor, id_of(500)) == ErrorCode.TOO_BUSY
+        assert len(transactor.known.by_id) == LIMIT
+
+        assert enlist(transactor, id_of(2)) == ErrorCode.TRANSACTION_ENDED
+        assert end(transactor, id_of(3), commit=True) == ErrorCode.TRANSACTION_ENDED
+        assert not end(transactor, id_of(4), commit=True, wrote=True)
+
+        assert not end(transactor, id_of(1), commit=True, wrote=True)
+        for number in range(1, 5):  # a known producer goes on, reservations included
+            assert not enlist(transactor, id_of(1, number))
+            assert not end(transactor, id_of(1, number), commit=True, wrote=True)
+
+    play(script)
+
+
+def test_known_producers_have_a_limit_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(room, "OPEN_MAX", 5)
+
+    async def script(transactor: Transactor) -> None:
+        codes = [enlist(transactor, id_of(1, number)) for number in range(40)]  # no marker is sent
+        assert codes == [0] * (LIMIT + 5) + [ErrorCode.TOO_BUSY] * (35 - LIMIT)
+
+    play(script)
+
+
+def test_names_are_limited_in_number_and_length() -> None:
+    async def script(transactor: Transactor) -> None:
+        with pytest.raises(RefusedError, match="characters"):
+            await transactor.initialize("n" * (NAME_LENGTH_MAX + 1), None, id_of(99), 1000)
+        for number in range(LIMIT):
+            await transactor.initialize(f"name-{number}", None, id_of(number), 1000)
+        with pytest.raises(RefusedError, match="transaction_outcomes_max"):
+            await transactor.initialize("one more", None, id_of(99), 1000)
+        assert await transactor.initialize("name-3", None, id_of(99), 1000) == (id_of(3), 1)
+
+    play(script)
+
+
+def test_room_comes_back_though_one_batch_cannot_name_all(monkeypatch: pytest.MonkeyPatch) -> None:
+    count = 4200
+    monkeypatch.setattr(transactions, "KEEP_MS", 0)
+    monkeypatch.setattr(transactions, "KEEP_NAME_MS", 0)
+
+    async def script(transactor: Transactor) -> None:
+        names = [str(number).ljust(NAME_LENGTH_MAX, "\N{BUS}") for number in range(count)]
+        await asyncio.gather(
+            *(transactor.initialize(name, None, id_of(at), 1000) for at, name in enumerate(names))
+        )
+        transactor.forget()
+        assert not transactor.known.producers
+        await transactor.initialize("one more", None, id_of(count), 1000)
+
+    play(script, count)
