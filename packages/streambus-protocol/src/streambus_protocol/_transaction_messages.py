@@ -117,6 +117,7 @@ class Enlistment(NamedTuple):
 
     ``reused``: the producer is a client of Kafka's, which has one id for all its transactions.
     ``user``: whose grants the coordinator checks; empty where the writer needs none.
+    ``leader_epoch``: the epoch in which the sender leads the partition; -1 where it is not told.
     """
 
     transaction_id: Int64
@@ -127,6 +128,7 @@ class Enlistment(NamedTuple):
     client: str
     reused: bool
     user: Annotated[str, Since(1)] = ""
+    leader_epoch: Annotated[Int32, Since(2)] = -1
 
 
 class EnlistRequest(NamedTuple):
@@ -153,6 +155,7 @@ class TransactionMarker(NamedTuple):
     """The outcome of a transaction, for one partition of it.
 
     ``reused``: other transactions will follow under the same id, as with Kafka's clients.
+    ``coordinator_epoch``: the sender's leader epoch in the coordination log; -1 where not told.
     """
 
     partition_id: Int64
@@ -160,6 +163,7 @@ class TransactionMarker(NamedTuple):
     epoch: Int16
     commit: bool
     reused: bool
+    coordinator_epoch: Annotated[Int32, Since(1)] = -1
 
 
 class WriteMarkersRequest(NamedTuple):

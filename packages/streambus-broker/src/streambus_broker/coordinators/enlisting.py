@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from streambus_broker.coordinators.entries import Participant
-from streambus_broker.coordinators.markers import leader_of
+from streambus_broker.coordinators.roles import check_leader
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
@@ -85,21 +84,12 @@ class Enlisting:
     ) -> Sequence[PartitionAnswer]:
         """Add partitions to their transactions at a coordinator on this broker.
 
-        The metadata here must name the asking broker as their leader. Otherwise the marker could go
-        to a deposed leader, which finds nothing open and confirms it.
-
         Raises:
             RefusedError: The coordinator is on another broker, one of the two brokers has old
                 metadata, or the write's outcome is unknown.
         """
         coordinator = await self._coordinators.loaded(number)
-        for each in asked:
-            if leader_of(self._node.state, Participant(*each[2:5])) != broker_id:
-                detail = (
-                    f"the transaction's coordinator does not know broker {broker_id} as the leader"
-                    f" of {each.topic}[{each.partition}]; try again"
-                )
-                raise RefusedError(ErrorCode.LEADER_NOT_AVAILABLE, detail)
+        check_leader(self._node.state, broker_id, asked)
         answers = coordinator.transactor.enlist(asked)
         await coordinator.committed()
         return answers

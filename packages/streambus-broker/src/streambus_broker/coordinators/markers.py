@@ -9,6 +9,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import State
+from streambus_broker.coordinators.roles import check_coordinator
+from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.marking import write_markers
 from streambus_protocol import (
@@ -35,7 +37,7 @@ _PAUSE_S = 0.1
 _GONE = -1
 
 
-def leader_of(state: ClusterState, participant: Participant) -> int | None:
+def _leader_of(state: ClusterState, participant: Participant) -> int | None:
     """A partition's leader; `_GONE` while it has none, None if it was deleted."""
     partition_id, name, number = participant
     topic = state.topics.get(name)
@@ -79,6 +81,7 @@ class Markers:
         self,
         transaction_id: int,
         value: TransactionValue,
+        coordinator_epoch: int,
         partitions: Iterable[Participant],
         told: Callable[[int], None],
         counts: Callable[[], bool],
@@ -88,6 +91,7 @@ class Markers:
         Args:
             transaction_id: The transaction's id.
             value: The transaction's stored state.
+            coordinator_epoch: The leader epoch of the caller's log.
             partitions: The partitions that need the marker.
             told: Called with the id of each partition that has committed the outcome, or is gone.
             counts: Returns whether the caller is still the coordinator.
@@ -95,8 +99,9 @@ class Markers:
         commit = value.state is State.COMMITTED
         for each in partitions:
             marker = TransactionMarker(
-                each.partition_id, transaction_id, value.epoch, commit, value.reused
-            )
+                each.partition_id, transaction_id, value.epoch, commit, value.reused,
+                coordinator_epoch,
+            )  # fmt: skip
             self._put(_Due(each, marker, told, counts))
 
     def close(self) -> None:
@@ -108,7 +113,7 @@ class Markers:
     def _put(self, due: _Due) -> None:
         if self._node.closing or not due.counts():
             return
-        leader = leader_of(self._node.state, due.participant)
+        leader = _leader_of(self._node.state, due.participant)
         if leader is None:
             due.told(due.participant.partition_id)
         elif leader == _GONE:
@@ -140,6 +145,10 @@ class Markers:
     ) -> Sequence[PartitionAnswer]:
         mine = self._node.config.node_id
         if leader == mine:
+            try:  # a coordinator may have been deposed while its marker was queued
+                check_coordinator(self._node.state, mine, markers)
+            except RefusedError as error:
+                return [PartitionAnswer(error.code, error.detail)] * len(markers)
             return await write_markers(self._node, markers)
         link = self._transport.link(leader)
         if link is None:

@@ -251,8 +251,9 @@ class Transactor:
         leading, _ = leading_of(self._node, replica)
         number = leading.announced.begin(transaction_id)
         where = (replica.partition_id, replica.topic, replica.partition)
+        leader_epoch = replica.record.leader_epoch
         [answer] = await self._node.enlist(
-            [Enlistment(transaction_id, epoch, *where, client="", reused=True, user=user)]
+            [Enlistment(transaction_id, epoch, *where, "", True, user, leader_epoch)]
         )
         accepted = not answer.error
         in_time = leading.announced.answered(transaction_id, number, epoch, accepted=accepted)
@@ -406,8 +407,8 @@ class Transactor:
         if missing:
             self._telling.add(transaction_id)
             self._markers.send(
-                transaction_id, value, missing, partial(self._has_told, transaction_id),
-                lambda: self._coordinator.in_office,
+                transaction_id, value, self._coordinator.replica.record.leader_epoch, missing,
+                partial(self._has_told, transaction_id), lambda: self._coordinator.in_office,
             )  # fmt: skip
 
     def _has_told(self, transaction_id: int, partition_id: int) -> None:

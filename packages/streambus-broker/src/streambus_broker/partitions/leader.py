@@ -181,9 +181,17 @@ class LeaderReplication:
 
     def all_begin_at(self, log_start: int) -> bool:
         """Whether every electable follower has deleted the records before ``log_start``."""
+        return all(each is not None and each.log_start >= log_start for each in self._electable())
+
+    def all_have_truncated(self) -> bool:
+        """Whether no electable follower still holds records that this log lacks."""
+        if self.high_watermark > self.epoch_start:
+            return True
+        return all(each is not None and each.fetched != UNKNOWN for each in self._electable())
+
+    def _electable(self) -> list[FollowerProgress | None]:
         members = self.in_sync | (self._requested or frozenset())
-        followers = [self.followers.get(each) for each in members if each != self.broker_id]
-        return all(each is not None and each.log_start >= log_start for each in followers)
+        return [self.followers.get(each) for each in members if each != self.broker_id]
 
     def lost(self, follower: int) -> None:
         """Forget a follower's position until it fetches again: its fetch session has ended.

@@ -29,7 +29,8 @@ async def write_markers(
 
     A marker for a transaction that is not open here changes nothing: it was written before, or no
     record of the transaction has come. Everything in the log is waited for all the same, because an
-    earlier marker may not be committed yet.
+    earlier marker may not be committed yet. A new leader also needs its followers to have
+    truncated: one that holds a batch of the transaction could be elected with it.
     """
     by_partition: dict[int, list[TransactionMarker]] = {}
     for marker in markers:
@@ -66,6 +67,8 @@ def _write(
             answer.set_result(PartitionAnswer(code, detail))
 
     def told(problem: str | None) -> None:
+        if problem is None and not (replica.leading and replica.leading.all_have_truncated()):
+            problem = "an in-sync replica has not followed this leader yet"
         give(0 if problem is None else ErrorCode.NOT_LEADER, problem)
 
     try:

@@ -32,7 +32,7 @@ from streambus_broker.log.producer_marks import (
     store_mark,
 )
 from streambus_broker.partitions.epochs import LeaderEpochs
-from streambus_protocol import NamedTuple, check_batch, iterate_batches
+from streambus_protocol import COORDINATION_TOPIC, NamedTuple, check_batch, iterate_batches
 from streambus_protocol.errors import CorruptBatchError
 from streambus_storage import StorageError, WriteBatch
 
@@ -250,7 +250,7 @@ class ReplicaLog:
         """Drop everything from ``offset`` on, or from the batch that holds it; return the new end.
 
         Raises:
-            StorageError: Nothing was dropped.
+            StorageError: Nothing was dropped, or the sync has failed.
         """
         log, store = self.log, self.store
         if offset >= log.next_offset:
@@ -272,7 +272,7 @@ class ReplicaLog:
         No transaction may be open at that offset. The log's producers are forgotten.
 
         Raises:
-            StorageError: Nothing was dropped.
+            StorageError: As for `truncate`.
         """
         log = self.log
         if self.epochs.end_of(first_epoch - 1, log.next_offset).end_offset <= offset:
@@ -286,7 +286,7 @@ class ReplicaLog:
         """Drop everything and begin at ``offset``: the leader keeps nothing older.
 
         Raises:
-            StorageError: Nothing was dropped.
+            StorageError: Nothing was dropped, or the sync has failed.
         """
         log = self.log
         self._begin_again(StartMark(offset, offset, 0, -1), LeaderEpochs(), keeps_state=False)
@@ -320,12 +320,20 @@ class ReplicaLog:
 
     def _forget(self, end: int) -> None:
         self.store.tail.forget(self.log.partition_id)
+        # The leader confirms a marker once its followers have truncated. A power cut must not bring
+        # a batch of that transaction back, nor offsets that a coordinator held for it.
+        log = self.log
+        must_sync = bool(
+            log.transactions.open or not self.knows_producers or log.topic == COORDINATION_TOPIC
+        )
         self.durable = min(self.durable, end)
         self._cuts += 1
         self._unsaved += 1  # there may be no mark now
         self.knows_producers = False
         with contextlib.suppress(StorageError):  # tried again before anything is appended
             self.learn_producers()
+        if must_sync:
+            self.store.tree.sync()
 
     def learn_producers(self) -> None:
         """Know the log's producers again where they are not known.

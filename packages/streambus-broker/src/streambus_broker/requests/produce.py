@@ -267,7 +267,7 @@ class ProduceApi:
             asked.append(
                 Enlistment(
                     transaction_id, epoch, replica.partition_id, replica.topic, replica.partition,
-                    client, batch[_MAGIC_AT] == KAFKA_MAGIC, user,
+                    client, batch[_MAGIC_AT] == KAFKA_MAGIC, user, replica.record.leader_epoch,
                 )
             )  # fmt: skip
         answers = await self._node.enlist(asked)

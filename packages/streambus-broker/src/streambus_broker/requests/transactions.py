@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.coordinators.roles import check_coordinator
 from streambus_broker.errors import RefusedError
 from streambus_broker.partitions.marking import write_markers
 from streambus_broker.security.principal import user_of
 from streambus_protocol import (
-    COORDINATION_TOPIC,
     AbortTransactionRequest,
     AbortTransactionResponse,
     DescribeTransactionsRequest,
@@ -108,16 +108,8 @@ class TransactionsApi:
         """A coordinator says how transactions have ended.
 
         Raises:
-            RefusedError: The metadata here does not name the sender as the coordinator. If the
-                sender is deposed, its marker could end a later transaction of the same id. If the
-                metadata is old, a deposed coordinator could admit a batch behind the marker.
+            RefusedError: The metadata here does not name the sender as the coordinator.
         """
         del call
-        topic = self._node.state.topics.get(COORDINATION_TOPIC)
-        for marker in request.markers:
-            number = transaction_coordinator(marker.transaction_id)
-            leader = None if topic is None else topic.partitions[number].leader
-            if leader != request.broker_id:
-                detail = f"broker {request.broker_id} does not coordinate this transaction"
-                raise RefusedError(ErrorCode.FENCED_LEADER_EPOCH, detail)
+        check_coordinator(self._node.state, request.broker_id, request.markers)
         return WriteMarkersResponse(await write_markers(self._node, request.markers))

@@ -1,0 +1,72 @@
+"""Coordinators and leaders of partitions check each other's roles. Pure.
+
+A deposed broker may still have its lease, and answer from memory. So the receiver's metadata must
+name the sender in its role, and in its leader epoch. The broker's id alone would also fit the
+metadata from before a move away and back. The receiver would then turn to the broker in between.
+
+A broker of an earlier release tells no epoch, and is judged by its id.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.errors import RefusedError
+from streambus_protocol import COORDINATION_TOPIC, ErrorCode, transaction_coordinator
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_broker.controller.records import PartitionRecord
+    from streambus_broker.controller.state import ClusterState
+    from streambus_protocol import Enlistment, TransactionMarker
+
+_UNTOLD = -1
+
+
+def check_leader(state: ClusterState, broker_id: int, asked: Iterable[Enlistment]) -> None:
+    """See that a broker leads the partitions that it enlists.
+
+    Otherwise the marker could go to a deposed leader, which finds nothing open and confirms it.
+
+    Raises:
+        RefusedError: One of the two brokers has old metadata.
+    """
+    for each in asked:
+        record = _led_by(state, each.topic, each.partition, broker_id, each.leader_epoch)
+        if record is None or record.partition_id != each.partition_id:
+            detail = (
+                f"the transaction's coordinator does not know broker {broker_id} as the leader"
+                f" of {each.topic}[{each.partition}]; try again"
+            )
+            raise RefusedError(ErrorCode.LEADER_NOT_AVAILABLE, detail)
+
+
+def check_coordinator(
+    state: ClusterState, broker_id: int, markers: Iterable[TransactionMarker]
+) -> None:
+    """See that a broker coordinates the transactions whose markers it sends.
+
+    If the sender is deposed, its marker could end a later transaction of the same id. If the
+    metadata here is old, a deposed coordinator could admit a batch behind the marker.
+
+    Raises:
+        RefusedError: One of the two brokers has old metadata.
+    """
+    for each in markers:
+        number = transaction_coordinator(each.transaction_id)
+        if _led_by(state, COORDINATION_TOPIC, number, broker_id, each.coordinator_epoch) is None:
+            detail = f"broker {broker_id} does not coordinate this transaction"
+            raise RefusedError(ErrorCode.FENCED_LEADER_EPOCH, detail)
+
+
+def _led_by(
+    state: ClusterState, name: str, number: int, broker_id: int, leader_epoch: int
+) -> PartitionRecord | None:
+    """A partition's record if it names this leader and epoch; else None."""
+    topic = state.topics.get(name)
+    if topic is None or not 0 <= number < len(topic.partitions):
+        return None
+    record = topic.partitions[number]
+    fits = record.leader == broker_id and leader_epoch in (_UNTOLD, record.leader_epoch)
+    return record if fits else None
