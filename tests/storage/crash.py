@@ -9,6 +9,9 @@ After the kill, the parent opens the tree and compares every entry with the oper
 gives. All returned operations must be there, begun operations may be, and nothing else may.
 A reader that was open all the while catches up before that opening, and must see the same entries.
 
+In every other life the writers are tasks of an `AsyncLSMTree`. One more writer has entries with a
+time to live (`crash_expiry`). After each kill a copy of the tree is repaired (`crash_repair`).
+
 A write that has returned survives the death of its process without any sync; that is the
 contract (loss of power is the simulator's subject: ``hatch run simulate storage``).
 """
@@ -16,6 +19,7 @@ contract (loss of power is the simulator's subject: ``hatch run simulate storage
 from __future__ import annotations
 
 import argparse
+import asyncio
 import gc
 import mmap
 import os
@@ -26,13 +30,18 @@ import sys
 import tempfile
 import threading
 import time
+import traceback
+from collections import Counter
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
-from streambus_storage import ClosedError, LSMTree, Options, _worker_process
+from streambus_storage import AsyncLSMTree, LSMTree, Options, WriteStallError, _worker_process
 from streambus_storage.testing import random_source
+from tests.storage.crash_expiry import PREFIX, Cache, CacheModel, Step, steps
+from tests.storage.crash_repair import DAMAGES, copy_of_killed, repair_under_kills
 from tests.storage.model import (
     Batch,
     Delete,
@@ -41,17 +50,23 @@ from tests.storage.model import (
     Operation,
     Put,
     Shape,
+    add_parts,
     apply_to_tree,
     random_operation,
 )
 from tests.storage.option_sets import random_options
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterable, Iterator
+
+_T = TypeVar("_T")
 
 THREADS = 3
+EXPIRING = THREADS
+"""The number of the writer whose entries expire."""
+WRITERS = THREADS + 1
 WORD = 8
-READY = 2 * THREADS * WORD
+READY = 2 * WRITERS * WORD
 STATE_BYTES = READY + WORD
 SHAPE = Shape(keys=600, value_bytes_max=3_000, prefixes=4)
 LONGEST_LIFE_S = 1.2
@@ -115,7 +130,7 @@ class ExpectedState:
 
     def finish(self, thread: int) -> None:
         """The write has returned."""
-        self._set((THREADS + thread) * WORD, self.returned(thread) + 1)
+        self._set((WRITERS + thread) * WORD, self.returned(thread) + 1)
 
     def begun(self, thread: int) -> int:
         """Operations begun."""
@@ -123,7 +138,7 @@ class ExpectedState:
 
     def returned(self, thread: int) -> int:
         """Operations that have returned."""
-        return self._get((THREADS + thread) * WORD)
+        return self._get((WRITERS + thread) * WORD)
 
     @property
     def ready(self) -> bool:
@@ -140,39 +155,119 @@ class ExpectedState:
         self._file.close()
 
 
-def live(directory: Path, state: ExpectedState, seed: int, life: int) -> None:
-    """The child: write from several threads until the end comes from outside."""
-    # Every third life has helper processes for the smallest jobs: they outlive the kill by moments.
-    _worker_process.LEAST_ENTRIES = 1 if life % 3 == 0 else sys.maxsize
-    tree = LSMTree.open(
-        str(directory / "tree"), real_options(random_source(seed, f"options {life}"))
-    )
-    state.set_ready()
+@dataclass(slots=True)
+class Life:
+    """The child: it writes until the end comes from outside. Any error ends it early."""
 
-    def write(thread: int) -> None:
-        with suppress(ClosedError):
-            for operation, sync in operations(seed, life, thread):
-                state.begin(thread)
+    directory: Path
+    state: ExpectedState
+    seed: int
+    number: int
+    now: int
+
+    def live(self) -> None:
+        """Write from threads, or in every other life from tasks."""
+        # Every third life has helper processes for the smallest jobs: they outlive the kill.
+        _worker_process.LEAST_ENTRIES = 1 if self.number % 3 == 0 else sys.maxsize
+        options = real_options(random_source(self.seed, f"options {self.number}"))
+        if self.number % 2:
+            asyncio.run(self._with_tasks(options))
+        else:
+            self._with_threads(options)
+
+    def _counted(self, writer: int, writes: Iterable[_T]) -> Iterator[_T]:
+        """A write has returned when its writer asks for the next one."""
+        for each in writes:
+            self.state.begin(writer)
+            yield each
+            self.state.finish(writer)
+
+    def _operations(self, writer: int) -> Iterator[tuple[Operation, bool]]:
+        return self._counted(writer, operations(self.seed, self.number, writer))
+
+    def _steps(self) -> Iterator[Step]:
+        return self._counted(EXPIRING, steps(self.seed, self.number, self.now))
+
+    def _with_threads(self, options: Options) -> None:
+        tree = LSMTree.open(self.directory / "tree", options)
+        cache = Cache(tree, self.now)
+        self.state.set_ready()
+
+        def write(writer: int) -> None:
+            for operation, sync in self._operations(writer):
                 apply_to_tree(tree, operation, sync=sync)
-                state.finish(thread)
 
-    threads = [threading.Thread(target=write, args=(n,), daemon=True) for n in range(THREADS)]
-    for each in threads:
-        each.start()
-    draw = random_source(seed, f"others {life}")
-    while all(each.is_alive() for each in threads):
-        time.sleep(draw.random() * 0.05)
-        dice = draw.random()
-        if dice < 0.1:
-            tree.compact()
-        elif dice < 0.3:
-            tree.flush()
-        elif dice < 0.4:
-            tree.checkpoint(str(directory / f"checkpoint-{life}-{draw.getrandbits(32)}"))
-        elif dice < 0.5:
-            with tree.snapshot() as view:
-                for _ in view.scan():
-                    pass
+        def expire() -> None:
+            for step in self._steps():
+                cache.take(step)
+
+        threads = [threading.Thread(target=write, args=(n,), daemon=True) for n in range(THREADS)]
+        threads.append(threading.Thread(target=expire, daemon=True))
+        for each in threads:
+            each.start()
+        self._do_chores(tree, cache, lambda: all(each.is_alive() for each in threads))
+
+    async def _with_tasks(self, options: Options) -> None:
+        tree = await AsyncLSMTree.open(self.directory / "tree", options)
+        cache = Cache(tree.tree, self.now)
+        self.state.set_ready()
+
+        async def write(writer: int) -> None:
+            for operation, sync in self._operations(writer):
+                await _apply(tree, operation, sync=sync)
+
+        def expire(_: LSMTree) -> None:
+            for step in self._steps():
+                _patiently(partial(cache.take, step))
+
+        chores = partial(self._do_chores, cache=cache, goes_on=lambda: True)
+        works = [tree.run(expire), tree.run(chores), *map(write, range(THREADS))]
+        try:
+            await asyncio.gather(*works)
+        finally:  # `asyncio.run` would wait for the threads, and so hide the error
+            traceback.print_exc()
+            os._exit(1)
+
+    def _do_chores(self, tree: LSMTree, cache: Cache, goes_on: Callable[[], bool]) -> None:
+        draw = random_source(self.seed, f"others {self.number}")
+        while goes_on():
+            time.sleep(draw.random() * 0.05)
+            dice = draw.random()
+            if dice < 0.1:
+                tree.compact()
+            elif dice < 0.3:
+                tree.flush()
+            elif dice < 0.4:
+                name = f"checkpoint-{self.number}-{draw.getrandbits(32)}"
+                tree.checkpoint(str(self.directory / name))
+            elif dice < 0.5:
+                with tree.snapshot() as view:
+                    for _ in view.scan():
+                        pass
+            elif dice < 0.8:
+                _patiently(cache.entries.sweep)
+
+
+def _patiently(write: Callable[[], object]) -> None:
+    """Repeat a blocking write while it is refused: an async tree lets no such write wait."""
+    while True:
+        with suppress(WriteStallError):
+            write()
+            return
+        time.sleep(0.001)
+
+
+async def _apply(tree: AsyncLSMTree, operation: Operation, *, sync: bool) -> None:
+    match operation:
+        case Put(key, value):
+            await tree.put(key, value, sync=sync)
+        case Delete(key):
+            await tree.delete(key, sync=sync)
+        case DeleteRange(start, stop):
+            await tree.delete_range(start, stop, sync=sync)
+        case Batch(parts):
+            async with tree.batch(sync=sync) as batch:
+                add_parts(batch, parts)
 
 
 @dataclass(slots=True)
@@ -182,8 +277,10 @@ class Loop:
     directory: Path
     seed: int
     kills: int = 0
-    writes: int = 0
+    writes: Counter[str] = field(default_factory=Counter)
     models: list[Model] = field(default_factory=lambda: [Model() for _ in range(THREADS)])
+    cache: CacheModel = field(default_factory=CacheModel)
+    killed_repairs: int = 0
 
     def turn(self) -> None:
         """One life: start, wait, kill, verify.
@@ -200,12 +297,17 @@ class Loop:
                 return
             with LSMTree.open(path, read_only=True) as reader:
                 self._live_and_kill(state, life)
+                copy_of_killed(path, self.directory / "repaired")
                 reader.catch_up()
                 followed = dict(reader.scan())
-            self._verify(state, life)
-        expected = {key: value for model in self.models for key, value in model.entries.items()}
+            expected = self._verify(state, life)
         assert followed == expected, (
             f"seed {self.seed} life {life}, the reader: {_difference(followed, expected)}"
+        )
+        draw = random_source(self.seed, f"repair {life}")
+        damage = DAMAGES[life // 2 % len(DAMAGES)]
+        self.killed_repairs += repair_under_kills(
+            self.directory / "repaired", damage, real_options(draw), expected, draw
         )
 
     def _live_and_kill(self, state: ExpectedState, life: int) -> None:
@@ -213,11 +315,11 @@ class Loop:
         gc.collect()
         child = os.fork()
         if child == 0:
-            code = 1
-            with suppress(BaseException):
-                live(self.directory, state, self.seed, life)
-                code = 0
-            os._exit(code)
+            try:
+                Life(self.directory, state, self.seed, life, self.cache.now).live()
+            finally:
+                traceback.print_exc()
+                os._exit(1)
         try:
             self._wait(state, child, draw)
         finally:
@@ -239,7 +341,8 @@ class Loop:
             assert time.monotonic() < patience, "the tree did not open within a minute"
         time.sleep(draw.random() ** 2 * LONGEST_LIFE_S)
 
-    def _verify(self, state: ExpectedState, life: int) -> None:
+    def _verify(self, state: ExpectedState, life: int) -> dict[bytes, bytes]:
+        """Open the tree, compare it with the writes of a life, and return its entries."""
         where = f"seed {self.seed} life {life}"
         options = real_options(random_source(self.seed, f"verify {life}"))
         with LSMTree.open(str(self.directory / "tree"), options) as tree:
@@ -258,11 +361,18 @@ class Loop:
                     f"{where} thread {thread}: {begun} begun, {returned} returned; differing: "
                     f"{_difference(found, dict(model.entries))}"
                 )
-                self.writes += returned
+                self.writes["by tasks" if life % 2 else "by threads"] += returned
                 total += len(found)
-            assert sum(1 for _ in tree.scan()) == total, f"{where}: entries of nobody"
+            returned, taken = state.returned(EXPIRING), steps(self.seed, life, self.cache.now)
+            self.cache.verify(tree, taken, returned, state.begun(EXPIRING))
+            self.cache.verify_sweep(tree, self.directory / "swept")
+            self.writes["expiring"] += returned
+            entries = dict(tree.scan())
+            total += sum(key.startswith(PREFIX) for key in entries)
+            assert len(entries) == total, f"{where}: entries of nobody"
             assert tree.verify()
         self._verify_checkpoints(life, options)
+        return entries
 
     def _verify_checkpoints(self, life: int, options: Options) -> None:
         """The last finished checkpoint of this life opens and is whole; then all are removed."""
@@ -305,8 +415,10 @@ def main(arguments: list[str]) -> int:
         raise
     hours = (time.monotonic() - began) / 3600
     shutil.rmtree(directory)
+    kinds = ", ".join(f"{count:,} {kind}" for kind, count in loop.writes.items())
     print(
-        f"{loop.kills} kills in {hours * 60:.1f} minutes, {loop.writes:,} acknowledged writes all "
-        f"found: {loop.kills / hours:,.0f} kills an hour (target {TARGET_KILLS_PER_HOUR:,})"
+        f"{loop.kills} kills in {hours * 60:.1f} minutes: {loop.kills / hours:,.0f} an hour "
+        f"(target {TARGET_KILLS_PER_HOUR:,}), and {loop.killed_repairs} of repairs\n"
+        f"acknowledged writes, all found: {kinds}"
     )
     return 0

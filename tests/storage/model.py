@@ -13,9 +13,9 @@ from sortedcontainers import SortedDict
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
-    from streambus_storage import LSMTree
+    from streambus_storage import LSMTree, Transaction, WriteBatch
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,15 +101,20 @@ def apply_to_tree(tree: LSMTree, operation: Operation, *, sync: bool = False) ->
         case Batch(parts):  # an odd number of parts goes through a transaction
             begin = tree.transaction if len(parts) % 2 else tree.batch
             with begin(sync=sync) as batch:
-                for part in parts:
-                    match part:
-                        case Put(key, value):
-                            batch.put(key, value)
-                        case Delete(key):
-                            batch.delete(key)
-                        case DeleteRange(start, stop):
-                            batch.delete_range(start, stop)
+                add_parts(batch, parts)
             return tree.last_sequence
+
+
+def add_parts(batch: WriteBatch | Transaction, parts: Iterable[Put | Delete | DeleteRange]) -> None:
+    """Add single writes to a batch or a transaction."""
+    for part in parts:
+        match part:
+            case Put(key, value):
+                batch.put(key, value)
+            case Delete(key):
+                batch.delete(key)
+            case DeleteRange(start, stop):
+                batch.delete_range(start, stop)
 
 
 @dataclass(frozen=True, slots=True)

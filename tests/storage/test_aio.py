@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
+from random import Random
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -20,6 +21,7 @@ from streambus_storage import (
     WriteStallError,
 )
 from streambus_storage._loops import Bell
+from streambus_storage.testing import SimulatedFileSystem
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -157,3 +159,38 @@ def test_sync_that_ends_after_the_loop_disturbs_nobody(run: Callable[[Program], 
 
     run(program)
     bells[0].ring()
+
+
+@loops
+def test_power_cut_keeps_each_awaited_sync(run: Callable[[Program], None]) -> None:
+    disk = SimulatedFileSystem()
+    cuts: list[tuple[SimulatedFileSystem, dict[bytes, bytes]]] = []
+
+    async def program() -> None:
+        expected: dict[bytes, bytes] = {}
+
+        def cut() -> None:
+            cuts.append((disk.power_cut(Random(len(cuts)), "drop"), dict(expected)))
+
+        async with await AsyncLSMTree.open(
+            "/t", Options(file_system=disk, reserve_bytes=0)
+        ) as tree:
+            for key in (b"a", b"b", b"c"):
+                await tree.put(key, b"1", sync=True)
+                expected[key] = b"1"
+                cut()
+            await tree.delete(b"a", sync=True)
+            del expected[b"a"]
+            cut()
+            await tree.delete_range(b"b", b"c", sync=True)
+            del expected[b"b"]
+            cut()
+            async with tree.batch(sync=True) as batch:
+                batch.put(b"d", b"2")
+            expected[b"d"] = b"2"
+            cut()
+
+    run(program)
+    for found, expected in cuts:
+        with LSMTree.open("/t", Options(file_system=found, reserve_bytes=0)) as tree:
+            assert dict(tree.scan()) == expected

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import TYPE_CHECKING
 
 import pytest
 
 from streambus_storage import LSMTree
+from streambus_storage._expiring import DEADLINES, ENTRIES
 from tests.storage.crash import ExpectedState, Loop
+from tests.storage.crash_expiry import PREFIX, Cache, CacheModel, steps
+from tests.storage.crash_repair import DAMAGES
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -15,9 +19,10 @@ if TYPE_CHECKING:
 
 def test_killed_writers_lose_nothing_that_returned(tmp_path: Path) -> None:
     loop = Loop(tmp_path, seed=1)
-    for _ in range(6):
+    while loop.kills < 2 * len(DAMAGES) or len(+loop.writes) < 3:  # threads, tasks, expiring
+        assert loop.kills < 100, f"some writers never wrote: {loop.writes}"
         loop.turn()
-    assert loop.writes > 0
+    assert loop.killed_repairs > 0
 
 
 def test_loop_notices_a_lost_entry(tmp_path: Path) -> None:
@@ -33,3 +38,18 @@ def test_loop_notices_a_lost_entry(tmp_path: Path) -> None:
     with pytest.raises(AssertionError, match="1 keys"):
         loop._verify(state, 99)
     state.close()
+
+
+@pytest.mark.parametrize(("part", "complaint"), [(ENTRIES, "differ"), (DEADLINES, "outlast")])
+def test_loop_notices_half_of_an_expiring_write(
+    tmp_path: Path, part: bytes, complaint: str
+) -> None:
+    model, count = CacheModel(), 100
+    with LSMTree.open(tmp_path / "tree") as tree:
+        cache = Cache(tree, model.now)
+        for step in islice(steps(1, 0, model.now), count):
+            cache.take(step)
+        tree.prefixed(PREFIX + part).delete_range(None, None)
+        with pytest.raises(AssertionError, match=complaint):
+            model.verify(tree, steps(1, 0, model.now), count, count)
+            model.verify_sweep(tree, tmp_path / "swept")
