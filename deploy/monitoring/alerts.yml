@@ -170,6 +170,13 @@ groups:
         annotations:
           summary: "The backup of {{ $labels.job }} is {{ $value }} seconds behind."
           description: "Run streambus backup status. Raise the throttle, or bring missing brokers back."
+      - alert: StreambusBackupInexact
+        expr: "max by (job) (streambus_backup_exact_age_seconds) > 60 unless max by (job) (streambus_backup_age_seconds) > 60"
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The backup of {{ $labels.job }} has had no exact moment for {{ $value }} seconds."
+          description: "A partition is offline or cannot commit: streambus cluster check names it."
       - alert: StreambusBackupFails
         expr: "max by (job) (streambus_backup_failing) == 1"
         for: 5m

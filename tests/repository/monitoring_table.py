@@ -303,6 +303,7 @@ TABLE = (
     Row(
         CLUSTER, "Age of the backup", "s",
         (("max by (job) (streambus_backup_age_seconds)", "saved"),
+         ("max by (job) (streambus_backup_exact_age_seconds)", "exact"),
          ("max by (job) (streambus_backup_verified_age_seconds)", "verified"),
          ("max by (job) (streambus_backup_restored_age_seconds)", "restored")),
         (
@@ -310,6 +311,14 @@ TABLE = (
                 "StreambusBackupBehind", "max by (job) (streambus_backup_age_seconds) > 60",
                 "5m", True, "The backup of {{ $labels.job }} is {{ $value }} seconds behind.",
                 "Run streambus backup status. Raise the throttle, or bring missing brokers back.",
+            ),
+            Alarm(
+                "StreambusBackupInexact",
+                "max by (job) (streambus_backup_exact_age_seconds) > 60"
+                " unless max by (job) (streambus_backup_age_seconds) > 60",
+                "5m", True,
+                "The backup of {{ $labels.job }} has had no exact moment for {{ $value }} seconds.",
+                "A partition is offline or cannot commit: streambus cluster check names it.",
             ),
             Alarm(
                 "StreambusBackupFails", "max by (job) (streambus_backup_failing) == 1",

@@ -54,7 +54,8 @@ def play(script: Callable[[Transactor], Awaitable[None]], limit: int = LIMIT) ->
 
 def test_a_flood_of_producers_is_refused_and_every_outcome_stays() -> None:
     async def script(transactor: Transactor) -> None:
-        assert not enlist(transactor, id_of(1)) and not enlist(transactor, id_of(2))
+        assert not enlist(transactor, id_of(1))
+        assert not enlist(transactor, id_of(2))
         transactor.abort(id_of(2))
         codes = [end(transactor, id_of(each), commit=each % 2 == 0) for each in range(3, 200)]
         assert codes == [0] * (LIMIT - 2) + [ErrorCode.TOO_BUSY] * (199 - LIMIT)

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from streambus_client._operations import Operation, Session
 
 _UNLIMITED = -1
+_UNTOLD = -2
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +32,9 @@ class BackupStatus:
         behind: committed records that are not saved yet, by topic; None while that is unknown.
         restored_ms: the newest moment that the controller has restored as a rehearsal; None before
             it has.
+        exact_ms: the newest moment that holds no part of a transaction; None if there is none.
+        is_exact: whether the newest moment is exact. It is not while a partition is offline or
+            stuck. None without a moment, or if the controller's release does not tell.
     """
 
     url: str
@@ -41,6 +45,8 @@ class BackupStatus:
     problem: str | None
     behind: dict[str, int | None]
     restored_ms: int | None = None
+    exact_ms: int | None = None
+    is_exact: bool | None = None
 
 
 def alter_backup(
@@ -59,6 +65,7 @@ def alter_backup(
         _limit("throttle_bytes_per_s", throttle_bytes_per_s),
     )
     answer = yield from at_controller(session, request, "the backup", _code, deadline)
+    is_told = answer.last_ms >= 0 and answer.exact_ms != _UNTOLD
     return BackupStatus(
         answer.url,
         _known(answer.keep_ms),
@@ -68,6 +75,8 @@ def alter_backup(
         answer.problem,
         {each.topic: _known(each.behind_records) for each in answer.topics},
         _known(answer.restored_ms),
+        _known(answer.exact_ms),
+        answer.exact_ms == answer.last_ms if is_told else None,
     )
 
 

@@ -178,7 +178,7 @@ APIS: dict[int, Api] = {
             ApiKey.ABORT_TRANSACTION, 0, 0, tm.AbortTransactionRequest, tm.AbortTransactionResponse
         ),
         Api(ApiKey.IMPORT, 0, 2, om.ImportRequest, om.ImportResponse),
-        Api(ApiKey.BACKUP, 0, 1, bm.BackupRequest, bm.BackupResponse),
+        Api(ApiKey.BACKUP, 0, 2, bm.BackupRequest, bm.BackupResponse),
         Api(ApiKey.RESTORE, 0, 0, bm.RestoreRequest, bm.RestoreResponse),
         Api(ApiKey.AUTHENTICATE, 0, 0, lm.AuthenticateRequest, lm.AuthenticateResponse),
         Api(ApiKey.ALTER_USER, 0, 0, lm.AlterUserRequest, lm.AlterUserResponse),

@@ -163,6 +163,7 @@ class BackupResponse(NamedTuple):
     oldest and the newest moment that can be restored. ``verified_ms``: the newest moment of which
     the brokers have read a part back. ``problem``: why the backup is blocked.
     ``restored_ms``: the newest moment that the controller has restored as a rehearsal.
+    ``exact_ms``: the newest moment with whole transactions only; -2 where it is not told.
     """
 
     error: UInt16
@@ -175,6 +176,7 @@ class BackupResponse(NamedTuple):
     problem: str | None
     topics: tuple[BackupTopic, ...]
     restored_ms: Annotated[Int64, Since(1)] = -1
+    exact_ms: Annotated[Int64, Since(2)] = -2
 
 
 class RestoreRequest(NamedTuple):

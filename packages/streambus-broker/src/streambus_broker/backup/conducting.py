@@ -79,6 +79,7 @@ class Conductor:
         saving: This broker's own part in a backup, as a leader of partitions.
         ledger: The state of the backup; None until it was read, and on other brokers.
         last_ms: The newest moment that can be restored, as far as this broker knows; -1 for none.
+        exact_ms: The newest exact moment, or without one the first moment; -1 for no moment.
         verified_ms: The newest moment of which a part was read back and compared; -1 for none.
     """
 
@@ -91,7 +92,7 @@ class Conductor:
     ) -> None:
         self.ledger: Ledger | None = None
         self._problem: str | None = None
-        self.last_ms = self.verified_ms = -1
+        self.last_ms = self.exact_ms = self.verified_ms = -1
         self._node = node
         self._quorum = quorum
         self.open_place = opener(node.config.backup_key, open_store)
@@ -133,7 +134,7 @@ class Conductor:
         if self._url != backup.url:
             self._forget()
             self._url, self._unchecked, self._failed, self._unreadable = backup.url, [], {}, None
-            self.last_ms = self.verified_ms = -1
+            self.last_ms = self.exact_ms = self.verified_ms = -1
             self._rehearsals = Rehearsals(self._node, backup.url)
         return True
 
@@ -302,7 +303,7 @@ class Conductor:
             self._place = self.open_place(backup.url)
             await self._place.check_owner(self._node.state.cluster.cluster_id)
             self.ledger = await read_ledger(self._place)
-            self.last_ms = self.ledger.last_ms
+            self._keep_times(self.ledger)
             return False  # the next run knows where partitions end
         ledger, place = self.ledger, self._place
         assert place is not None
@@ -332,7 +333,7 @@ class Conductor:
                 return False
             if self.ledger is ledger:
                 ledger.created(manifest, digest)
-                self.last_ms = ledger.last_ms
+                self._keep_times(ledger)
                 self._unchecked = [*self._unchecked, *objects][-_SAMPLE:]
         problems = [answer.detail for answer in answers if answer and answer.error]
         self._problem = problems[0] if problems else None
@@ -341,6 +342,11 @@ class Conductor:
             due_s = max(each.size_bytes for each in objects) / backup.throttle_bytes_per_s
             await asyncio.sleep(began_s + min(due_s, SAVE_S) - loop.time())
         return is_behind
+
+    def _keep_times(self, ledger: Ledger) -> None:
+        """Keep the times that metrics need: a blocked backup has no ledger."""
+        self.last_ms = ledger.last_ms
+        self.exact_ms = ledger.exact_ms if ledger.exact_ms >= 0 else ledger.first_ms
 
     async def _have_saved(
         self, broker_id: int, url: str, spans: list[BackupSpan], bytes_max: int

@@ -154,6 +154,7 @@ class Standing(NamedTuple):
         state: The metadata at that moment.
         first_ms: The first moment that can be restored; -1 before there is one.
         last_ms: The newest moment.
+        exact_ms: The newest exact moment; -1 for none.
     """
 
     saved: dict[int, Saved]
@@ -161,6 +162,7 @@ class Standing(NamedTuple):
     state: bytes
     first_ms: int
     last_ms: int
+    exact_ms: int
 
 
 class Manifest(NamedTuple):
@@ -283,7 +285,15 @@ def _row(manifest: Manifest) -> list[Any]:
         for time_ms, ends, state, is_exact in manifest.moments
     ]
     number, before, anew, objects, _, standing = manifest
-    return [FORMAT_VERSION, number, before, anew, objects, moments, standing]
+    stored = None if standing is None else _standing_row(standing)
+    return [FORMAT_VERSION, number, before, anew, objects, moments, stored]
+
+
+def _standing_row(standing: Standing) -> list[Any]:
+    saved, ends, state, first_ms, last_ms, exact_ms = standing
+    if exact_ms != last_ms:
+        ends = {**ends, _NOT_EXACT: End(0, 0, exact_ms)}
+    return [saved, ends, state, first_ms, last_ms]
 
 
 def _moment(time_ms: int, ends: dict[int, list[int]], state: bytes) -> Moment:
@@ -324,4 +334,6 @@ def _standing(
     last_ms: int,
 ) -> Standing:
     ranges = {partition_id: Saved(*each) for partition_id, each in saved.items()}
-    return Standing(ranges, _ends(ends), state, first_ms, last_ms)
+    mark = ends.pop(_NOT_EXACT, None)
+    exact_ms = last_ms if mark is None else End(*mark).end_offset
+    return Standing(ranges, _ends(ends), state, first_ms, last_ms, exact_ms)

@@ -49,6 +49,7 @@ class Ledger:
         ends: Each online partition's end, as its leader last reported it.
         first_ms: The first moment that can be restored; -1 for none.
         last_ms: The newest moment that can be restored.
+        exact_ms: The newest of these moments that is exact; -1 for none.
     """
 
     def __init__(self) -> None:
@@ -56,7 +57,7 @@ class Ledger:
         self.digest = b""
         self.saved: dict[int, Saved] = {}
         self.ends: dict[int, End] = {}
-        self.first_ms = self.last_ms = -1
+        self.first_ms = self.last_ms = self.exact_ms = -1
         self._epochs: dict[int, LeaderEpochs] = {}  # of the logs in `ends`
         self._inherited: dict[int, int] = {}  # where each leader's log ended when it was elected
         self._written: dict[int, End] = {}  # at the newest moment of a manifest
@@ -74,6 +75,7 @@ class Ledger:
             self.saved, self._written = dict(standing.saved), dict(standing.ends)
             self._written_state = standing.state
             self.first_ms, self.last_ms = standing.first_ms, standing.last_ms
+            self.exact_ms = standing.exact_ms
         for partition_id in manifest.anew:
             self._forget_saved(partition_id)
         self._add_objects(manifest.objects)
@@ -266,7 +268,7 @@ class Ledger:
         if self.number % STANDING_EVERY == 0:
             standing = Standing(
                 dict(self.saved), dict(self._written), self._written_state,
-                self.first_ms, self.last_ms,
+                self.first_ms, self.last_ms, self.exact_ms,
             )  # fmt: skip
         objects = tuple(
             each._replace(pieces=tuple(filter(self._fits, each.pieces))) for each in objects
@@ -282,6 +284,9 @@ class Ledger:
     def created(self, manifest: Manifest, digest: bytes) -> None:
         """The manifest that `draft` made is stored: its moments can be restored."""
         self.number, self.digest = manifest.number + 1, digest
+        for moment in manifest.moments:
+            if moment.is_exact:
+                self.exact_ms = moment.time_ms
         if manifest.moments:
             self.last_ms = manifest.moments[-1].time_ms
             if self.first_ms < 0:

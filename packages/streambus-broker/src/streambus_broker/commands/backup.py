@@ -8,7 +8,7 @@ import os
 import random
 import time
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Annotated, NoReturn
 
 import typer
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 EXIT_FAILED, EXIT_EXISTS, EXIT_CHECK_FAILED = 1, 6, 8
 _TIMEOUT_S = 40.0
 """Longer than the controller waits for a store, so that its answer names the cause."""
+_INEXACT = "newer moments need `restore --inexact`: a partition is offline or stuck"
 
 
 @dataclass(frozen=True)
@@ -99,26 +100,24 @@ def status(
         found = admin.backup_status()
     if not found.url:
         _fail("this cluster has no backup; `streambus backup start URL` begins one")
-    if output is not Output.table:
-        write_json(
-            {
-                "url": found.url, "keep_ms": found.keep_ms, "first_ms": found.first_ms,
-                "last_ms": found.last_ms, "verified_ms": found.verified_ms,
-                "restored_ms": found.restored_ms, "problem": found.problem, "behind": found.behind,
-            },
-            output,
-        )  # fmt: skip
-    else:
-        _show(found)
+    show_status(found, output)
     if found.problem:
         _fail(found.problem, EXIT_CHECK_FAILED)
 
 
-def _show(found: BackupStatus) -> None:
+def show_status(found: BackupStatus, output: Output) -> None:
+    """Write a backup's status, for people or for programs."""
+    if output is not Output.table:
+        write_json(asdict(found), output)
+        return
     typer.echo(f"backup    {found.url}")
     can_restore = found.last_ms is not None
     span = f"{when(found.first_ms)} to {when(found.last_ms)}" if can_restore else "nothing yet"
     typer.echo(f"restore   {span}")
+    if found.is_exact is False:
+        exact = "no moment" if found.exact_ms is None else _with_age(found.exact_ms)
+        typer.echo(f"exact     {exact}")
+        typer.echo(f"warning   {_INEXACT}")
     for label, time_ms in (("verified", found.verified_ms), ("rehearsed", found.restored_ms)):
         typer.echo(f"{label:9} {'nothing yet' if time_ms is None else _with_age(time_ms)}")
     for topic, count in found.behind.items():

@@ -34,6 +34,11 @@ def backup_metrics(broker: BrokerView) -> Iterator[Metric]:
             conductor.last_ms,
         ),
         (
+            "streambus_backup_exact_age_seconds",
+            "Age of the newest moment with whole transactions; without one, of the first moment.",
+            conductor.exact_ms,
+        ),
+        (
             "streambus_backup_verified_age_seconds",
             "Age of the newest moment of which a part was read back and compared.",
             conductor.verified_ms,

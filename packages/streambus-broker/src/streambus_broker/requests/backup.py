@@ -94,10 +94,11 @@ class BackupApi:
             for topic in sorted(state.topics.values(), key=lambda each: each.name)
         )
         first_ms, last_ms = (-1, -1) if ledger is None else (ledger.first_ms, ledger.last_ms)
+        exact_ms = -1 if ledger is None else ledger.exact_ms
         url, keep_ms, _ = state.backup
         return BackupResponse(
             0, None, url, keep_ms, first_ms, last_ms, conductor.verified_ms, conductor.problem,
-            topics, conductor.restored_ms,
+            topics, conductor.restored_ms, exact_ms,
         )  # fmt: skip
 
     # --- restore -------------------------------------------------------------------------------
