@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from random import Random
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -21,7 +20,7 @@ from streambus_storage import (
     WriteStallError,
 )
 from streambus_storage._loops import Bell
-from streambus_storage.testing import SimulatedFileSystem
+from streambus_storage.testing import SimulatedWorld
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -163,34 +162,23 @@ def test_sync_that_ends_after_the_loop_disturbs_nobody(run: Callable[[Program], 
 
 @loops
 def test_power_cut_keeps_each_awaited_sync(run: Callable[[Program], None]) -> None:
-    disk = SimulatedFileSystem()
-    cuts: list[tuple[SimulatedFileSystem, dict[bytes, bytes]]] = []
+    world = SimulatedWorld(1)
+
+    def keys_after_a_cut() -> list[bytes]:
+        with LSMTree.open("/t", world.power_cut("drop").options(reserve_bytes=0)) as tree:
+            return list(tree.keys())
 
     async def program() -> None:
-        expected: dict[bytes, bytes] = {}
-
-        def cut() -> None:
-            cuts.append((disk.power_cut(Random(len(cuts)), "drop"), dict(expected)))
-
-        async with await AsyncLSMTree.open(
-            "/t", Options(file_system=disk, reserve_bytes=0)
-        ) as tree:
-            for key in (b"a", b"b", b"c"):
-                await tree.put(key, b"1", sync=True)
-                expected[key] = b"1"
-                cut()
+        async with await AsyncLSMTree.open("/t", world.options(reserve_bytes=0)) as tree:
+            await tree.put(b"a", b"1", sync=True)
+            await tree.put(b"b", b"1")
+            assert keys_after_a_cut() == [b"a"]
             await tree.delete(b"a", sync=True)
-            del expected[b"a"]
-            cut()
-            await tree.delete_range(b"b", b"c", sync=True)
-            del expected[b"b"]
-            cut()
+            assert keys_after_a_cut() == [b"b"]
             async with tree.batch(sync=True) as batch:
-                batch.put(b"d", b"2")
-            expected[b"d"] = b"2"
-            cut()
+                batch.put(b"c", b"1")
+            assert keys_after_a_cut() == [b"b", b"c"]
+            await tree.delete_range(b"b", b"c", sync=True)
+            assert keys_after_a_cut() == [b"c"]
 
     run(program)
-    for found, expected in cuts:
-        with LSMTree.open("/t", Options(file_system=found, reserve_bytes=0)) as tree:
-            assert dict(tree.scan()) == expected
