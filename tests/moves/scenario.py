@@ -1,8 +1,9 @@
 """Transactions go on while partitions and coordinators move, and one broker hears of it late.
 
 The controller cannot reach that broker for a moment. Its lease lasts, so it leads, follows and
-coordinates by old metadata. At the end no transaction is open, and each counts as its producer
-was told.
+coordinates by old metadata. Leaders also move away and back, while brokers hear of it at different
+times or cannot reach each other. At the end no transaction is open, and each counts as
+its producer was told.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPart
 from streambus_client.errors import ClientError
 from streambus_protocol import COORDINATION_TOPIC
 from tests.cluster.calm import CalmCluster, calm
-from tests.cluster.hosts import PORT
+from tests.cluster.hosts import PORT, Host
 
 _TOPIC = "t"
 _PRODUCERS = 3
@@ -95,7 +96,8 @@ class MovesScenario:
             producing = asyncio.gather(*map(self._produce, range(_PRODUCERS)))
             await asyncio.sleep(0.5)
             for _ in range(self._rounds):
-                await self._move_unheard(admin, controller)
+                move = self._dice.choice((self._move_unheard, self._move_there_and_back))
+                await move(admin, controller)
             self._is_over = True
             await producing
         await cluster.until(self._nothing_is_open, "the end of all transactions", 25, 0.2)
@@ -143,6 +145,32 @@ class MovesScenario:
                 if dice.random() < 0.5:
                     await admin.elect_leaders()
         await asyncio.sleep(dice.random() * 0.8)
+        network.heal()
+        await asyncio.sleep(dice.random() * 0.3)
+
+    async def _move_there_and_back(self, admin: AsyncAdmin, controller: str) -> None:
+        """Let two brokers swap the lead of partitions twice, under slow or cut connections."""
+        dice, network, hosts = self._dice, self.simulation.network, self._cluster.hosts.all
+        chosen = [where for where in self._busy_partitions() if dice.random() < 0.6]
+        first, second = dice.sample(hosts, 2)
+
+        async def let_lead(leader: Host, follower: Host) -> None:
+            with contextlib.suppress(ClientError):
+                if chosen:
+                    await admin.reassign(dict.fromkeys(chosen, (leader.node_id, follower.node_id)))
+                    self._counts["move"] += len(chosen)
+                await admin.elect_leaders()
+            await asyncio.sleep(dice.random() * 0.4)
+
+        await let_lead(first, second)
+        late = dice.choice([host.name for host in hosts if host.name != controller])
+        network.slow(controller, late, dice.random() * 0.6)
+        if dice.random() < 0.5:
+            network.partition(first.name, second.name)
+            await asyncio.sleep(dice.random() * 0.2)
+        await let_lead(second, first)
+        await let_lead(first, second)
+        self._counts["there and back"] += 1
         network.heal()
         await asyncio.sleep(dice.random() * 0.3)
 
