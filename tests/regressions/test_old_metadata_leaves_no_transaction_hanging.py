@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 FULL = bytes(300)
 """A record that fills its batch, which leaves at once."""
+MOVED = COORDINATION_PARTITIONS - 1
+"""One partition of the coordination log stays. Otherwise the controller adds replicas to all."""
 
 
 def node_of(host: Host) -> Node:
@@ -52,7 +54,7 @@ class Scene:
     async def arrange(self) -> None:
         await self.admin.create_topic("t", partitions=2)
         await self.admin.reset_group("first", {})  # has the coordination log made
-        for topic, count in (("t", 2), (COORDINATION_TOPIC, COORDINATION_PARTITIONS)):
+        for topic, count in (("t", 2), (COORDINATION_TOPIC, MOVED)):
             await self.move(topic, range(count), self.old)
             await self.move(topic, range(count), self.old, self.new)
         await asyncio.sleep(0.5)
@@ -190,7 +192,7 @@ def test_a_leader_moves_away_and_back() -> None:
 
     async def script(scene: Scene) -> None:
         late = scene.others[0]
-        await scene.move(COORDINATION_TOPIC, range(COORDINATION_PARTITIONS), late)
+        await scene.move(COORDINATION_TOPIC, range(MOVED), late)
         await asyncio.sleep(0.5)
         async with scene.producer.transaction() as transaction:
             await transaction.send("t", FULL, partition=1)  # the producer learns the leaders
@@ -206,7 +208,7 @@ def test_a_leader_returns_with_a_batch_that_its_successor_never_had() -> None:
     """`new` finds nothing open and confirms the marker, before `old` has truncated its log."""
 
     async def script(scene: Scene) -> None:
-        await scene.move(COORDINATION_TOPIC, range(COORDINATION_PARTITIONS), scene.controller)
+        await scene.move(COORDINATION_TOPIC, range(MOVED), scene.controller)
         log = node_of(scene.old).logs["t", 0]
         with pytest.raises(TransactionAbortedError):
             async with scene.producer.transaction() as transaction:
