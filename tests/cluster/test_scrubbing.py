@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import threading
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+import anyio.to_thread
 import pytest
 
 from streambus_broker import BrokerConfig, EmbeddedBroker
@@ -71,6 +73,36 @@ def test_a_flipped_bit_is_found_and_mended(tmp_path: Path, role: str) -> None:
         broker.data_tree.compact()
         assert broker.data_tree.verify()
         assert cluster.record("t")[0] == leader, "nobody had to step down"
+
+
+def test_damage_that_is_repaired_while_a_round_reads_it_counts_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The round's thread stalls after it has read the damage. A reader meets the same damage."""
+    run_sync, stalled, resumed = anyio.to_thread.run_sync, threading.Event(), threading.Event()
+
+    async def stalling(*arguments: Any, **options: Any) -> Any:
+        result = await run_sync(*arguments, **options)
+        if isinstance(result, list) and any(getattr(each, "damage", None) for each in result):
+            stalled.set()
+            await run_sync(resumed.wait, 60)
+        return result
+
+    monkeypatch.setattr(anyio.to_thread, "run_sync", stalling)
+    with running_cluster(tmp_path, **OFTEN, block_cache_bytes=0) as cluster:
+        fill(cluster.bootstrap, 3)
+        broker = cluster.broker(1)
+        scrubber = broker.scrubber
+        assert scrubber is not None
+        damage(broker)
+        wait_until(lambda: stalled.is_set() or scrubber.mended > 0, "a round reads the damage")
+        with RawClient(cluster.addresses[0]) as client:
+            client.call(ReplicaDigestRequest("t", 0, 0, COUNT, 1 << 20))
+        wait_until(lambda: scrubber.mended > 0, "the damage is mended")
+        before = scrubber.done_ms
+        resumed.set()
+        wait_until(lambda: scrubber.done_ms > before, "the round ends")
+        assert (scrubber.found, scrubber.wounds) == (1, {})
 
 
 @pytest.mark.parametrize("size_bytes", [300, 5_000])

@@ -87,6 +87,26 @@ def test_a_flipped_bit_is_found_and_mended(tmp_path: Path, share: float) -> None
         assert dict(tree.scan()) == everything
 
 
+def test_damage_that_was_repaired_and_merged_ahead_of_the_scrub_is_not_reported(
+    tmp_path: Path,
+) -> None:
+    """The merge drops the range delete that hid the damage; the scrub still holds the old table."""
+    with filled(tmp_path) as tree:
+        everything = dict(tree.scan())
+        path = table_of(tree)
+        flip(str(path), path.stat().st_size // 2)
+        slow = tree.scrub()
+        next(slow)
+        (damage,) = damages(tree)
+        repair = WriteBatch()
+        repair.delete_range(damage.start, damage.stop)
+        for key, value in tree_part(everything, damage):
+            repair.put(key, value)
+        tree.write(repair)
+        tree.compact()
+        assert [step.damage for step in slow if step.damage is not None] == []
+
+
 def large_values(path: Path, *, in_log: bool = False) -> LSMTree:
     """Twenty raw values, whose places lie in one block."""
     tree = LSMTree.open(path / "tree", Options(raw_values_in_log=in_log))

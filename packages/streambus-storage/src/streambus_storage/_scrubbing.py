@@ -151,8 +151,10 @@ def _damaged(error: CorruptionError, start: bytes, stop: bytes) -> Scrubbed:
 
 
 def _hidden(store: Store, table: Table) -> list[Range]:
-    """The ranges of a table that nobody reads, because they were deleted since."""
+    """The ranges of a table that nobody reads, because they were deleted or merged since."""
     state = store.present()
+    if table.number not in state.tables.by_number:
+        return [(table.meta.lower, table.meta.upper)]
     hidden = state.tables.holes.get(table.number, [])
     for memtable in state.memtables:
         hidden = union(hidden, flatten(memtable.intervals))

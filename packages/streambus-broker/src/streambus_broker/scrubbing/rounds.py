@@ -103,6 +103,8 @@ class Scrubber:
         self._logger = logger
         self._mender = Mender(node, link)
         self._met: dict[str, CorruptionError] = {}
+        self._repaired: set[tuple[str, int]] = set()
+        """Places repaired since the last round began: it may have read them before the repair."""
         self._own = read_own(meta)
         self._due = asyncio.Event()
         self.done_ms = last_scrub_ms(meta) or node.clock_ms()
@@ -158,7 +160,7 @@ class Scrubber:
         dispute: tuple[Replica, ReplicaDigestRequest] | None = None,
     ) -> None:
         place = damage.path, damage.offset
-        if place not in self.wounds:
+        if place not in self.wounds and place not in self._repaired:
             self.found += 1
             self.wounds[place] = Wound(damage, source, dispute)
             self._logger.warning(
@@ -189,6 +191,7 @@ class Scrubber:
             wound.due_s = self._node.steady_s() + _AGAIN_S
             return
         del self.wounds[place]
+        self._repaired.add(place)
         self.mended += 1
         self._logger.info(
             "scrub", "damage mended", path=damage.path, offset=damage.offset, reason=damage.reason
@@ -268,6 +271,7 @@ class Scrubber:
             return
         if node.storage.error is not None:
             return
+        self._repaired.clear()
         for tree in (node.store.tree, self._meta):
             await self._aside(tree.flush)  # so that the memtable's data is checked too
             await self._read(tree)
