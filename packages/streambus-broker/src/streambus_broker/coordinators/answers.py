@@ -32,21 +32,22 @@ class Answers:
 
     def give(self, end: int, later: Later, message: Any) -> None:
         """Answer once everything before ``end`` is committed; ``end`` never falls."""
-        if self._is_committed(end):
+        if self.is_committed(end):
             later.answer(message)
             return
         self._waiting.append((end, later, message))
         if len(self._waiting) == 1:
             when_committed(self._node, self._replica, end, self._heard)
 
-    def _is_committed(self, end: int) -> bool:
+    def is_committed(self, end: int) -> bool:
+        """Whether an answer that reflects everything before ``end`` may be given now."""
         leading = self._replica.leading
         return leading is not None and leading.high_watermark >= end
 
     def _heard(self, problem: str | None) -> None:
         """The first answer's wait is over. Where it has failed, the later ones fail with it."""
         waiting = self._waiting
-        while waiting and (problem is not None or self._is_committed(waiting[0][0])):
+        while waiting and (problem is not None or self.is_committed(waiting[0][0])):
             _, later, message = waiting.popleft()
             if problem is None:
                 later.answer(message)

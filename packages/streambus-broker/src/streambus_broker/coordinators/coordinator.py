@@ -101,7 +101,7 @@ class Coordinator:
             0, None, int(INTERVAL_S * 1000), int(SESSION_S * 1000), *NO_NEWS, ()
         )
         self._answers = Answers(node, replica)
-        self._lines = Lines(node.loop, self._over)
+        self._lines = Lines(node.loop, self._over, self._ready_answer)
         self._wakes: dict[str, tuple[float, asyncio.TimerHandle]] = {}
         self._looked_s = node.loop.time()
 
@@ -178,16 +178,20 @@ class Coordinator:
             if not (entries or request.returning):
                 line.judged(call, group.moves)
 
-    def repeat(self, call: Call, fields: tuple[Any, ...]) -> bool:
+    def repeat(
+        self, connection: Connection, version: int, correlation_id: int, fields: tuple[Any, ...]
+    ) -> bool:
         """Hold a heartbeat that only repeats the last one; False if it has to go to `heartbeat`.
 
         Args:
-            call: The request's.
+            connection: Where it came from.
+            version: The request's version.
+            correlation_id: The id of its answer.
             fields: The heartbeat's fields; `requests.heartbeat_lane` has checked some types.
         """
         name, kind, member_id, sequence = fields[:4]
         line, group = self._lines.find(name, member_id), self.shard.groups.get(name)
-        if line is None or group is None or not line.is_judged(call.connection, group.moves):
+        if line is None or group is None or not line.is_judged(connection, version, group.moves):
             return False
         member = group.members.get(member_id)
         if member is None:  # the group was deleted and made again, and its count of moves with it
@@ -206,7 +210,8 @@ class Coordinator:
             return False
         now_s = self._node.loop.time()
         presence.heard(sequence, fields[14], (), now_s)
-        self._lines.hold(line, Later(call), now_s, INTERVAL_S)
+        connection.pending += 1
+        self._lines.hold(line, correlation_id, now_s, INTERVAL_S)
         return True
 
     def commit(self, call: Call, request: CommitOffsetsRequest) -> None:
@@ -403,7 +408,7 @@ class Coordinator:
         """Answer the held heartbeats of those ``members`` whose assignment has changed."""
         for member_id in members:
             line = self._lines.find(name, member_id)
-            if line is not None and line.later is not None and any(news := self._news(line)):
+            if line is not None and line.waiting is not None and any(news := self._news(line)):
                 later = self._lines.take(line)
                 assert later is not None
                 self._answer(later, self._told(line.topics, news))
@@ -423,6 +428,11 @@ class Coordinator:
     def _over(self, line: Line, later: Later) -> None:
         """Answer a held heartbeat that has timed out. With news, `_tell` would have ended it."""
         self._answer(later, self._told(line.topics, NO_NEWS))
+
+    def _ready_answer(self, topics: tuple[str, ...]) -> GroupHeartbeatResponse | None:
+        """The answer of `_over` for a subscription; None while it has to wait for a commit."""
+        is_ready = self._answers.is_committed(self.shard.next_offset)
+        return self._told(topics, NO_NEWS) if is_ready else None
 
     # --- the log -------------------------------------------------------------------------------
 

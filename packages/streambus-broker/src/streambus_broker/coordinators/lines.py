@@ -1,22 +1,29 @@
 """The connections of a coordinator's members, and their heartbeats that wait for news.
 
 A coordinator may hold ten thousand heartbeats. So it keeps of each only what its answer needs, and
-those that end at nearly the same time share a timer and a turn of the loop.
+those that end at nearly the same time share a timer, a turn of the loop and an encoded answer.
 """
 
 from __future__ import annotations
 
+from itertools import groupby
+from operator import attrgetter
 from typing import TYPE_CHECKING
+
+from streambus_broker.network.calls import Call, Later, encode_plainly
+from streambus_broker.network.connection import response_frame
+from streambus_protocol import ApiKey, encode_message
 
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
 
-    from streambus_broker.network.calls import Call, Later
     from streambus_broker.network.connection import Connection
     from streambus_broker.security.principal import Principal
-    from streambus_protocol import ErrorCode, GroupHeartbeatRequest
+    from streambus_protocol import ErrorCode, GroupHeartbeatRequest, GroupHeartbeatResponse
 
+_HEARTBEAT = ApiKey.GROUP_HEARTBEAT
+_ANSWERED_BY = attrgetter("version", "topics")
 _STEP_S, _SHORT_STEP_S = 0.1, 0.005
 
 
@@ -35,7 +42,8 @@ class Line:
         group: The name of its group.
         member_id: Its id.
         connection: Where its last heartbeat came from.
-        later: The answer to the waiting heartbeat; None if none waits.
+        waiting: The answer to the waiting heartbeat; None if none waits. Of a repetition only the
+            correlation id is kept, and its connection counts it as pending.
         ends_s: When that heartbeat is answered at the latest.
         held: The claims that the member reads, by that heartbeat.
         returning: The claims that it is about to give back.
@@ -44,6 +52,7 @@ class Line:
             otherwise -1.
         generation: The server's lane generation at that heartbeat.
         principal: The caller of that heartbeat.
+        version: The version of that heartbeat.
     """
 
     __slots__ = (
@@ -52,19 +61,20 @@ class Line:
         "generation",
         "group",
         "held",
-        "later",
         "member_id",
         "principal",
         "returning",
         "steady_at",
         "topics",
+        "version",
+        "waiting",
     )
 
     def __init__(self, group: str, member_id: str, connection: Connection) -> None:
         self.group = group
         self.member_id = member_id
         self.connection = connection
-        self.later: Later | None = None
+        self.waiting: Later | int | None = None
         self.ends_s = 0.0
         self.held: tuple[int, ...] = ()
         self.returning: tuple[int, ...] = ()
@@ -72,23 +82,33 @@ class Line:
         self.steady_at = -1
         self.generation = -1
         self.principal: Principal | None = None
+        self.version = 0
 
     def judged(self, call: Call, moves: int) -> None:
         """Remember that the rules have let a heartbeat pass, and that it has changed nothing."""
         connection = call.connection
         if call.meter is None and connection.server.lane_generation >= 0:
             self.steady_at, self.principal = moves, connection.principal
-            self.generation = connection.server.lane_generation
+            self.generation, self.version = connection.server.lane_generation, call.version
 
-    def is_judged(self, connection: Connection, moves: int) -> bool:
+    def is_judged(self, connection: Connection, version: int, moves: int) -> bool:
         """Whether that verdict still holds, and the member has its last answer."""
         return (
             self.steady_at == moves
             and self.connection is connection
-            and self.later is None
+            and self.version == version
+            and self.waiting is None
             and self.generation == connection.server.lane_generation
             and self.principal is connection.principal
         )
+
+    def take(self) -> Later | None:
+        """Give up the waiting heartbeat's answer; None if none waits."""
+        waiting, self.waiting = self.waiting, None
+        if not isinstance(waiting, int):
+            return waiting
+        self.connection.pending -= 1  # `Later` counts it again
+        return Later(Call(self.connection, _HEARTBEAT, self.version, waiting, b"", encode_plainly))
 
 
 class Lines:
@@ -97,13 +117,19 @@ class Lines:
     Args:
         loop: The event loop.
         over: Called with each line whose heartbeat has waited long enough, and with its answer.
+        ready_answer: Gives the message that ``over`` would send at once for a subscription, or
+            None. Repetitions get that message without a call of ``over``.
     """
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, over: Callable[[Line, Later], None]
+        self,
+        loop: asyncio.AbstractEventLoop,
+        over: Callable[[Line, Later], None],
+        ready_answer: Callable[[tuple[str, ...]], GroupHeartbeatResponse | None],
     ) -> None:
         self._loop = loop
         self._over = over
+        self._ready_answer = ready_answer
         self._by_group: dict[str, dict[str, Line]] = {}
         self._by_connection: dict[Connection, dict[Line, None]] = {}
         self._ending: dict[float, tuple[dict[Line, None], asyncio.TimerHandle]] = {}
@@ -128,18 +154,18 @@ class Lines:
         line.steady_at = -1
         return line
 
-    def hold(self, line: Line, later: Later, now_s: float, wait_s: float) -> None:
+    def hold(self, line: Line, waiting: Later | int, now_s: float, wait_s: float) -> None:
         """Let a heartbeat wait, until `take` or for ``wait_s`` at most."""
         ends_s = shared_end(now_s, now_s + wait_s)
         ending = self._ending.get(ends_s)
         if ending is None:
             ending = self._ending[ends_s] = {}, self._loop.call_at(ends_s, self._end, ends_s)
         ending[0][line] = None
-        line.later, line.ends_s = later, ends_s
+        line.waiting, line.ends_s = waiting, ends_s
 
     def take(self, line: Line) -> Later | None:
         """End a heartbeat's wait, and give its answer to the caller; None if none waits."""
-        later, line.later = line.later, None
+        later = line.take()
         if later is not None:
             lines, timer = self._ending[line.ends_s]
             del lines[line]
@@ -178,7 +204,16 @@ class Lines:
             later.drop()
 
     def _end(self, ends_s: float) -> None:
-        for line in list(self._ending[ends_s][0]):
-            later = self.take(line)
-            if later is not None:
-                self._over(line, later)
+        """Answer the heartbeats that have waited long enough."""
+        lines, _ = self._ending.pop(ends_s)
+        for (version, topics), alike in groupby(lines, _ANSWERED_BY):
+            answer = self._ready_answer(topics)
+            body = None if answer is None else encode_message(answer, version)
+            for line in alike:
+                waiting, connection = line.waiting, line.connection
+                if body is not None and isinstance(waiting, int):
+                    line.waiting = None
+                    connection.answer_later(response_frame(_HEARTBEAT, version, waiting, body))
+                elif (later := line.take()) is not None:
+                    self._over(line, later)
+            connection.server.flush_soon()

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Protocol
 
-from streambus_broker.network.connection import error_frame
+from streambus_broker.network.connection import error_frame, response_frame
+from streambus_protocol import encode_message
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -119,6 +120,14 @@ class Call:
     def refusal(self, code: int, detail: str) -> bytes:
         """Build the answer that says why the request as a whole was not served."""
         return error_frame(self.api, self.version, self.correlation_id, code, detail)
+
+
+def encode_plainly(message: Any, call: Call) -> bytes:
+    """Build an answer's frame as its type declares it."""
+    if call.throttle_ms and "throttle_ms" in message._fields:
+        message = message._replace(throttle_ms=call.throttle_ms)
+    encoded = encode_message(message, call.version)
+    return response_frame(call.api, call.version, call.correlation_id, encoded)
 
 
 class Later:

@@ -13,16 +13,11 @@ from typing import TYPE_CHECKING
 
 import msgpack
 
-from streambus_broker.network.calls import Call
-from streambus_broker.requests.pipeline import encode_plainly
-from streambus_protocol import ApiKey
-
 if TYPE_CHECKING:
     from streambus_broker.coordinators.office import Coordinators
     from streambus_broker.network.connection import Connection
     from streambus_broker.requests.pipeline import Serve
 
-_HEARTBEAT = ApiKey.GROUP_HEARTBEAT
 _BODY_BYTES_MAX = 1024
 _ENDS = {0: (), 1: ((),)}
 """The fields after ``wait_max_ms`` in each version, where the program is at no record for long."""
@@ -50,8 +45,7 @@ def heartbeat_lane(coordinators: Coordinators, serve: Serve) -> Serve:
                 and connection.ready
             ):
                 coordinator = coordinators.last_of(group)
-                call = Call(connection, _HEARTBEAT, version, correlation_id, b"", encode_plainly)
-                if coordinator is not None and coordinator.repeat(call, fields):
+                if coordinator and coordinator.repeat(connection, version, correlation_id, fields):
                     return None
         return serve(connection, version, correlation_id, body)
 

@@ -23,8 +23,8 @@ from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError, UncertainError
-from streambus_broker.network.calls import Call, Later
-from streambus_broker.network.connection import ApiStats, Route, response_frame
+from streambus_broker.network.calls import Call, Later, encode_plainly
+from streambus_broker.network.connection import ApiStats, Route
 from streambus_broker.requests.meters import BYTES_IN, CHANGES, HANDLER
 from streambus_protocol import (
     APIS,
@@ -33,7 +33,6 @@ from streambus_protocol import (
     NamedTuple,
     ProtocolError,
     decode_message,
-    encode_message,
 )
 
 if TYPE_CHECKING:
@@ -53,14 +52,6 @@ WRITER_REST_MS_MAX = 10_000
 """The longest pause for a throttled client that writes or changes something."""
 _TASKS_MAX = 1_000
 """Requests whose answers are being found at the same time; more are refused as too many."""
-
-
-def encode_plainly(message: Any, call: Call) -> bytes:
-    """Build an answer's frame as its type declares it."""
-    if call.throttle_ms and "throttle_ms" in message._fields:
-        message = message._replace(throttle_ms=call.throttle_ms)
-    encoded = encode_message(message, call.version)
-    return response_frame(call.api, call.version, call.correlation_id, encoded)
 
 
 class Row(NamedTuple):
