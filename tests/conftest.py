@@ -4,6 +4,7 @@ The Hypothesis profile is bounded so that the whole suite stays within minutes o
 ``HYPOTHESIS_PROFILE=deep`` looks a hundred times longer. A failing example prints how to repeat it.
 """
 
+import gc
 import os
 
 from hypothesis import HealthCheck, settings
@@ -17,3 +18,12 @@ settings.register_profile(
 )
 settings.register_profile("deep", parent=settings.get_profile("default"), max_examples=4000)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
+
+
+def pytest_collection_finish() -> None:
+    """Exempt the collected tests from garbage collections.
+
+    A full collection over them takes 0.3 s, and stops every broker that runs in this process.
+    """
+    gc.collect()
+    gc.freeze()
