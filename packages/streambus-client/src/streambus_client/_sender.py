@@ -355,13 +355,17 @@ class Sender:
             return error_for(code, f"topic {where.topic!r}")
         return error_for(ErrorCode.LEADER_NOT_AVAILABLE, str(where))
 
-    def expire(self, now: float) -> Callbacks:
-        """End the batches whose deadline has passed."""
+    def expire(self, now: float) -> Callbacks | None:
+        """End the batches whose deadline has passed; None if there is none.
+
+        Otherwise the shell has to wake its waiters, also where no batch has a callback.
+        """
+        overdue = self._accumulator.expired(now)
         callbacks: Callbacks = []
-        for batch in self._accumulator.expired(now):
+        for batch in overdue:
             self._restart(batch)
             callbacks += batch.outcome.fail(self._timed_out(batch))
-        return callbacks
+        return callbacks if overdue else None
 
     def _end(self, batches: Iterable[PendingBatch], error: ClientError, now: float) -> Callbacks:
         callbacks: Callbacks = []

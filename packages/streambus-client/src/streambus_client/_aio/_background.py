@@ -98,13 +98,13 @@ class AsyncBackground:
         needs_sequencer = sender.needs_sequencer(now)
         for node in sender.nodes_due(now):
             self._tasks.keep(node, self._repeat, self._serve, node)
-        if callbacks:
+        if callbacks is not None:
             self._finish(callbacks)
         if needs_sequencer:
             await self._take_sequencer()
         if topics:
             await self._find_leaders(topics)
-        elif not callbacks and not needs_sequencer:
+        elif callbacks is None and not needs_sequencer:
             await self.work.wait(sender.pause_s(now))
 
     async def _take_sequencer(self) -> None:

@@ -184,8 +184,8 @@ class Background:
                     self._spawn(node, f"streambus-producer-{node}", self._serve, node)
             self.work.enrol(waiter)
             pause_s = sender.pause_s(now)
-        self._finish(callbacks)
-        if self._stopping or not (callbacks or topics or needs_sequencer):
+        self._finish(callbacks or [])
+        if self._stopping or not (callbacks is not None or topics or needs_sequencer):
             return self._rest(waiter, pause_s)
         if needs_sequencer:
             self._take_sequencer()
