@@ -20,6 +20,7 @@ from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from streambus_broker.broker import Broker
+    from streambus_storage import LSMTree
 
 OFTEN = {"scrub_interval_ms": 100, "scrub_bytes_per_s": 1 << 30}
 COUNT = 400
@@ -33,12 +34,18 @@ def fill(address: str, replicas: int) -> None:
             producer.send("t", b"%d" % number * 100)
 
 
+def largest_table(tree: LSMTree) -> Path:
+    """Not found by the folder: a round that is reading a merged table keeps its file a while."""
+    largest = max(tree._store.present().tables.by_number.values(), key=lambda each: each.meta.size)
+    return Path(largest.path)
+
+
 def damage(broker: Broker) -> None:
     """Flip a bit in the middle of the records, on the disk alone."""
     tree = broker.data_tree
     tree.pause_compaction()  # or the table may be replaced at this very moment
     tree.compact()
-    path = max(Path(tree.path).glob("*.sst"), key=lambda file: file.stat().st_size)
+    path = largest_table(tree)
     flip(str(path), path.stat().st_size // 2)
 
 
@@ -121,7 +128,7 @@ def test_bad_sectors_over_adjacent_batches_are_mended(tmp_path: Path, size_bytes
         stored = dict(tree.scan(prefix=partition_prefix(broker.node.logs["t", 0].partition_id)))
         tree.pause_compaction()
         tree.compact()
-        path = max(Path(tree.path).glob("*.sst"), key=lambda file: file.stat().st_size)
+        path = largest_table(tree)
         with path.open("r+b") as file:
             file.seek(path.stat().st_size // 2)
             file.write(bytes(12_288))
@@ -211,7 +218,7 @@ def test_damaged_metadata_is_written_anew_from_memory(tmp_path: Path) -> None:
         assert scrubber is not None
         tree.pause_compaction()
         tree.flush()
-        path = max(Path(tree.path).glob("*.sst"), key=lambda file: file.stat().st_size)
+        path = largest_table(tree)
         flip(str(path), path.stat().st_size // 3)
         wait_until(lambda: scrubber.mended > 0, "the damage is mended")
         assert tree.verify()
