@@ -11,6 +11,7 @@ import struct
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import DATA, DamagedObjectError
+from streambus_broker.backup.pacing import Pace
 from streambus_broker.errors import BackupError
 from streambus_broker.partitions.committing import committed
 from streambus_protocol import (
@@ -43,8 +44,6 @@ if TYPE_CHECKING:
 
 _LENGTH, _LENGTH_AT = struct.Struct(">I"), 20
 """Format and position of a batch's length field (``docs/formats/batch.md``)."""
-_READ_BYTES = 256 * 1024
-"""Bytes read between yields to the event loop."""
 _SHARE_BYTES_MIN = 1024 * 1024
 
 
@@ -81,6 +80,7 @@ class Saving:
         self._open_place = open_place
         self._place: Place | None = None
         self._token = 0
+        self._is_behind = False  # the last object had no room for all that was asked for
         self._told: dict[int, _Reported] = {}
 
     # --- where partitions end ------------------------------------------------------------------
@@ -177,6 +177,7 @@ class Saving:
         pieces: list[SavedPiece] = []
         parts: list[bytes] = []
         size_bytes, backlog = 0, sum(span.stop_offset - span.start_offset for span, _ in led)
+        pace, is_behind = Pace(is_hurried=self._is_behind), False
         for (span, replica), problem in zip(led, problems, strict=True):
             if problem is not None or size_bytes >= bytes_max:
                 continue
@@ -185,16 +186,19 @@ class Saving:
             limit = min(bytes_max, position + max(share, _SHARE_BYTES_MIN))
             start = offset = max(span.start_offset, replica.stored.log.log_start_offset)
             while offset < span.stop_offset and size_bytes < limit:
-                batches = self._read(replica, offset, span.stop_offset, limit - size_bytes)
+                read_bytes = min(pace.read_bytes, limit - size_bytes)
+                batches = self._read(replica, offset, span.stop_offset, read_bytes)
                 if batches is None:
                     break
                 parts.append(batches)
                 size_bytes += len(batches)
                 offset = _end_of(batches, span.stop_offset)
-                await asyncio.sleep(0)
+                await pace.after_read(len(batches))
+            is_behind |= size_bytes >= limit
             if offset > start and replica.leading is leading:  # else the log may be another
                 piece = (span.partition_id, start, offset, position, size_bytes - position)
                 pieces.append(SavedPiece(*piece, replica.stored.epochs.epoch_before(offset)))
+        self._is_behind = is_behind
         return pieces, parts
 
     async def _synced(self, replica: Replica, offset: int) -> str | None:
@@ -212,7 +216,7 @@ class Saving:
         log = replica.stored.log
         if replica.leading is None or log.next_offset < stop or offset < log.log_start_offset:
             return None
-        return self._node.store.read(log, offset, min(_READ_BYTES, bytes_max), stop_offset=stop)
+        return self._node.store.read(log, offset, bytes_max, stop_offset=stop)
 
     # --- testing what was saved ----------------------------------------------------------------
 
@@ -245,8 +249,9 @@ class Saving:
             StorageError: The log cannot be read.
         """
         offset, stop, position = piece.base_offset, piece.next_offset, piece.position
+        pace = Pace()
         while offset < stop and _holds(replica, piece):
-            found = self._read(replica, offset, stop, _READ_BYTES)
+            found = self._read(replica, offset, stop, pace.read_bytes)
             if not found:
                 break
             if found != bytes(body[position : position + len(found)]):  # views compare slowly
@@ -255,7 +260,7 @@ class Saving:
                 where = f"{replica.topic}[{replica.partition}] from offset {offset} on"
                 raise DamagedObjectError(name, f"has other records than {where}")
             offset, position = _end_of(found, stop), position + len(found)
-            await asyncio.sleep(0)
+            await pace.after_read(len(found))
         return position - piece.position
 
 

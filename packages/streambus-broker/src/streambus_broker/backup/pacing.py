@@ -1,0 +1,42 @@
+"""The pace at which a backup reads logs on the event loop.
+
+A yield alone is not enough. A loop that always has work takes the interpreter lock back before a
+waiting thread wakes up. The thread that syncs the log then starves, and every acknowledgement with
+it. So the reader really sleeps after each slice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+_READ_BYTES_MAX = 256 * 1024
+_SLICE_BYTES, _HURRIED_SLICE_BYTES = 24 * 1024, 1024 * 1024
+_READ_COST_BYTES = 2 * 1024
+"""A read counts as so many bytes more: many partitions with little to read take their time, too."""
+_SLEEP_S = 0.001
+"""The least that uvloop sleeps."""
+
+
+class Pace:
+    """Spreads the reads of one object over time.
+
+    Args:
+        is_hurried: The backup is behind; its slices are large then.
+
+    Attributes:
+        read_bytes: How much to ask for in one read.
+    """
+
+    def __init__(self, *, is_hurried: bool = False) -> None:
+        self._slice_bytes = _HURRIED_SLICE_BYTES if is_hurried else _SLICE_BYTES
+        self._spent_bytes = 0
+        self.read_bytes = min(self._slice_bytes, _READ_BYTES_MAX)
+
+    async def after_read(self, size_bytes: int) -> None:
+        """Let requests run; at the end of a slice, let other threads run as well."""
+        self._spent_bytes += size_bytes + _READ_COST_BYTES
+        if self._spent_bytes < self._slice_bytes:
+            await asyncio.sleep(0)
+        else:
+            self._spent_bytes = 0
+            await asyncio.sleep(_SLEEP_S)
