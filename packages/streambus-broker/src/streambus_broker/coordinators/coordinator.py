@@ -296,13 +296,13 @@ class Coordinator:
         self._looked_s = now_s
         catalogue = self._catalogue()
         topics_changed, self._seen = catalogue is not self._seen, catalogue
-        for name, attendance in list(self._attendance.items()):
-            if name not in self.shard.groups:
-                del self._attendance[name]
-                continue
-            if topics_changed:
+        for name in self._attendance.keys() - self.shard.groups.keys():
+            del self._attendance[name]
+        if topics_changed:
+            for attendance in self._attendance.values():
                 attendance.settled = False
-            if not attendance.settled and attendance.rests_until_s <= now_s:
+        for name in [name for name, each in self._attendance.items() if not each.settled]:
+            if self._attendance[name].rests_until_s <= now_s:
                 self._settle(name, now_s)
 
     def closed(self, connection: Connection) -> None:
