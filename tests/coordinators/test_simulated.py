@@ -18,7 +18,7 @@ MUTANTS = [
         "answers-before-commit",
         "coordinators.answers",
         "Answers.give",
-        "if self._is_committed(end):",
+        "if self.is_committed(end):",
         "if True:",
         "a commit is answered when it is written, not when it is committed",
     ),
