@@ -226,7 +226,8 @@ class Broker:
         with self._group_errors():
             await stack.enter_async_context(self.quorum.running())
         stack.push_async_callback(self.node.fetchers.stop)
-        self._begin_work()
+        with self._directory.errors():  # the scrubber reads tables that nothing has read before
+            self._begin_work()
         if self.quorum.is_alone:  # no other broker is needed, so wait until ready
             await self.jobs.until(self._is_settled)
         self._logger.info(
