@@ -1,6 +1,6 @@
 """The kill loop's writer of entries with a time to live, and the verdict on them.
 
-Its clock goes on by a second with each operation, so the parent knows what has expired.
+The writer advances its clock by a second for each operation, so the parent knows what has expired.
 """
 
 from __future__ import annotations

@@ -133,7 +133,7 @@ class Lines:
         self._by_group: dict[str, dict[str, Line]] = {}
         self._by_connection: dict[Connection, dict[Line, None]] = {}
         self._ending: dict[float, tuple[dict[Line, None], asyncio.TimerHandle]] = {}
-        self._last_end_s = 0.0  # hundreds of heartbeats in a row share it
+        self._last_end_s = 0.0  # hundreds of heartbeats in a row end at this time
 
     def find(self, group: str, member_id: str) -> Line | None:
         """A member's line; None while it has no connection."""

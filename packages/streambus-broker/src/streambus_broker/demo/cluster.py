@@ -200,4 +200,4 @@ def _reserve(probe: socket.socket) -> None:
     probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     probe.listen()
     with socket.create_connection(probe.getsockname()):
-        probe.accept()[0].close()  # the side that closes first is the one that waits
+        probe.accept()[0].close()  # this socket closes first, so it enters TIME_WAIT

@@ -30,7 +30,8 @@ async def write_markers(
     A marker for a transaction that is not open here changes nothing: it was written before, or no
     record of the transaction has come. Everything in the log is waited for all the same, because an
     earlier marker may not be committed yet. A new leader also needs its followers to have
-    truncated: one that holds a batch of the transaction could be elected with it.
+    truncated. Otherwise the controller could elect a follower that still holds a batch of
+    the transaction.
     """
     by_partition: dict[int, list[TransactionMarker]] = {}
     for marker in markers:

@@ -104,7 +104,7 @@ class Scrubber:
         self._mender = Mender(node, link)
         self._met: dict[str, CorruptionError] = {}
         self._repaired: set[tuple[str, int]] = set()
-        """Places repaired since the last round began: it may have read them before the repair."""
+        """Places repaired during this round. The round may have read them before the repair."""
         self._own = read_own(meta)
         self._due = asyncio.Event()
         self.done_ms = last_scrub_ms(meta) or node.clock_ms()
