@@ -15,11 +15,18 @@ from streambus_broker.demo.cluster import local_addresses
 
 _TARGET_MS = 2
 _PATIENCE_S = 60.0
-_KINDS = {
-    "AVRO": '{"type":"record","name":"R%d","fields":[{"name":"id","type":"string"}]}',
-    "JSON": '{"title":"R%d","type":"object","properties":{"id":{"type":"string"}}}',
-    "PROTOBUF": 'syntax = "proto3"; message R%d { string id = 1; }',
+_KINDS = {  # a schema, one of its fields, and what parts them
+    "AVRO": ('{"type":"record","name":"R%d","fields":[%s]}', '{"name":"f#","type":"string"}', ","),
+    "JSON": ('{"title":"R%d","type":"object","properties":{%s}}', '"f#":{"type":"string"}', ","),
+    "PROTOBUF": ('syntax = "proto3"; message R%d { %s }', "string f# = #;", " "),
 }
+
+
+def schema(kind: str, number: int, fields: int) -> dict[str, str]:
+    """The request's body for a schema with so many fields; each number gives another one."""
+    whole, field, between = _KINDS[kind]
+    listed = between.join(field.replace("#", str(each + 1)) for each in range(fields))
+    return {"schema": whole % (number, listed), "schemaType": kind}
 
 
 class Serializer:
@@ -52,7 +59,7 @@ class Serializer:
         return took_ms
 
 
-def calls(count: int) -> list[Row]:
+def calls(count: int, fields: int) -> list[Row]:
     """Measure what serializers and deserializers ask for."""
     rows = []
     [http] = local_addresses(1)
@@ -61,8 +68,8 @@ def calls(count: int) -> list[Row]:
         try:
             client = Serializer(http)
             client.wait()
-            for kind, text in _KINDS.items():
-                bodies = [{"schema": text % each, "schemaType": kind} for each in range(count + 1)]
+            for kind in _KINDS:
+                bodies = [schema(kind, each, fields) for each in range(count + 1)]
                 paths = [f"/subjects/{kind}{each}" for each in range(count + 1)]
                 asked = list(zip(paths, bodies, strict=True))
                 client.time_ms("POST", f"{paths[0]}/versions", bodies[0])  # loads the libraries
@@ -94,9 +101,11 @@ def main(arguments: list[str]) -> int:
     """Run the suite; returns an exit code."""
     parser = argparse.ArgumentParser(prog="hatch run bench schemas", description=__doc__)
     parser.add_argument("--count", type=int, default=300, help="schemas of each kind")
+    parser.add_argument("--fields", type=int, default=1, help="fields of each schema")
     parser.add_argument("--record", action="store_true", help="keep the figures for the README")
     parser.add_argument("--strict", action="store_true", help="exit 1 where a target is missed")
     options = parser.parse_args(arguments)
-    report = Report("schemas", title="Schemas", options={"count": options.count})
-    report.add(*calls(options.count))
+    shown = {"count": options.count, "fields": options.fields}
+    report = Report("schemas", title="Schemas", options=shown)
+    report.add(*calls(options.count, options.fields))
     return report.finish(save=options.record, strict=options.strict)

@@ -221,6 +221,7 @@ def test_members_come_and_go() -> None:
             assert (await leader.add_learner(4)).learners == (4,)
             await until(lambda: newcomer.metrics().applied_index > 0)
             assert (await leader.promote(4)).voters == (1, 2, 3, 4)
+            await until(lambda: newcomer.membership.voters == (1, 2, 3, 4))
             others = [node for node in (1, 2, 3) if node != leader.node_id]
             changes = [Change(ChangeKind.REMOVE, NodeId(node)) for node in others]
             after = await leader.change_membership(changes)  # two at once: joint consensus

@@ -11,7 +11,7 @@ import pytest
 
 pytest.importorskip("avro", reason="the extra streambus-broker[schemas] is not installed")
 pytest.importorskip("grpc_tools", reason="the extra streambus-broker[schemas] is not installed")
-pytest.importorskip("jsonschema", reason="the extra streambus-broker[schemas] is not installed")
+pytest.importorskip("jsonschema_rs", reason="the extra streambus-broker[schemas] is not installed")
 
 from streambus_broker import EmbeddedBroker
 from tests.broker.conftest import config_for

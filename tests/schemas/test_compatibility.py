@@ -10,7 +10,7 @@ import pytest
 
 pytest.importorskip("avro", reason="the extra streambus-broker[schemas] is not installed")
 pytest.importorskip("grpc_tools", reason="the extra streambus-broker[schemas] is not installed")
-pytest.importorskip("jsonschema", reason="the extra streambus-broker[schemas] is not installed")
+pytest.importorskip("jsonschema_rs", reason="the extra streambus-broker[schemas] is not installed")
 
 from jsonschema import Draft202012Validator
 

@@ -529,6 +529,10 @@ class RaftCore:
 
     # Queries
 
+    def membership(self) -> Membership:
+        """Return the newest configuration in the log; it may be uncommitted."""
+        return self._node.track.current
+
     def membership_at(self, index: Index) -> Membership:
         """Return the configuration in force at ``index``; a snapshot there has to hold it.
 

@@ -458,6 +458,11 @@ class RaftServer:
         """The leader, as far as this node knows."""
         return self._watch.leadership
 
+    @property
+    def membership(self) -> Membership:
+        """The newest configuration in this node's log; empty before the server has started."""
+        return self._engine.driver.core.membership() if self._made else Membership()
+
     async def watch_leadership(self) -> AsyncGenerator[Leadership, None]:
         """Yield the leader, now and after each change; a slow reader gets the newest one.
 

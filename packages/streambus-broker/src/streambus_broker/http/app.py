@@ -1,7 +1,7 @@
 """The HTTP port: starlette on uvicorn, on the broker's own event loop.
 
 Each part of it is a mount (`streambus_broker.http.view`): a function that makes its routes over a
-narrow view of the broker.
+narrow view of the broker. The schema registry finds its own paths, and stands before them.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from streambus_broker.http.gate import gated
 from streambus_broker.http.health import health_routes
 from streambus_broker.http.metrics import metrics_routes
 from streambus_broker.http.protocol import HttpProtocol
-from streambus_broker.http.schemas import schema_routes
+from streambus_broker.http.schemas import SchemaPaths
 from streambus_broker.http.secure_port import HttpsPort
 from streambus_broker.http.sites import OwnNames
 from streambus_broker.http.view import is_open
@@ -74,7 +74,7 @@ class _Server(uvicorn.Server):
         yield
 
 
-MOUNTS: tuple[Mount, ...] = (schema_routes, health_routes, metrics_routes, console_routes)
+MOUNTS: tuple[Mount, ...] = (health_routes, metrics_routes, console_routes)
 
 
 def _gone(request: Request, error: Exception) -> Response:
@@ -90,6 +90,7 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
         routes=[route for mount in MOUNTS for route in mount(broker)],
         exception_handlers={ClientDisconnect: _gone},
     )
+    app = SchemaPaths(app, broker)
     if is_open(broker):
         credentials = None  # monitoring switches to TLS last
         if ip_address(listener.getsockname()[0]).is_loopback:

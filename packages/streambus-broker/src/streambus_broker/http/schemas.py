@@ -11,8 +11,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
 
-from starlette.responses import JSONResponse, Response, StreamingResponse
-from starlette.routing import Route
+from starlette.requests import Request
+from starlette.responses import Response, StreamingResponse
 
 from streambus_broker.http.sites import is_from_page
 from streambus_broker.http.visitor import Visitor
@@ -20,9 +20,9 @@ from streambus_broker.requests.meters import BYTES_IN, BYTES_OUT, CHANGES
 from streambus_broker.schemas.paths import ROOTS, Ask, Text, answer
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
+    from collections.abc import AsyncIterator, Mapping, Sequence
 
-    from starlette.requests import Request
+    from starlette.types import ASGIApp, Receive, Scope, Send
 
     from streambus_broker.http.view import BrokerView
 
@@ -30,14 +30,14 @@ MEDIA_TYPE = "application/vnd.schemaregistry.v1+json"
 BODY_BYTES_MAX = 8 * 1024 * 1024
 """A schema of 1 MiB may take six times as much where its characters are escaped."""
 _PART_CHARACTERS = 64 * 1024
-_METHODS = ["GET", "POST", "PUT", "DELETE"]
+_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
 async def _in_parts(found: Sequence[Any], visitor: Visitor) -> AsyncIterator[str]:
     """Write a list as JSON while its reader takes it: all schemas together have up to 256 MiB."""
     parts, size = ["["], 0
     for number, each in enumerate(found):
-        text = json.dumps(each, ensure_ascii=False, separators=(",", ":"))
+        text = _json(each)
         parts.append("," * (number > 0) + text)
         size += len(text)
         if size > _PART_CHARACTERS:
@@ -49,44 +49,65 @@ async def _in_parts(found: Sequence[Any], visitor: Visitor) -> AsyncIterator[str
     yield "".join((*parts, "]"))
 
 
-def schema_routes(broker: BrokerView) -> Sequence[Route]:
-    """Make the routes."""
+class SchemaPaths:
+    """Serves the registry's paths, and passes all others on.
 
-    async def serve(request: Request) -> Response:
+    It stands before starlette's router, which would add a tenth to each call.
+
+    Args:
+        app: Serves the others.
+        broker: The broker with the registry.
+    """
+
+    def __init__(self, app: ASGIApp, broker: BrokerView) -> None:
+        self._app = app
+        self._broker = broker
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve one request."""
+        app = self._app
+        if scope["path"].removeprefix("/").partition("/")[0] in ROOTS:
+            app = await self._serve(Request(scope, receive))
+        await app(scope, receive, send)
+
+    async def _serve(self, request: Request) -> Response:
+        scope = request.scope
         if request.method != "GET" and is_from_page(request):
             detail = "a page of another site may have asked for this: schemas are not for browsers"
-            return JSONResponse({"error_code": 403, "message": detail}, 403, media_type=MEDIA_TYPE)
-        body = bytearray()
-        async for chunk in request.stream():
-            body += chunk
+            return _refusal(403, detail)
+        body, has_more = bytearray(), True
+        while has_more:
+            message = await request.receive()
+            if message["type"] == "http.disconnect":
+                return _refusal(400, "the request was broken off")
+            body += message.get("body", b"")
+            has_more = message.get("more_body", False)
             if len(body) > BODY_BYTES_MAX:
                 detail = f"the request has more than {BODY_BYTES_MAX:,} bytes"
-                told = {"error_code": 413, "message": detail}
-                return JSONResponse(told, 413, {"Connection": "close"}, MEDIA_TYPE)
-        address = request.client.host if request.client else ""
-        visitor = Visitor(broker, getattr(request.state, "caller", None), address)
+                return _refusal(413, detail, {"Connection": "close"})
+        address = scope["client"][0] if scope["client"] else ""
+        visitor = Visitor(self._broker, scope["state"].get("caller"), address)
         await visitor.pay(BYTES_IN, len(body))
         # A subject may have a slash in its name: only those of the path itself part it.
-        path = request.scope["raw_path"].decode("latin-1").partition("?")[0]
+        path = scope["raw_path"].decode("latin-1").partition("?")[0]
         ask = Ask(
             request.method,
-            tuple(unquote(part) for part in path.strip("/").split("/")),
-            request.query_params.multi_items(),
+            tuple(map(unquote, path.strip("/").split("/"))),
+            request.query_params.multi_items() if scope["query_string"] else (),
             bytes(body),
             visitor.principal,
             address,
             partial(visitor.pay, CHANGES, 1),
         )
-        status, told = await answer(broker.schemas, ask)
+        status, told = await answer(self._broker.schemas, ask)
         if isinstance(told, list):
             return StreamingResponse(_in_parts(told, visitor), status, media_type=MEDIA_TYPE)
-        kind = Response if isinstance(told, Text) else JSONResponse
-        response = kind(told, status, media_type=MEDIA_TYPE)
+        response = Response(
+            told if isinstance(told, Text) else _json(told), status, None, MEDIA_TYPE
+        )
         await visitor.pay(BYTES_OUT, len(response.body))
         return response
 
-    return [
-        Route(path, serve, methods=_METHODS)
-        for root in ROOTS
-        for path in (f"/{root}", f"/{root}/{{rest:path}}")
-    ]
+
+def _refusal(status: int, detail: str, headers: Mapping[str, str] | None = None) -> Response:
+    return Response(_json({"error_code": status, "message": detail}), status, headers, MEDIA_TYPE)

@@ -32,8 +32,13 @@ def host_of(request: Request) -> str:
 
     A client that gives none is no browser: its host counts as ``localhost``.
     """
+    return _hostname(request.headers.get("host", "localhost"))
+
+
+@lru_cache(maxsize=16)
+def _hostname(header: str) -> str:
     try:
-        return urlsplit(f"//{request.headers.get('host', 'localhost')}").hostname or ""
+        return urlsplit(f"//{header}").hostname or ""
     except ValueError:
         return ""
 

@@ -223,7 +223,7 @@ class MetadataQuorum:
     @property
     def membership(self) -> Membership:
         """The voters and learners of the group."""
-        return self.server.metrics().status.membership
+        return self.server.membership
 
     @property
     def term(self) -> int:

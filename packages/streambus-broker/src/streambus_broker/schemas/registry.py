@@ -8,7 +8,6 @@ one id to two schemas, or two ids to one.
 from __future__ import annotations
 
 import asyncio
-from functools import lru_cache
 from typing import TYPE_CHECKING, TypeVar
 
 from streambus_broker.errors import RefusedError, SchemaError, UncertainError
@@ -348,8 +347,16 @@ class Registry:
 
 def _once_a_revision(decide: Decide[_T]) -> Decide[_T]:
     """Keep a decision for as long as the schemas stay as they are."""
-    kept = lru_cache(maxsize=1)(lambda schemas, _revision: decide(schemas))
-    return lambda schemas: kept(schemas, schemas.revision)
+    kept: dict[tuple[Schemas, int], tuple[ChangeSchemas | None, _T]] = {}
+
+    def once(schemas: Schemas) -> tuple[ChangeSchemas | None, _T]:
+        key = (schemas, schemas.revision)
+        if key not in kept:
+            kept.clear()
+            kept[key] = decide(schemas)
+        return kept[key]
+
+    return once
 
 
 def _same(schemas: Schemas, subject: str, sent: Sent, digest: bytes) -> int | None:

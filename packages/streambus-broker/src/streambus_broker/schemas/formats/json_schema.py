@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import json
+import re
+from functools import cache
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urljoin
 
-from jsonschema.exceptions import SchemaError
-from jsonschema.validators import Draft7Validator, validator_for
+import jsonschema_rs
 from referencing import Registry, Resource
 from referencing.exceptions import Unresolvable
-from referencing.jsonschema import DRAFT7, specification_with
+from referencing.jsonschema import specification_with
 
 from streambus_broker.schemas.formats import InvalidSchemaError
 from streambus_broker.schemas.formats.json_compatibility import unread
@@ -24,6 +25,14 @@ if TYPE_CHECKING:
 
 _UNORDERED = frozenset({"required", "enum", "type"})
 """Lists whose order says nothing."""
+_DRAFT_7 = "http://json-schema.org/draft-07/schema"
+_DIALECTS = (
+    "http://json-schema.org/draft-04/schema",
+    "http://json-schema.org/draft-06/schema",
+    _DRAFT_7,
+    "https://json-schema.org/draft/2019-09/schema",
+    "https://json-schema.org/draft/2020-12/schema",
+)
 
 
 class JsonSchema(NamedTuple):
@@ -62,16 +71,44 @@ def _resource(text: str) -> SchemaResource:
         raise InvalidSchemaError(f"no JSON: {error}") from error
     if not isinstance(written, (dict, bool)):
         raise InvalidSchemaError("a JSON Schema is an object, true or false")
-    dialect = written.get("$schema") if isinstance(written, dict) else None
-    validator = validator_for(written, default=Draft7Validator)
-    try:
-        validator.check_schema(written)
-        return Resource(written, specification_with(dialect) if dialect else DRAFT7)
-    except SchemaError as error:
-        raise InvalidSchemaError(f"{error.message} (at {error.json_path})") from error
-    except (ValueError, LookupError, TypeError, AttributeError) as error:
+    named = written.get("$schema") if isinstance(written, dict) else None
+    dialect = str(named or _DRAFT_7).rstrip("#")
+    if dialect not in _DIALECTS:
         known = "drafts 4, 6, 7, 2019-09 and 2020-12 are known"
-        raise InvalidSchemaError(f"$schema is {dialect!r:.200}; {known}") from error
+        raise InvalidSchemaError(f"$schema is {named!r:.200}; {known}")
+    try:
+        _meta_schema(dialect).validate(written)
+    except jsonschema_rs.ValidationError as error:
+        where = ".".join(map(str, ("$", *error.instance_path)))
+        raise InvalidSchemaError(f"{error.message:.500} (at {where:.500})") from error
+    except ValueError as error:
+        raise InvalidSchemaError(f"the schema cannot be checked: {error}") from error
+    return Resource(written, specification_with(dialect))
+
+
+@cache
+def _meta_schema(dialect: str) -> jsonschema_rs.Validator:
+    """Make the validator of a dialect's schemas; the library has the meta-schemas built in.
+
+    Any text counts as an address: generators write ``#/definitions/Map<String,Order>``.
+    """
+    formats = {"regex": _is_pattern, "uri": _is_address, "uri-reference": _is_address}
+    return jsonschema_rs.validator_for(
+        {"$schema": dialect, "$ref": dialect}, formats=formats, validate_formats=True
+    )
+
+
+def _is_address(_text: str) -> bool:
+    return True
+
+
+def _is_pattern(text: str) -> bool:
+    """Whether the comparison of schemas can use a regular expression."""
+    try:
+        re.compile(text)
+    except (re.error, OverflowError):
+        return False
+    return True
 
 
 def _check_references(root: SchemaResource, resolver: Any) -> None:

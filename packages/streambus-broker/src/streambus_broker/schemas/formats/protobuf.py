@@ -173,7 +173,7 @@ def _emptied(purpose: str) -> BinaryIO:
         file = _kept[purpose] = _nameless()
         atexit.register(file.close)
     file.seek(0)
-    file.truncate()
+    file.truncate(0)
     return file
 
 

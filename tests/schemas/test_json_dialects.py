@@ -1,0 +1,65 @@
+"""A JSON Schema is judged by the meta-schema of its draft."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from jsonschema.validators import validator_for
+
+if TYPE_CHECKING:
+    from tests.schemas.conftest import Rest
+
+DIALECTS = (
+    "http://json-schema.org/draft-04/schema#",
+    "http://json-schema.org/draft-06/schema#",
+    "http://json-schema.org/draft-07/schema",
+    "https://json-schema.org/draft/2019-09/schema",
+    "https://json-schema.org/draft/2020-12/schema",
+)
+KEYWORDS: tuple[dict[str, Any], ...] = (
+    {"type": "text"},
+    {"type": ["string", "null"]},
+    {"minimum": 1, "exclusiveMinimum": True},
+    {"exclusiveMinimum": 1},
+    {"maximum": 10**30},
+    {"items": [{"type": "string"}]},
+    {"prefixItems": {}},
+    {"required": []},
+    {"required": ["a", "a"]},
+    {"properties": {"a": True}},
+    {"properties": {"a": {"minLength": -1}}},
+    {"pattern": "("},
+    {"pattern": "(?i)^[a-z]+$"},
+    {"definitions": {"Map<A,B>": {}}, "not": {"$ref": "#/definitions/Map<A,B>"}},
+)
+
+
+@pytest.mark.parametrize("dialect", DIALECTS)
+def test_another_validator_agrees(rest: Rest, dialect: str) -> None:
+    for number, keywords in enumerate(KEYWORDS):
+        schema = {"$schema": dialect, **keywords}
+        kind = validator_for(schema)
+        formats = type(kind.FORMAT_CHECKER)(["regex"])
+        is_valid = kind(kind.META_SCHEMA, format_checker=formats).is_valid(schema)
+        told = rest.register(f"dialect-{DIALECTS.index(dialect)}-{number}", schema, "JSON")
+        assert told.status == (200 if is_valid else 422), (schema, told)
+
+
+@pytest.mark.parametrize(
+    ("schema", "said"),
+    [
+        ({"properties": {"a": {"minimum": "3"}}}, "(at $.properties.a.minimum)"),
+        ({"items": {"$ref": "#/definitions/none"}}, "leads nowhere"),
+        ({"$schema": "http://127.0.0.1:1/own"}, "2020-12 are known"),
+        ({"$schema": ["draft-07"]}, "2020-12 are known"),
+        ({"type": "x" * 100_000}, "(at $.type)"),
+    ],
+    ids=["place", "reference", "own dialect", "no text", "long value"],
+)
+def test_a_refusal_is_short_and_says_what_is_wrong(rest: Rest, schema: Any, said: str) -> None:
+    told = rest.register("refused", json.dumps(schema), "JSON")
+    assert told.code == 42201
+    assert said in told.body["message"]
+    assert len(told.body["message"]) < 1_000
