@@ -7,6 +7,7 @@ an ordinary start of the log.
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -45,7 +46,7 @@ class Group:
         value: The group's own entry.
         members: Its members, by id.
         claims: Its claims, by partition id.
-        owned: The partitions of each owner, by its id.
+        owned: The partitions of each owner, sorted, by its id.
         by_epoch: The partition that a claim's epoch belongs to.
         classic: The latest generation, if the members are Kafka clients that assign partitions
             themselves.
@@ -59,7 +60,7 @@ class Group:
         self.value: GroupValue | None = None
         self.members: dict[str, MemberValue] = {}
         self.claims: dict[int, ClaimValue] = {}
-        self.owned: dict[str, dict[int, None]] = {}
+        self.owned: dict[str, list[int]] = {}
         self.by_epoch: dict[int, int] = {}
         self.classic: ClassicValue | None = None
         self.moves = 0
@@ -95,20 +96,22 @@ class Group:
 
     def _apply_claim(self, partition_id: int, claim: ClaimValue | None) -> None:
         before = self.claims.pop(partition_id, None)
-        if not (before and claim and (before.owner, before.epoch) == (claim.owner, claim.epoch)):
-            self.moves += 1
+        if before and claim and (before.owner, before.epoch) == (claim.owner, claim.epoch):
+            self.claims[partition_id] = claim  # a commit
+            return
+        self.moves += 1
         if before is not None:
             self.by_epoch.pop(before.epoch, None)
-            owned = self.owned.get(before.owner)
-            if owned is not None:
-                owned.pop(partition_id, None)
+            if before.owner != NOBODY:
+                owned = self.owned[before.owner]
+                del owned[bisect_left(owned, partition_id)]
                 if not owned:
                     del self.owned[before.owner]
         if claim is not None:
             self.claims[partition_id] = claim
             self.by_epoch[claim.epoch] = partition_id
             if claim.owner != NOBODY:
-                self.owned.setdefault(claim.owner, {})[partition_id] = None
+                insort(self.owned.setdefault(claim.owner, []), partition_id)
 
 
 class Shard:

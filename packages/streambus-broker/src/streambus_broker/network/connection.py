@@ -49,6 +49,7 @@ _unpack_head = _HEAD.unpack_from
 _UNCOUNTED_BYTES = 4  # the size of the length field itself
 _LONG_READ_BYTES = 64 * 1024  # shorter reads end libuv's row of reads by themselves
 _BURST_BYTES_MAX = 512 * 1024  # libuv reads up to 32 times in a row, before any timer fires
+_COALESCED_BYTES_MAX = 16 * 1024
 _RESPONSE = int(FrameFlags.RESPONSE)
 _ERROR = int(FrameFlags.RESPONSE | FrameFlags.ERROR)
 _TRACED = int(FrameFlags.TRACED)
@@ -81,9 +82,14 @@ class ApiStats:
 
 
 class Route:
-    """Where requests of one API and version go."""
+    """Where requests of one API and version go.
 
-    __slots__ = ("api", "handler", "keeps_vigil", "stats", "version")
+    Attributes:
+        is_urgent: Whether a client's latency depends on these requests.
+        coalesces: Whether they are served in batches now: see `network.coalescing`.
+    """
+
+    __slots__ = ("api", "coalesces", "handler", "is_urgent", "stats", "version")
 
     def __init__(
         self,
@@ -92,9 +98,10 @@ class Route:
         handler: Callable[[Connection, int, int, bytes], bytes | None],
         stats: ApiStats,
         *,
-        keeps_vigil: bool,
+        is_urgent: bool,
     ) -> None:
-        self.keeps_vigil = keeps_vigil
+        self.is_urgent = is_urgent
+        self.coalesces = False
         self.api = api
         self.version = version
         self.handler = handler
@@ -116,6 +123,7 @@ class Connection(asyncio.Protocol):
     __slots__ = (
         "_backlog",
         "_burst_bytes",
+        "_coalesced",
         "_decoder",
         "_held",
         "_out",
@@ -162,6 +170,7 @@ class Connection(asyncio.Protocol):
         self.fetch_lane: Any = None
         self._decoder: Any = FrameDecoder(server.handshake_bytes_max)
         self._partial = False  # the decoder holds a part of a frame
+        self._coalesced = b""  # whole requests that wait: see `network.coalescing`
         self._out: list[bytes] = []
         self._serving = False
         self._write_paused = False
@@ -200,8 +209,14 @@ class Connection(asyncio.Protocol):
             if length == size - _UNCOUNTED_BYTES and not flags:
                 route = server.routes.get(api << 8 | version)
                 if route is not None:
-                    self._serve_alone(route, correlation_id, data[_HEAD_BYTES:])
-                    return
+                    if route.coalesces and size + len(self._coalesced) <= _COALESCED_BYTES_MAX:
+                        if not self._coalesced:
+                            server.coalescing.add(self)
+                        self._coalesced += data
+                        return
+                    if not self._coalesced:
+                        self._serve_alone(route, correlation_id, data[_HEAD_BYTES:])
+                        return
         self.take(data)
 
     def take_note(self, size: int) -> None:
@@ -220,6 +235,8 @@ class Connection(asyncio.Protocol):
     def take(self, data: bytes) -> None:
         """Decode the bytes and serve every whole request."""
         server = self.server
+        if self._coalesced:
+            data, self._coalesced = self._coalesced + data, b""
         try:
             frames = self._decoder.receive(data)
         except ProtocolError as error:
@@ -239,8 +256,14 @@ class Connection(asyncio.Protocol):
             return
         self._serve_all(frames)
 
+    def take_coalesced(self) -> None:
+        """Serve the requests that wait for their batch, unless the connection has ended."""
+        if self._coalesced and not self.transport.is_closing():
+            self.take(b"")
+
     def eof_received(self) -> bool:
         """Close when the client has closed its side."""
+        self.take_coalesced()
         return False
 
     def pause_writing(self) -> None:
@@ -370,7 +393,7 @@ class Connection(asyncio.Protocol):
         stats.buckets[took_ns.bit_length()] += 1
         vigil = server.vigil
         vigil.last_ns = now_ns
-        if vigil.may_begin and route.keeps_vigil:
+        if vigil.may_begin and route.is_urgent:
             vigil.begin()
 
     def _serve_all(self, frames: list[Frame]) -> None:

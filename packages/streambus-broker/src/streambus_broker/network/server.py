@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from streambus_broker.config.addresses import join_address, split_address
 from streambus_broker.errors import AddressInUseError
 from streambus_broker.network.admission import Admission
+from streambus_broker.network.coalescing import Coalescing
 from streambus_broker.network.connection import Connection, Route
 from streambus_broker.network.descriptors import descriptors_for_connections
 from streambus_broker.network.handshakes import Handshakes
@@ -68,6 +69,7 @@ class DataServer:
         handshakes: Limits concurrent TLS handshakes, over all ports.
         audit: The audit log; None if callers are not authenticated.
         vigil: Keeps the loop awake for a moment after a request.
+        coalescing: Serves heartbeats in batches while there are many.
         when_closed: Called with each connection that has ended.
         lane_generation: A fast lane (`requests.lanes`) is valid only while this equals the
             generation in which it was made; -1 turns all lanes off.
@@ -107,6 +109,7 @@ class DataServer:
         self._logger = logger
         self.loop = self._loop = asyncio.get_running_loop()
         self.vigil = Vigil(self.loop.call_soon, perf_counter_ns, 0)
+        self.coalescing = Coalescing(self.loop)
         self._backlog = min(_BACKLOG_MAX, max(1, descriptors // 4))  # as many are accepted at once
         self._flush_asked = False
         self._ports: list[Port] = []
@@ -355,6 +358,7 @@ class DataServer:
             await asyncio.sleep(TICK_S)
             self.tick += 1
             tick = self.tick
+            self.coalescing.look(self.routes.values())
             for index, connection in enumerate(list(self.connections)):
                 if index % _SWEEP_SLICE == _SWEEP_SLICE - 1:
                     await asyncio.sleep(0)

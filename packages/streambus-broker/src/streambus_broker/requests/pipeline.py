@@ -67,7 +67,8 @@ class Row(NamedTuple):
         shown: Filters an answer down to the resources that the caller may see.
         lane: Puts a fast lane before the pipeline.
         changes: Describes a request's change for the audit log (`requests.changed`).
-        keeps_vigil: Whether the client's next request is often near: see `network.vigil`.
+        is_urgent: Whether a client's latency depends on it. Such a request is followed by a
+            `network.vigil`; any other may wait for a batch (`network.coalescing`).
     """
 
     api: ApiKey
@@ -79,7 +80,7 @@ class Row(NamedTuple):
     lane: Callable[[Serve], Serve] | None = None
     shown: Callable[[Any, Callable[[Resource], bool]], Any] | None = None
     changes: Callable[[Any], Mapping[str, Any] | None] | None = None
-    keeps_vigil: bool = True
+    is_urgent: bool = True
 
 
 def _result(answer: Any) -> str:
@@ -118,7 +119,7 @@ class Pipeline:
             if row.lane is not None:
                 serve = row.lane(serve)
             for version in range(APIS[row.api].version_min, APIS[row.api].version_max + 1):
-                route = Route(row.api, version, serve, stats, keeps_vigil=row.keeps_vigil)
+                route = Route(row.api, version, serve, stats, is_urgent=row.is_urgent)
                 server.routes[row.api << 8 | version] = route
 
     @property

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from streambus_broker.schemas.registry import Registry
     from streambus_broker.telemetry.health import Health
 
-_rare = partial(Row, keeps_vigil=False)
+_lazy = partial(Row, is_urgent=False)
 """Makes the row of an API whose clients are silent for seconds after a request."""
 
 
@@ -127,7 +127,7 @@ def make_table(
         Row(key.ALTER_TOPICS, topics.alter, client, manage, _topics),
         Row(key.DELETE_TOPICS, topics.delete, client, manage, _names),
         Row(key.DESCRIBE_TOPICS, topics.describe, client, describe, _names),
-        _rare(key.GROUP_HEARTBEAT, groups.heartbeat, client, read, _subscription, lane=groups.lane),
+        _lazy(key.GROUP_HEARTBEAT, groups.heartbeat, client, read, _subscription, lane=groups.lane),
         Row(key.COMMIT_OFFSETS, groups.commit, client, read, _group),
         Row(key.DESCRIBE_GROUPS, groups.describe, client, describe, _groups, shown=_groups_shown),
         Row(key.ALTER_GROUP, groups.alter, client, manage, _group),

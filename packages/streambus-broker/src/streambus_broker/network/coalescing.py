@@ -1,0 +1,57 @@
+"""Serving heartbeats in batches while they come by the thousand.
+
+Such heartbeats come one at a time. Each wakes the loop, and is served with cold caches. A batch
+is served with warm ones. Network cards do the same under the name of interrupt coalescing.
+
+Rules:
+
+- Only requests that are not urgent wait, and only after a tick with more than `CROWD` of them.
+- A request waits for `DELAY_S` at most, as bytes that are not decoded yet. So it is served exactly
+  as if the network had delayed it.
+- Any other request on its connection ends the wait. No request overtakes it, or waits for it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Iterable
+
+    from streambus_broker.network.connection import Connection, Route
+
+CROWD = 1_000
+DELAY_S = 0.01
+
+
+class Coalescing:
+    """The connections with requests that wait, and their common timer.
+
+    Args:
+        loop: The event loop.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._waiting: list[Connection] = []
+        self._counted: dict[Route, int] = {}
+
+    def look(self, routes: Iterable[Route]) -> None:
+        """Once a tick: decide for each route whether its requests wait."""
+        for route in routes:
+            if not route.is_urgent:
+                count = route.stats.requests
+                route.coalesces = count - self._counted.get(route, 0) > CROWD
+                self._counted[route] = count
+
+    def add(self, connection: Connection) -> None:
+        """Have a connection serve its waiting requests with the next batch."""
+        if not self._waiting:
+            self._loop.call_later(DELAY_S, self._serve)
+        self._waiting.append(connection)
+
+    def _serve(self) -> None:
+        waiting, self._waiting = self._waiting, []
+        for connection in waiting:
+            connection.take_coalesced()
