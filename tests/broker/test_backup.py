@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_broker.backup import ledger
-from streambus_broker.backup.format import OWNER, seal
+from streambus_broker.backup.format import OWNER, Sealing
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Consumer, Importer, Producer, TopicPartition
 from tests.broker.conftest import config_for
@@ -158,7 +158,9 @@ def test_an_encrypted_backup_needs_its_key(tmp_path: Path) -> None:
     assert not any(b"counts" in each.read_bytes() for each in folder.rglob("*") if each.is_file())
     assert b"is encrypted" in streambus("backup", "verify", str(folder)).stderr
     assert streambus("backup", "verify", str(folder), "--key", str(key)).returncode == 0
-    (folder / OWNER).write_bytes(seal(OWNER, [b'{"cluster_id": "forged"}'], None))
+    forged = Sealing(OWNER, None)
+    forged.add(b'{"cluster_id": "forged"}')
+    (folder / OWNER).write_bytes(forged.finish())
     forged = streambus("backup", "verify", str(folder), "--key", str(key))
     assert b"is not encrypted" in forged.stderr, "the bucket's owner could forge any object"
 

@@ -51,7 +51,7 @@ class ObjectStore(Protocol):
     Every method raises OSError where the store fails, refuses or does not answer in time.
     """
 
-    async def create(self, name: str, data: bytes) -> None:
+    async def create(self, name: str, data: bytes | memoryview) -> None:
         """Store an object durably.
 
         Raises:

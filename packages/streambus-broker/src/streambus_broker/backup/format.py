@@ -46,22 +46,51 @@ class DamagedObjectError(BrokerError):
         super().__init__(f"{name} {problem}")
 
 
-def seal(name: str, body: Sequence[bytes], key: bytes | None) -> bytes:
-    """Make an object: its head and the body, encrypted where there is a key (AES-256-GCM).
+class Sealing:
+    """Makes an object part by part: its head and the body, encrypted where there is a key.
 
-    The name is authenticated, so that objects cannot be exchanged. The body comes in parts, so
-    that it is copied only once.
+    Each part is copied once, when it is added. So a large object needs no long step at its end.
+
+    Args:
+        name: The object's name. It is authenticated, so that objects cannot be exchanged.
+        key: The key for AES-256-GCM; None for no encryption.
+
+    Attributes:
+        name: As given.
+        size_bytes: The size of the parts so far.
     """
-    kind = _PLAIN
-    if key is not None:
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-        nonce = os.urandom(_NONCE_BYTES)
-        kind, body = _ENCRYPTED, (nonce, AESGCM(key).encrypt(nonce, b"".join(body), name.encode()))
-    hashed = xxh3_128()
-    for part in body:
-        hashed.update(part)
-    return b"".join((_MAGIC, kind, hashed.digest(), *body))
+    def __init__(self, name: str, key: bytes | None) -> None:
+        self.name = name
+        self.size_bytes = 0
+        self._sealed = bytearray(HEAD_BYTES)
+        self._hashed = xxh3_128()
+        self._cipher = None
+        if key is not None:
+            from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
+
+            nonce = os.urandom(_NONCE_BYTES)
+            self._cipher = Cipher(algorithms.AES(key), modes.GCM(nonce)).encryptor()
+            self._cipher.authenticate_additional_data(name.encode())
+            self._append(nonce)
+
+    def add(self, part: bytes) -> None:
+        """Append a part of the body."""
+        self.size_bytes += len(part)
+        self._append(part if self._cipher is None else self._cipher.update(part))
+
+    def finish(self) -> memoryview:
+        """Give the whole object; nothing can be added afterwards."""
+        kind = _PLAIN
+        if self._cipher is not None:
+            kind = _ENCRYPTED
+            self._append(self._cipher.finalize() + self._cipher.tag)
+        self._sealed[:HEAD_BYTES] = _MAGIC + kind + self._hashed.digest()
+        return memoryview(self._sealed).toreadonly()
+
+    def _append(self, data: bytes) -> None:
+        self._hashed.update(data)
+        self._sealed += data
 
 
 def digest_of(sealed: bytes | memoryview) -> bytes:

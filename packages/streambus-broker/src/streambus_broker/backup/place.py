@@ -14,12 +14,12 @@ from streambus_broker.backup.format import (
     DamagedObjectError,
     Manifest,
     Mark,
+    Sealing,
     decode_manifest,
     decode_volume,
     digest_of,
     encode_manifest,
     manifest_name,
-    seal,
     unseal,
 )
 from streambus_broker.errors import BackupError
@@ -135,19 +135,29 @@ class Place:
 
     # --- objects -------------------------------------------------------------------------------
 
-    async def create(self, name: str, *body: bytes) -> bytes:
-        """Store an object of these parts; give its digest.
+    def begin(self, name: str) -> Sealing:
+        """Begin an object that `finish` will store."""
+        return Sealing(name, self._key)
+
+    async def finish(self, sealing: Sealing) -> bytes:
+        """Store an object that was begun; give its digest.
 
         Raises:
             FileExistsError: There is one of this name.
             OSError: The store fails.
         """
-        if sum(map(len, body)) > _THREAD_BYTES:
-            sealed = await asyncio.to_thread(seal, name, body, self._key)
-        else:
-            sealed = seal(name, body, self._key)
-        await self.store.create(name, sealed)
+        sealed = sealing.finish()
+        await self.store.create(sealing.name, sealed)
         return digest_of(sealed)
+
+    async def create(self, name: str, body: bytes) -> bytes:
+        """Store an object; give its digest. Raises as `finish`."""
+        sealing = self.begin(name)
+        if len(body) > _THREAD_BYTES:
+            await asyncio.to_thread(sealing.add, body)
+        else:
+            sealing.add(body)
+        return await self.finish(sealing)
 
     async def read(self, name: str, digest: bytes = b"") -> bytes | memoryview:
         """Give an object's body.

@@ -36,6 +36,7 @@ from streambus_storage import StorageError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from streambus_broker.backup.format import Sealing
     from streambus_broker.backup.place import Place
     from streambus_broker.coordinators.pausing import Commits
     from streambus_broker.partitions.node import Node
@@ -124,22 +125,21 @@ class Saving:
         """BACKUP_SAVE."""
         try:
             place = await self._at(request.url)
-            pieces, parts = await self._gather(request.spans, request.bytes_max)
-            if not pieces:
-                return BackupSaveResponse(0, None, ())
             node = self._node
             stamp = f"{node.own_time_ms():014}-{node.config.node_id}"
-            name = f"{DATA}/{stamp}-{node.random.getrandbits(48):012x}"
-            digest = await place.create(name, *parts)
+            sealing = place.begin(f"{DATA}/{stamp}-{node.random.getrandbits(48):012x}")
+            pieces = await self._gather(request.spans, request.bytes_max, sealing)
+            if not pieces:
+                return BackupSaveResponse(0, None, ())
+            digest = await place.finish(sealing)
         except BackupError as error:
             return BackupSaveResponse(ErrorCode.INVALID_REQUEST, str(error), ())
         except StorageError as error:
             return BackupSaveResponse(*self._node.storage.failed("backup", error), ())
         except OSError as error:
             return BackupSaveResponse(ErrorCode.STORAGE_FAILED, str(error), ())
-        size_bytes = sum(map(len, parts))
-        self.saved_bytes += size_bytes
-        saved = SavedObject(name, size_bytes, digest, tuple(pieces))
+        self.saved_bytes += sealing.size_bytes
+        saved = SavedObject(sealing.name, sealing.size_bytes, digest, tuple(pieces))
         return BackupSaveResponse(0, None, (saved,))
 
     async def _at(self, url: str) -> Place:
@@ -155,9 +155,9 @@ class Saving:
         return self._place
 
     async def _gather(
-        self, spans: tuple[BackupSpan, ...], bytes_max: int
-    ) -> tuple[list[SavedPiece], list[bytes]]:
-        """Read committed batches of partitions that are led here, as many as there is room for.
+        self, spans: tuple[BackupSpan, ...], bytes_max: int, sealing: Sealing
+    ) -> list[SavedPiece]:
+        """Add committed batches of partitions that are led here, as many as there is room for.
 
         The partitions share the room by their backlog. So a restore finds several partitions in
         each object, and imports them at the same time.
@@ -175,7 +175,6 @@ class Saving:
             *(self._synced(replica, span.stop_offset) for span, replica in led)
         )
         pieces: list[SavedPiece] = []
-        parts: list[bytes] = []
         size_bytes, backlog = 0, sum(span.stop_offset - span.start_offset for span, _ in led)
         pace, is_behind = Pace(is_hurried=self._is_behind), False
         for (span, replica), problem in zip(led, problems, strict=True):
@@ -190,7 +189,7 @@ class Saving:
                 batches = self._read(replica, offset, span.stop_offset, read_bytes)
                 if batches is None:
                     break
-                parts.append(batches)
+                sealing.add(batches)
                 size_bytes += len(batches)
                 offset = _end_of(batches, span.stop_offset)
                 await pace.after_read(len(batches))
@@ -199,7 +198,7 @@ class Saving:
                 piece = (span.partition_id, start, offset, position, size_bytes - position)
                 pieces.append(SavedPiece(*piece, replica.stored.epochs.epoch_before(offset)))
         self._is_behind = is_behind
-        return pieces, parts
+        return pieces
 
     async def _synced(self, replica: Replica, offset: int) -> str | None:
         """Wait until records that a leader has reported as committed are synced; else say why not.

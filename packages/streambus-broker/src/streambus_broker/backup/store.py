@@ -109,7 +109,7 @@ class _Store:
         self._store = store
         self._folder = folder
 
-    async def create(self, name: str, data: bytes) -> None:
+    async def create(self, name: str, data: bytes | memoryview) -> None:
         """See `ObjectStore`."""
         import obstore
 

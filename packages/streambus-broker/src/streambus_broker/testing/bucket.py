@@ -37,15 +37,15 @@ class SimulatedBucket:
         if self._random.random() < self.failing:
             raise OSError(f"the bucket fails: {name}")
 
-    async def create(self, name: str, data: bytes) -> None:
+    async def create(self, name: str, data: bytes | memoryview) -> None:
         """See `streambus_broker.doors.ObjectStore`."""
         if self._random.random() < self.failing / 2:
-            self.objects.setdefault(name, data)
+            self.objects.setdefault(name, bytes(data))
             raise OSError(f"the bucket has stored {name}, and does not say so")
         await self._serve(name)
         if name in self.objects:
             raise FileExistsError(name)
-        self.objects[name] = data
+        self.objects[name] = bytes(data)
 
     async def read(self, name: str) -> bytes:
         """See `streambus_broker.doors.ObjectStore`."""
