@@ -158,9 +158,9 @@ def test_an_encrypted_backup_needs_its_key(tmp_path: Path) -> None:
     assert not any(b"counts" in each.read_bytes() for each in folder.rglob("*") if each.is_file())
     assert b"is encrypted" in streambus("backup", "verify", str(folder)).stderr
     assert streambus("backup", "verify", str(folder), "--key", str(key)).returncode == 0
-    forged = Sealing(OWNER, None)
-    forged.add(b'{"cluster_id": "forged"}')
-    (folder / OWNER).write_bytes(forged.finish())
+    plain = Sealing(OWNER, None)
+    plain.add(b'{"cluster_id": "forged"}')
+    (folder / OWNER).write_bytes(plain.finish())
     forged = streambus("backup", "verify", str(folder), "--key", str(key))
     assert b"is not encrypted" in forged.stderr, "the bucket's owner could forge any object"
 

@@ -11,9 +11,9 @@ import struct
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import DATA, DamagedObjectError
-from streambus_broker.backup.pacing import Pace
 from streambus_broker.errors import BackupError
 from streambus_broker.partitions.committing import committed
+from streambus_broker.partitions.pacing import Pace
 from streambus_protocol import (
     BackupCheckRequest,
     BackupCheckResponse,

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from bisect import bisect_right
 from typing import TYPE_CHECKING
 
 from streambus_broker.log.keys import TOTALS_BYTES, batch_key
+from streambus_broker.partitions.pacing import Pace
 from streambus_protocol import (
     EpochStart,
     ErrorCode,
@@ -23,11 +23,22 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica_log import ReplicaLog
 
 SLICE_BYTES = 64 * 1024
-"""Bytes read between yields to the event loop: a fifth of a millisecond."""
+"""Bytes read between yields to the event loop, at most: a fifth of a millisecond."""
+PIECE_BYTES = 1 << 20
+"""What scrubbing asks for. A larger request is an operator's, who waits for the answer."""
+_PACED_BYTES_PER_S_MAX = 8 << 20
+"""Faster scrubbing has no time for a sleep after each small slice."""
 
 
-async def digest_of(node: Node, request: ReplicaDigestRequest) -> ReplicaDigestResponse:
+async def digest_of(
+    node: Node, request: ReplicaDigestRequest, *, is_hurried: bool = False
+) -> ReplicaDigestResponse:
     """Read this broker's replica from the disk, and check every batch's own checksum.
+
+    Args:
+        node: This broker.
+        request: The partition and the range.
+        is_hurried: Somebody waits for the answer: see `Pace`.
 
     Raises:
         StorageError: It cannot be read.
@@ -43,6 +54,8 @@ async def digest_of(node: Node, request: ReplicaDigestRequest) -> ReplicaDigestR
         return _problem(ErrorCode.OFFSET_OUT_OF_RANGE, f"it begins at {log.log_start_offset}")
     digest, batches, size_bytes, position = xxhash.xxh3_64(), 0, 0, start
     before = log.compaction
+    pace = Pace(is_hurried=is_hurried or node.config.scrub_bytes_per_s > _PACED_BYTES_PER_S_MAX)
+    slice_bytes = min(pace.read_bytes, SLICE_BYTES)
     while position < stop and (not batches or size_bytes < request.bytes_max):
         found = node.store.tree.scan(
             batch_key(log.partition_id, position), batch_key(log.partition_id, stop)
@@ -63,13 +76,13 @@ async def digest_of(node: Node, request: ReplicaDigestRequest) -> ReplicaDigestR
                 size_bytes += len(batch)
                 taken_bytes += len(batch)
                 position = header.next_offset
-                if taken_bytes >= SLICE_BYTES or size_bytes >= request.bytes_max:
+                if taken_bytes >= slice_bytes or size_bytes >= request.bytes_max:
                     break
         finally:
             found.close()
         if not taken_bytes:
             position = stop  # nothing more is there
-        await asyncio.sleep(0)
+        await pace.after_read(taken_bytes)
     after, alike_from = log.compaction, comparable_from(log)
     if (after.cleaned_to, after.forgotten_to) != (before.cleaned_to, before.forgotten_to):
         alike_from = max(alike_from, after.cleaned_to)  # it was cleaned while it was read

@@ -15,7 +15,7 @@ from streambus_broker.controller.settings import (
 )
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerError
-from streambus_broker.partitions.comparing import digest_of
+from streambus_broker.partitions.comparing import PIECE_BYTES, digest_of
 from streambus_broker.partitions.copying import is_copied, progress_of
 from streambus_broker.quorum.describe import describe_cluster
 from streambus_broker.requests.metadata import LISTED_S
@@ -249,7 +249,8 @@ class OperationsApi:
         """REPLICA_DIGEST."""
         del call
         try:
-            return await digest_of(self._node, request)
+            is_hurried = request.bytes_max > PIECE_BYTES
+            return await digest_of(self._node, request, is_hurried=is_hurried)
         except StorageError as error:
             code, detail = self._node.storage.failed("compare", error)
             return ReplicaDigestResponse(code, detail, -1, -1, -1, (), -1, 0, 0, b"")

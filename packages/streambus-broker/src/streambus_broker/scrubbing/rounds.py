@@ -17,7 +17,12 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.log.keys import batch_key
 from streambus_broker.network.peers import PeerError
-from streambus_broker.partitions.comparing import cleaned_alike, comparable_from, digest_of
+from streambus_broker.partitions.comparing import (
+    PIECE_BYTES,
+    cleaned_alike,
+    comparable_from,
+    digest_of,
+)
 from streambus_broker.quorum.identity import last_scrub_ms, note_scrub, read_own
 from streambus_broker.scrubbing.mending import Mender, NotMendedError, peers_of, span_of
 from streambus_broker.scrubbing.voting import UNDECIDED, source_of
@@ -37,7 +42,6 @@ if TYPE_CHECKING:
 
 LOOK_S = 1.0
 NEVER = -1
-_PIECE_BYTES = 1 << 20
 _SLICE_BYTES = 256 * 1024
 _ANSWER_S = 30.0
 _AGAIN_S = 10.0
@@ -97,6 +101,7 @@ class Scrubber:
         self.read_bytes = self.found = self.mended = 0
         self._node = node
         self._meta = meta
+        self._rested_s = 0.0
         self._quorum = quorum
         self._link = link = quorum.transport.link
         self._aside = aside
@@ -292,8 +297,12 @@ class Scrubber:
             await self._pace(sum(step.size_bytes for step in read))
 
     async def _pace(self, size_bytes: int) -> None:
+        """Rest for as long as these bytes may take, less the time that reading them took."""
+        node = self._node
         self.read_bytes += size_bytes
-        await asyncio.sleep(size_bytes / self._node.config.scrub_bytes_per_s)
+        due_s = self._rested_s + size_bytes / node.config.scrub_bytes_per_s
+        await asyncio.sleep(max(0, due_s - node.loop.time()))
+        self._rested_s = node.loop.time()
 
     async def _read_through(self, replica: Replica) -> None:
         """Check each batch of a log, and compare it with another replica: the leader, if any."""
@@ -305,7 +314,7 @@ class Scrubber:
             clean_to = log.compaction.mark(log.high_watermark).clean_to
             stop = clean_to if position < clean_to else log.high_watermark  # votes differ there
             request = ReplicaDigestRequest(
-                replica.topic, replica.partition, position, stop, _PIECE_BYTES
+                replica.topic, replica.partition, position, stop, PIECE_BYTES
             )
             peers = peers_of(replica, node.config.node_id)
             theirs = await self._digest_at(peers[0], request) if peers else None

@@ -1,4 +1,4 @@
-"""The pace at which a backup reads logs on the event loop.
+"""The pace at which backups and scrubbing read logs on the event loop.
 
 A yield alone is not enough. A loop that always has work takes the interpreter lock back before a
 waiting thread wakes up. The thread that syncs the log then starves, and every acknowledgement with
@@ -18,10 +18,10 @@ _SLEEP_S = 0.001
 
 
 class Pace:
-    """Spreads the reads of one object over time.
+    """Spreads the reads of one request over time.
 
     Args:
-        is_hurried: The backup is behind; its slices are large then.
+        is_hurried: Throughput matters more than the latency of others; slices are large then.
 
     Attributes:
         read_bytes: How much to ask for in one read.
