@@ -49,11 +49,12 @@ def test_what_a_moment_needs_is_never_deleted() -> None:
     place = Place("s3://b", bucket, None)
     count, keep_ms = 10 * STANDING_EVERY, 2 * STANDING_EVERY * STEP_MS
 
-    async def live() -> None:
+    async def live() -> int:
         for stop in range(STANDING_EVERY // 2, count + 1, STANDING_EVERY // 2):
             await write_history(place, stop)
             await fold(place)
-            await let_go(place, stop * STEP_MS - keep_ms)
+            tidied = await let_go(place, stop * STEP_MS - keep_ms)
+        return tidied.first_ms
 
     async def planned(at_ms: int) -> int:
         planner = Planner(at_ms)
@@ -64,14 +65,15 @@ def test_what_a_moment_needs_is_never_deleted() -> None:
         assert all(each.name in bucket.objects for each in plan.objects)
         return plan.parts[1].end.end_offset
 
-    asyncio.run(live())
+    first_ms = asyncio.run(live())
     left = [name for name in bucket.objects if name.startswith(DATA)]
     needed = (keep_ms + GRACE_MS) // STEP_MS + KEPT
     assert needed <= len(left) < needed + 3 * STANDING_EVERY
     for at in range(count - keep_ms // STEP_MS, count, 37):
         assert asyncio.run(planned(at * STEP_MS)) == at
+    assert asyncio.run(planned(first_ms)) == first_ms // STEP_MS
     with pytest.raises(NoMomentError, match="before the first"):
-        asyncio.run(planned(STEP_MS))
+        asyncio.run(planned(first_ms - 1))
     assert asyncio.run(verify(place, 1.0, Random(2), lambda _: None)).problems == []
 
 

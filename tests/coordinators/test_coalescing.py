@@ -112,5 +112,6 @@ def test_a_flood_of_heartbeats_is_not_kept(delayed: Joined) -> None:
 @pytest.mark.parametrize("seed", [0, 10])
 def test_groups_hold_under_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     plain = GroupScenario(seed, 3.0, short=True).run()
+    assert GroupScenario(seed, 3.0, short=True).run() == plain
     monkeypatch.setattr(coalescing, "CROWD", -1)
     assert GroupScenario(seed, 3.0, short=True).run() != plain, "no heartbeat has waited"

@@ -85,6 +85,16 @@ def test_half_a_character_is_refused_and_spoils_no_list(rest: Rest) -> None:
     assert "half" in {each["subject"] for each in rest.get("/schemas")}
 
 
+@pytest.mark.parametrize("number", [b"NaN", b"-Infinity", b"1e999"])
+def test_a_number_that_json_cannot_hold_is_refused(rest: Rest, number: bytes) -> None:
+    body = b'{"schema": "\\"int\\"", "metadata": {"a": %s}}' % number
+    assert "no finite number" in rest.call("POST", "/subjects/odd/versions", body).body["message"]
+
+
+def test_an_unknown_method_is_refused(rest: Rest) -> None:
+    assert rest.call("PATCH", "/subjects/odd").status == 405
+
+
 def test_half_a_character_in_one_record_leaves_the_others_readable(rest: Rest) -> None:
     head = b"\0" + rest.added("halves", "{}", "JSON").to_bytes(4, "big")
     values = (b'{"a": 1}', b'{"a": "\\ud800"}')

@@ -55,6 +55,8 @@ ABORT_S = 5.0
 """Aborting takes no longer: the coordinator ends an abandoned transaction by itself."""
 AGE_S_MAX = 6 * 86_400.0
 """An older transaction is not committed: after a week its coordinator forgets an abort."""
+KNOWN_S = 1800.0
+"""A commit that is refused later may have succeeded before: after an hour it is forgotten."""
 IDLE_S = 1.0
 """After so long a pause the next id is left out. The coordinator may have opened that transaction
 in advance, and a successor lets it time out."""
@@ -114,8 +116,8 @@ class TransactionCore:
         self._coordinator = self._home
         self._producer_id: int | None = None
         self._count = 0
-        self._began_s = self._ended_s = 0.0
-        self._began_ms = 0
+        self._began = (0.0, 0)
+        self._ended_s = 0.0
         self._commit_sent = False
         self._sequencer: Sequencer | None = None
         core.new_sequencer = self._new_sequencer
@@ -135,8 +137,8 @@ class TransactionCore:
             )
         self.is_open, self._commit_sent = True, False
         self._coordinator = coordination_partition(group) if group else self._home
-        self._began_s, self._began_ms = self._session.clock(), self._now_ms()
-        if self._has_id() and self._began_s - self._ended_s > IDLE_S:
+        self._began = self._now()
+        if self._has_id() and self._began[0] - self._ended_s > IDLE_S:
             self._count += 1
         self._sequencer = self._core.sender.sequencer = None
         where = TopicPartition(COORDINATION_TOPIC, self._coordinator)
@@ -189,17 +191,17 @@ class TransactionCore:
         Raises:
             TransactionAbortedError: it was aborted meanwhile.
             PartitionLostError: others read a partition that it has read from.
-            TransactionUncertainError: the coordinator has not answered.
+            TransactionUncertainError: the coordinator has not answered, or too late to know.
             ClientError: it was refused. In all cases but the last but one it is not committed.
         """
         if not self._has_written and not consumed.claims:
             return
-        if self._has_written and self._age_s() > AGE_S_MAX:
+        if self._has_written and self._since_s(self._began) > AGE_S_MAX:
             detail = "it was open for too long; begin another"
             raise TransactionAbortedError(ErrorCode.TRANSACTION_ENDED, "the transaction", detail)
         if self._sequencer is None:
             yield from self._new_sequencer(deadline)
-        self._commit_sent = True
+        self._commit_sent, sent = True, self._now()
         try:
             yield from self._end(consumed, deadline, commit=True)
         except NO_ANSWER as error:
@@ -207,13 +209,18 @@ class TransactionCore:
         except (BrokerUnreachableError, CertificateRefusedError) as error:
             raise uncertain(error) from error
         except BrokerError as error:
-            if error.retriable:  # an earlier attempt may have been carried out
+            # An earlier attempt may have been carried out.
+            if error.retriable or self._since_s(sent) > KNOWN_S:
                 raise uncertain(error) from error
             raise
 
-    def _age_s(self) -> float:
-        """By both clocks: the monotonic one stands still while the machine is suspended."""
-        return max(self._session.clock() - self._began_s, (self._now_ms() - self._began_ms) / 1000)
+    def _now(self) -> tuple[float, int]:
+        """Read both clocks: the monotonic one stands still while the machine is suspended."""
+        return self._session.clock(), self._now_ms()
+
+    def _since_s(self, then: tuple[float, int]) -> float:
+        """Seconds since a reading of `_now`, by the clock that has advanced more."""
+        return max(self._session.clock() - then[0], (self._now_ms() - then[1]) / 1000)
 
     def may_be_committed(self, error: BaseException | None) -> bool:
         """Whether the coordinator may have committed, although the block ended with this error."""
@@ -254,7 +261,7 @@ class TransactionCore:
 def uncertain(error: ClientError) -> TransactionUncertainError:
     """The error for a commit that was sent and not answered."""
     return TransactionUncertainError(
-        f"whether the transaction is committed is not known, as nobody has answered: {error}"
+        f"whether the transaction is committed is not known, as no answer came in time: {error}"
     )
 
 

@@ -372,7 +372,8 @@ class Conductor:
         await fold(place)
         now_ms = self._node.retention_now_ms()
         if backup.keep_ms >= 0 and now_ms is not None:
-            self._swept = await let_go(place, now_ms - backup.keep_ms, self._swept)
+            self._swept, first_ms = await let_go(place, now_ms - backup.keep_ms, self._swept)
+            ledger.first_ms = max(ledger.first_ms, first_ms)
 
     # --- testing -------------------------------------------------------------------------------
 

@@ -56,7 +56,7 @@ class Sealing:
         key: The key for AES-256-GCM; None for no encryption.
 
     Attributes:
-        name: As given.
+        name: The object's name.
         size_bytes: The size of the parts so far.
     """
 

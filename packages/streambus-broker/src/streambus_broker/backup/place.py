@@ -151,7 +151,11 @@ class Place:
         return digest_of(sealed)
 
     async def create(self, name: str, body: bytes) -> bytes:
-        """Store an object; give its digest. Raises as `finish`."""
+        """Store an object; give its digest.
+
+        Raises:
+            FileExistsError, OSError: As for `finish`.
+        """
         sealing = self.begin(name)
         if len(body) > _THREAD_BYTES:
             await asyncio.to_thread(sealing.add, body)

@@ -25,6 +25,7 @@ from streambus_broker.backup.format import (
     encode_volume,
     manifest_name,
 )
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from streambus_broker.backup.place import Place
@@ -75,16 +76,25 @@ async def fold(place: Place) -> None:
         await place.store.delete([manifest_name(each) for each in old])
 
 
-async def let_go(place: Place, before_ms: int, swept: int = 0) -> int:
+class Tidied(NamedTuple):
+    """The result of a round of `let_go`.
+
+    Attributes:
+        swept: The volume that the round has come to, by the number of its first manifest.
+        first_ms: The first moment from the horizon on; -1 if none is known.
+    """
+
+    swept: int
+    first_ms: int
+
+
+async def let_go(place: Place, before_ms: int, swept: int = 0) -> Tidied:
     """Delete the objects that no moment from a given time on needs.
 
     Args:
         place: The backup.
         before_ms: The time; the grace is on top of that.
-        swept: The volume that the last round has come to, by the number of its first manifest.
-
-    Returns:
-        The volume that this round has come to.
+        swept: `Tidied.swept` of the last round.
 
     Raises:
         DamagedObjectError: A volume is corrupt.
@@ -93,14 +103,16 @@ async def let_go(place: Place, before_ms: int, swept: int = 0) -> int:
     volumes = await place.marks(VOLUMES)
     old = [each for each in volumes if 0 < each.time_ms <= before_ms - GRACE_MS]
     if not old:
-        return 0
+        return Tidied(0, -1)
     horizon = old[-1]
     known = await place.marks(HORIZONS)
     if not known or known[-1].number < horizon.number:
         with contextlib.suppress(FileExistsError):  # an attempt before has come so far
             await place.create(horizon.name(HORIZONS), b"")
         await place.store.delete([each.name(HORIZONS) for each in known])
-    standing = (await place.read_volume(horizon))[0][0].standing
+    kept = [manifest for manifest, _ in await place.read_volume(horizon)]
+    first_ms = next((moment.time_ms for each in kept for moment in each.moments), -1)
+    standing = kept[0].standing
     assert standing is not None, "a volume begins with a standing"
     behind = [each for each in volumes if each.number < horizon.number]
     chosen = [each for each in behind if each.number > swept][:_SWEPT] or behind[:_SWEPT]
@@ -112,4 +124,4 @@ async def let_go(place: Place, before_ms: int, swept: int = 0) -> int:
         voids = volume != volumes[0] and any(each.anew for each in manifests)
         if len(dead) == len(objects) and not voids:
             await place.store.delete([volume.name(VOLUMES)])
-    return chosen[-1].number if chosen else 0
+    return Tidied(chosen[-1].number if chosen else 0, first_ms)

@@ -30,7 +30,7 @@ MEDIA_TYPE = "application/vnd.schemaregistry.v1+json"
 BODY_BYTES_MAX = 8 * 1024 * 1024
 """A schema of 1 MiB may take six times as much where its characters are escaped."""
 _PART_CHARACTERS = 64 * 1024
-_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
+_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
 
 async def _in_parts(found: Sequence[Any], visitor: Visitor) -> AsyncIterator[str]:
@@ -55,7 +55,7 @@ class SchemaPaths:
     It stands before starlette's router, which would add a tenth to each call.
 
     Args:
-        app: Serves the others.
+        app: Serves all other paths.
         broker: The broker with the registry.
     """
 

@@ -259,7 +259,12 @@ class Connection(asyncio.Protocol):
     def take_coalesced(self) -> None:
         """Serve the requests that wait for their batch, unless the connection has ended."""
         if self._coalesced and not self.transport.is_closing():
-            self.take(b"")
+            api = _unpack_head(self._coalesced)[1]
+            try:
+                self.take(b"")
+            except Exception as error:  # noqa: BLE001 - as after a read, only this client suffers
+                self.server.unexpected(api, error)
+                self.transport.abort()
 
     def eof_received(self) -> bool:
         """Close when the client has closed its side."""

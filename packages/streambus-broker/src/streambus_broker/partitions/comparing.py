@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 SLICE_BYTES = 64 * 1024
 """Bytes read between yields to the event loop, at most: a fifth of a millisecond."""
 PIECE_BYTES = 1 << 20
-"""What scrubbing asks for. A larger request is an operator's, who waits for the answer."""
+"""Bytes that scrubbing asks for in one request. A broker hurries with a larger request."""
 _PACED_BYTES_PER_S_MAX = 8 << 20
 """Faster scrubbing has no time for a sleep after each small slice."""
 
@@ -38,7 +38,7 @@ async def digest_of(
     Args:
         node: This broker.
         request: The partition and the range.
-        is_hurried: Somebody waits for the answer: see `Pace`.
+        is_hurried: Read in large slices: see `Pace`.
 
     Raises:
         StorageError: It cannot be read.

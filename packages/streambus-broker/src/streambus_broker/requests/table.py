@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.health import Health
 
 _lazy = partial(Row, is_urgent=False)
-"""Makes the row of an API whose clients are silent for seconds after a request."""
+"""Makes the row of an API whose requests may wait for a moment, and come seconds apart."""
 
 
 class Handlers(NamedTuple):

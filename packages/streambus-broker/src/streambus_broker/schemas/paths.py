@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import binascii
 import json
+import math
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import SchemaError
@@ -91,6 +92,8 @@ class _Call:
     async def run(self) -> Any:
         """Find the method that serves the path, and call it."""
         ask = self._ask
+        if ask.method not in ("GET", "POST", "PUT", "DELETE"):
+            raise SchemaError(405, f"HTTP 405: {ask.method:.20} is no method of this registry")
         if ask.method != "GET" or ask.path[:2] != ("schemas", "ids"):
             await self._registry.refresh()
         match ask.method, ask.path:
@@ -114,9 +117,7 @@ class _Call:
                 return await self._rules(method, kind, "".join(subject) or None)
             case "POST", ("decode",):
                 return await self._decode()
-        known = ask.path and ask.path[0] in ROOTS
-        code = 405 if known and ask.method not in ("GET", "POST", "PUT", "DELETE") else 404
-        raise SchemaError(code, f"HTTP {code}: {ask.method} /{'/'.join(ask.path):.300} is no call")
+        raise SchemaError(404, f"HTTP 404: {ask.method} /{'/'.join(ask.path):.300} is no call")
 
     async def _subject(self, method: str, subject: str, rest: tuple[str, ...]) -> Any:
         """Serve the paths below ``/subjects/{subject}``."""
@@ -373,7 +374,7 @@ class _Call:
 
     def _body(self) -> dict[str, Any]:
         try:
-            found = json.loads(self._ask.body)
+            found = json.loads(self._ask.body, parse_float=_finite, parse_constant=_finite)
         except (ValueError, RecursionError) as error:
             raise SchemaError(400, f"the request is no JSON: {error}") from error
         if not isinstance(found, dict):
@@ -402,6 +403,13 @@ def _described(record: SchemaRecord) -> dict[str, Any]:
     if record.references:
         shown["references"] = [each._asdict() for each in record.references]
     return shown | (json.loads(record.more) if record.more else {})
+
+
+def _finite(text: str) -> float:
+    """Read a number of a request; no answer could hold ``NaN`` or ``1e999``."""
+    if not math.isfinite(number := float(text)):
+        raise ValueError(f"{text:.60} is no finite number")
+    return number
 
 
 def _no_rule(kind: str, subject: str) -> SchemaError:

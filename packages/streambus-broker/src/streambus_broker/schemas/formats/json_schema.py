@@ -94,7 +94,7 @@ def _meta_schema(dialect: str) -> jsonschema_rs.Validator:
     """
     formats = {"regex": _is_pattern, "uri": _is_address, "uri-reference": _is_address}
     return jsonschema_rs.validator_for(
-        {"$schema": dialect, "$ref": dialect}, formats=formats, validate_formats=True
+        {"$schema": dialect, "$ref": dialect}, formats=formats, validate_formats=True, offline=True
     )
 
 
