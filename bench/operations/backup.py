@@ -9,15 +9,21 @@ import tempfile
 import time
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from bench.broker.rows import running
-from bench.report import Row, compare, interleave, percentile, ratio_at_least, ratio_at_most
+from bench.report import Row, Sample, compare, interleave, percentile, ratio_at_least, ratio_at_most
 from streambus_broker.backup.conducting import SAVE_S
 from streambus_client import Admin, Producer
 
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
 _OTHER_DEVICE = "/dev/shm"  # a backup does not belong on the broker's disk
 _RESTORED_MB = 500
-_PACE_S = 0.002
+_LOADS = {"one after the other": 0.0, "500 a second": 0.002}
+"""Seconds from one send to the next."""
+_SAVED, _PLAIN = _CONTENDERS = ("ours", "no backup")
 
 
 def wait_saved(address: str) -> None:
@@ -35,28 +41,52 @@ def restore_into(address: str, url: str) -> None:
 
 
 def latency(folder: Path, repeats: int) -> list[Row]:
-    """Send to a broker with a backup and to one without, in turns."""
+    """Send to a broker with a backup and to one without, in turns; then swap the two.
+
+    The broker that starts first was 2 to 3 % slower also where neither had a backup. So each
+    contender starts first in one half, and each half has ``repeats`` rounds.
+    """
+    halves = [
+        _half(folder / str(number), order, repeats)
+        for number, order in enumerate((_CONTENDERS, _CONTENDERS[::-1]))
+    ]
+    return [
+        compare(
+            f"send under backup, acks=all, 1 KiB, {load}, p99",
+            {
+                name: Sample(tuple(each for half in halves for each in half[load][name].values))
+                for name in _CONTENDERS
+            },
+            "ms",
+            ours=_SAVED,
+            baseline=_PLAIN,
+            target=ratio_at_most(1.05),
+        )
+        for load in _LOADS
+    ]
+
+
+def _half(folder: Path, order: Sequence[str], repeats: int) -> dict[str, dict[str, Sample]]:
+    """Start the contenders in this order; give their percentiles by load and name."""
     with (
         tempfile.TemporaryDirectory(dir=_OTHER_DEVICE) as url,
-        running(directory=str(folder / "saved")) as saved,
-        running(directory=str(folder / "plain")) as plain,
+        running(directory=str(folder / "first")) as first,
+        running(directory=str(folder / "second")) as second,
     ):
-        brokers = {"ours": saved.address, "no backup": plain.address}
-        for address in brokers.values():
+        brokers = dict(zip(order, (first.address, second.address), strict=True))
+        for name, address in brokers.items():
             with Admin(address) as admin:
                 admin.create_topic("t")
-                if address == saved.address:
+                if name == _SAVED:
                     admin.start_backup(url)
-        wait_saved(saved.address)
-        rows = []
-        for load, pace_s in (("one after the other", 0.0), ("500 a second", _PACE_S)):
-            turns = {name: partial(_p99_ms, each, pace_s) for name, each in brokers.items()}
-            what = f"send under backup, acks=all, 1 KiB, {load}, p99"
-            found, target = interleave(turns, repeats=repeats), ratio_at_most(1.05)
-            rows.append(
-                compare(what, found, "ms", ours="ours", baseline="no backup", target=target)
+        wait_saved(brokers[_SAVED])
+        return {
+            load: interleave(
+                {name: partial(_p99_ms, each, pace_s) for name, each in brokers.items()},
+                repeats=repeats,
             )
-        return rows
+            for load, pace_s in _LOADS.items()
+        }
 
 
 def _p99_ms(address: str, pace_s: float) -> float:
