@@ -175,27 +175,26 @@ class Saving:
             *(self._synced(replica, span.stop_offset) for span, replica in led)
         )
         pieces: list[SavedPiece] = []
-        size_bytes, backlog = 0, sum(span.stop_offset - span.start_offset for span, _ in led)
+        backlog = sum(span.stop_offset - span.start_offset for span, _ in led)
         pace, is_behind = Pace(is_hurried=self._is_behind), False
         for (span, replica), problem in zip(led, problems, strict=True):
-            if problem is not None or size_bytes >= bytes_max:
+            if problem is not None or sealing.size_bytes >= bytes_max:
                 continue
-            position, leading = size_bytes, replica.leading
+            position, leading = sealing.size_bytes, replica.leading
             share = bytes_max * (span.stop_offset - span.start_offset) // max(1, backlog)
             limit = min(bytes_max, position + max(share, _SHARE_BYTES_MIN))
             start = offset = max(span.start_offset, replica.stored.log.log_start_offset)
-            while offset < span.stop_offset and size_bytes < limit:
-                read_bytes = min(pace.read_bytes, limit - size_bytes)
+            while offset < span.stop_offset and sealing.size_bytes < limit:
+                read_bytes = min(pace.read_bytes, limit - sealing.size_bytes)
                 batches = self._read(replica, offset, span.stop_offset, read_bytes)
                 if batches is None:
                     break
                 sealing.add(batches)
-                size_bytes += len(batches)
                 offset = _end_of(batches, span.stop_offset)
                 await pace.after_read(len(batches))
-            is_behind |= size_bytes >= limit
+            is_behind |= sealing.size_bytes >= limit
             if offset > start and replica.leading is leading:  # else the log may be another
-                piece = (span.partition_id, start, offset, position, size_bytes - position)
+                piece = (span.partition_id, start, offset, position, sealing.size_bytes - position)
                 pieces.append(SavedPiece(*piece, replica.stored.epochs.epoch_before(offset)))
         self._is_behind = is_behind
         return pieces
