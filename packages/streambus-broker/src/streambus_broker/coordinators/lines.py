@@ -133,7 +133,6 @@ class Lines:
         self._by_group: dict[str, dict[str, Line]] = {}
         self._by_connection: dict[Connection, dict[Line, None]] = {}
         self._ending: dict[float, tuple[dict[Line, None], asyncio.TimerHandle]] = {}
-        self._last_end_s = 0.0  # hundreds of heartbeats in a row end at this time
 
     def find(self, group: str, member_id: str) -> Line | None:
         """A member's line; None while it has no connection."""
@@ -157,9 +156,7 @@ class Lines:
 
     def hold(self, line: Line, waiting: Later | int, now_s: float, wait_s: float) -> None:
         """Let a heartbeat wait, until `take` or for ``wait_s`` at most."""
-        at_s, ends_s = now_s + wait_s, self._last_end_s
-        if wait_s < 10 * _STEP_S or not ends_s <= at_s < ends_s + _STEP_S:
-            ends_s = self._last_end_s = shared_end(now_s, at_s)
+        ends_s = shared_end(now_s, now_s + wait_s)
         ending = self._ending.get(ends_s)
         if ending is None:
             ending = self._ending[ends_s] = {}, self._loop.call_at(ends_s, self._end, ends_s)
