@@ -1,6 +1,7 @@
 """The kill loop's writer of entries with a time to live, and the verdict on them.
 
-The writer advances its clock by a second for each operation, so the parent knows what has expired.
+The writing child process advances its clock by a second for each operation. So the parent process
+can compute which entries have expired.
 """
 
 from __future__ import annotations
