@@ -64,9 +64,9 @@ def test_an_error_names_the_imported_file_among_many() -> None:
 def test_a_worker_that_dies_is_replaced(broker: EmbeddedBroker, rest: Rest) -> None:
     rest.added("before", record("before"))
     assert broker.broker is not None
-    worker = broker.broker.schemas._judge._process
+    worker = broker.broker.schemas._judge._worker
     assert worker is not None
-    os.kill(worker.pid, signal.SIGKILL)
+    os.kill(worker.process.pid, signal.SIGKILL)
     rest.added("after", record("after"))
 
 

@@ -94,7 +94,7 @@ def _receive(stream: BinaryIO) -> Any:
     return unpack(stream.read(int.from_bytes(head, "big")))
 
 
-def unpack(body: bytes) -> Any:
+def unpack(body: bytes | bytearray) -> Any:
     """Decode the bytes behind a message's length."""
     return msgpack.unpackb(body, use_list=False, strict_map_key=False)
 

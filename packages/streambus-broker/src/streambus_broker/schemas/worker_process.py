@@ -1,0 +1,132 @@
+"""One worker process (`worker`) and the socket to it, as the broker sees them.
+
+The process has a deadline at all times: for its answer while it works, and for the next request
+while it is idle. The broker kills it at the deadline.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import subprocess
+import sys
+from typing import TYPE_CHECKING, Any, cast
+
+from streambus_broker.schemas.worker import HEAD_BYTES, pack, unpack
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+LOAD_S = 60.0
+"""Libraries are loaded once for each process, which takes long on a busy machine."""
+IDLE_S = 300.0
+_CHECK_S = 1.0
+"""How often the deadline is checked: a timer for each request would cost more."""
+_START = """\
+import sys
+sys.path[:] = sys.argv[2:]
+from streambus_broker.schemas.worker import main
+main(float(sys.argv[1]))
+"""
+
+
+class WorkerProcess(asyncio.Protocol):
+    """A worker that answers one request at a time. To be made by `start`, on an event loop.
+
+    Attributes:
+        process: The process.
+        loaded: The kinds of schemas whose libraries it has loaded.
+    """
+
+    def __init__(self, process: subprocess.Popen[bytes]) -> None:
+        self.process = process
+        self.loaded: set[str] = set()
+        self._loop = asyncio.get_running_loop()
+        self._transport: asyncio.Transport | None = None
+        self._received = bytearray()
+        self._answer: asyncio.Future[Any] | None = None
+        self._deadline_s = self._loop.time() + IDLE_S
+        self._timer = self._loop.call_later(_CHECK_S, self._check_deadline)
+
+    @classmethod
+    async def start(cls) -> WorkerProcess:
+        """Start a worker, with a socket as its standard input and output.
+
+        Raises:
+            OSError: The system cannot start another process.
+        """
+        loop = asyncio.get_running_loop()
+        own, its = socket.socketpair()
+        with own, its:  # a worker exits when its socket is closed
+            its.setblocking(True)  # the program may have set a default timeout for sockets
+            worker = cls(await loop.run_in_executor(None, _spawn, its))
+            try:
+                await loop.create_connection(lambda: worker, sock=own.dup())
+            except BaseException:
+                worker.close()
+                raise
+        return worker
+
+    async def exchange(self, request: Sequence[Any], limit_s: float) -> Any:
+        """Send a request; return the answer, or None if the process has ended or took too long."""
+        if self._transport is None or self._transport.is_closing():
+            return None
+        self._transport.write(pack(request))
+        self._deadline_s = self._loop.time() + limit_s
+        self._answer = self._loop.create_future()
+        try:
+            return await self._answer
+        except asyncio.CancelledError:
+            self.close()  # its answer would be matched to the next request
+            raise
+
+    def close(self) -> None:
+        """Kill the process; a waiting request gets None. Further calls do nothing."""
+        self._timer.cancel()
+        self.process.kill()
+        self.process.wait()
+        if self._transport is not None:
+            self._transport.abort()
+            self._transport = None
+        self._give(None)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Keep the socket."""
+        self._transport = cast("asyncio.Transport", transport)
+
+    def data_received(self, data: bytes) -> None:
+        """Collect an answer."""
+        self._received += data
+        if len(self._received) < HEAD_BYTES + int.from_bytes(self._received[:HEAD_BYTES], "big"):
+            return
+        body, self._received = self._received[HEAD_BYTES:], bytearray()
+        self._deadline_s = self._loop.time() + IDLE_S
+        try:
+            self._give(unpack(body))
+        except ValueError:
+            self.close()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Reap the process."""
+        del exc
+        self.close()
+
+    def _give(self, answer: Any) -> None:
+        waiting, self._answer = self._answer, None
+        if waiting is not None and not waiting.done():
+            waiting.set_result(answer)
+
+    def _check_deadline(self) -> None:
+        if self._loop.time() < self._deadline_s:
+            self._timer = self._loop.call_later(_CHECK_S, self._check_deadline)
+        else:
+            self.close()
+
+
+def _spawn(channel: socket.socket) -> subprocess.Popen[bytes]:
+    return subprocess.Popen(  # noqa: S603 - this program's own interpreter and modules
+        [sys.executable, "-c", _START, str(LOAD_S), *sys.path],
+        stdin=channel.fileno(),
+        stdout=channel.fileno(),
+        stderr=subprocess.DEVNULL,
+    )
