@@ -5,6 +5,7 @@ Every format offers the same: `Format`.
 
 from __future__ import annotations
 
+from functools import cache
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -64,6 +65,7 @@ class Format(Protocol):
         """
 
 
+@cache
 def format_of(kind: str) -> Format:
     """Load the parser for a kind of schema.
 

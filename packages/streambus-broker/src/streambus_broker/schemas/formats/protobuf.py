@@ -1,4 +1,4 @@
-"""Protobuf: schemas are compiled by Google's own compiler, which sees no other files.
+"""Protobuf: schemas are compiled by Google's own compiler (`protoc`).
 
 Python's serializer sends descriptors in base64 instead of text, and Java's and Go's want text. So a
 descriptor is kept as the text that compiles to it (`protobuf_text`).
@@ -6,42 +6,32 @@ descriptor is kept as the text that compiles to it (`protobuf_text`).
 
 from __future__ import annotations
 
-import atexit
 import base64
 import binascii
-import contextlib
 import os
 import re
-import sys
-import tempfile
-from typing import TYPE_CHECKING, BinaryIO
+from typing import TYPE_CHECKING
 
-import grpc_tools
 from google.protobuf import json_format, message_factory
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message import DecodeError
-from grpc_tools import _protoc_compiler
 
 from streambus_broker.schemas.formats import InvalidSchemaError
 from streambus_broker.schemas.formats.protobuf_compatibility import unread
 from streambus_broker.schemas.formats.protobuf_text import to_text
+from streambus_broker.schemas.formats.protoc import MAIN, compile_schema
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Sequence
 
     from google.protobuf.descriptor import Descriptor
 
     from streambus_broker.schemas.formats import Source
 
-MAIN = "__schema__.proto"
-"""The schema's file name while it is compiled; no other file may import it."""
-_GOOGLE = os.path.join(os.path.dirname(grpc_tools.__file__), "_proto")
 _BASE64 = re.compile(r"[A-Za-z0-9+/\s]+={0,2}\s*")
 _NAME = re.compile(r"[A-Za-z0-9_.-]+(?:/[A-Za-z0-9_.-]+)*\.proto")
-_NOISE = re.compile(r"WARNING: All log|W\d{4} |.*: warning: ")
-"""Compiler output that is not an error."""
 _CONFLUENT = {
     "confluent/meta.proto": """\
 syntax = "proto3";
@@ -69,7 +59,6 @@ message Decimal {
 """,
 }
 """Files that Confluent's serializers take for known, and never register."""
-_kept: dict[str, BinaryIO] = {}
 
 
 class ProtobufSchema(NamedTuple):
@@ -136,79 +125,16 @@ def _descriptor(text: str) -> FileDescriptorProto | None:
 
 
 def _compile(text: str, others: Iterable[tuple[str, str]]) -> ProtobufSchema:
-    """Compile out of files without names: a folder on disk costs ten times the compiler's time."""
+    """Compile a schema with the files that it may import."""
     known = _CONFLUENT.items() if "confluent/" in f"{text}{others}" else ()
-    with contextlib.ExitStack() as stack:
-        paths = {}
-        for name, content in (*known, *others, (MAIN, text)):
-            if not _NAME.fullmatch(name) or ".." in name:
-                raise InvalidSchemaError(f"{name!r:.200} is no name to import: use a/b.proto")
-            descriptor = _descriptor(content)
-            file = _emptied("schema") if name == MAIN else stack.enter_context(_nameless())
-            _fill(file, content if descriptor is None else to_text(descriptor))
-            paths[os.path.normpath(name)] = _path(file)
-        out = _emptied("descriptors")
-        sources = [f"-I{name}={path}" for name, path in paths.items()]
-        said = _run(
-            ["protoc", *sources, f"-I{_GOOGLE}", f"-o{_path(out)}", "--include_imports", MAIN]
-        )
-        if said is not None:
-            raise InvalidSchemaError(_problems(said, {path: name for name, path in paths.items()}))
-        out.seek(0)
-        *imported, own = FileDescriptorSet.FromString(out.read()).file
+    imports = {}
+    for name, content in (*known, *others):
+        if not _NAME.fullmatch(name) or ".." in name:
+            raise InvalidSchemaError(f"{name!r:.200} is no name to import: use a/b.proto")
+        descriptor = _descriptor(content)
+        imports[os.path.normpath(name)] = content if descriptor is None else to_text(descriptor)
+    *imported, own = FileDescriptorSet.FromString(compile_schema(text, imports)).file
     return ProtobufSchema(own, imported, text)
-
-
-def _nameless() -> BinaryIO:
-    """Open a file that ends with this process, in memory where the system can."""
-    if hasattr(os, "memfd_create"):
-        return open(os.memfd_create("schema"), "w+b", buffering=0)
-    return tempfile.TemporaryFile(buffering=0)
-
-
-def _emptied(purpose: str) -> BinaryIO:
-    """A file that every compilation needs; making it costs half the compiler's time."""
-    file = _kept.get(purpose)
-    if file is None:
-        file = _kept[purpose] = _nameless()
-        atexit.register(file.close)
-    file.seek(0)
-    file.truncate(0)
-    return file
-
-
-def _fill(file: BinaryIO, text: str) -> None:
-    left = text.encode()
-    while left:
-        left = left[file.write(left) :]
-    file.seek(0)
-
-
-def _path(file: BinaryIO) -> str:
-    return f"/dev/fd/{file.fileno()}"
-
-
-def _run(arguments: list[str]) -> str | None:
-    """Run the compiler in this process; return its output if it fails, or None."""
-    sys.stderr.flush()
-    said, stderr = _emptied("errors"), os.dup(2)
-    os.dup2(said.fileno(), 2)
-    try:
-        code = _protoc_compiler.run_main([each.encode() for each in arguments])
-    finally:
-        os.dup2(stderr, 2)
-        os.close(stderr)
-    if code == 0:
-        return None
-    said.seek(0)
-    return said.read(4000).decode("utf-8", "replace")
-
-
-def _problems(said: str, names: Mapping[str, str]) -> str:
-    """Give the compiler's first errors, with the files' names instead of their paths."""
-    said = re.sub(r"/dev/fd/\d+", lambda found: names.get(found[0], found[0]), said)
-    lines = [each for each in said.replace(f"{MAIN}:", "").splitlines() if not _NOISE.match(each)]
-    return "; ".join(lines[:5]) or "the compiler refuses it"
 
 
 def normal(parsed: ProtobufSchema) -> bytes:

@@ -1,0 +1,116 @@
+"""Google's Protobuf compiler, run in this process. It sees only the given files and Google's own.
+
+The files have no names: a folder on disk would cost ten times the compiler's time.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+import tempfile
+from functools import cache
+from typing import TYPE_CHECKING
+
+import grpc_tools
+from grpc_tools import _protoc_compiler
+
+from streambus_broker.schemas.formats import InvalidSchemaError
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+MAIN = "__schema__.proto"
+"""The schema's file name while it is compiled; no other file may import it."""
+_GOOGLE = os.fsencode(os.path.join(os.path.dirname(grpc_tools.__file__), "_proto"))
+_NOISE = re.compile(r"WARNING: All log|W\d{4} |.*: warning: ")
+"""Compiler output that is not an error."""
+_PROBLEMS_MAX = 5
+
+
+class _File:
+    """An open file without a name, in memory where the system can."""
+
+    def __init__(self) -> None:
+        if hasattr(os, "memfd_create"):
+            self.fd = os.memfd_create("schema")
+        else:
+            self.fd, name = tempfile.mkstemp()
+            os.unlink(name)
+        self.path = b"/dev/fd/%d" % self.fd
+
+    def write(self, data: bytes) -> None:
+        """Replace the content."""
+        done = 0
+        while done < len(data):
+            done += os.pwrite(self.fd, data[done:], done)
+        os.ftruncate(self.fd, done)
+        os.lseek(self.fd, 0, os.SEEK_SET)  # on macOS, who opens the path shares this position
+
+    def read(self) -> bytes:
+        """Return the content."""
+        return os.pread(self.fd, os.lseek(self.fd, 0, os.SEEK_END), 0)
+
+
+@cache
+def _kept() -> tuple[_File, _File]:
+    """The schema's file and the output file; making them costs half the compiler's time."""
+    return _File(), _File()
+
+
+def compile_schema(text: str, imports: Mapping[str, str]) -> bytes:
+    """Compile a schema; return a ``FileDescriptorSet`` that has it last, after its imports.
+
+    Args:
+        text: The schema.
+        imports: The text of each file that may be imported, by its name.
+
+    Raises:
+        InvalidSchemaError: The compiler refuses it; the message has the first errors.
+    """
+    source, output = _kept()
+    source.write(text.encode())
+    files = {}
+    try:
+        for name, content in imports.items():
+            files[name] = _File()
+            files[name].write(content.encode())
+        return _run({**files, MAIN: source}, output, has_imports="import" in text)
+    finally:
+        for file in files.values():
+            os.close(file.fd)
+
+
+def _run(files: Mapping[str, _File], output: _File, *, has_imports: bool) -> bytes:
+    arguments = [b"protoc", b"-o" + output.path, MAIN.encode()]
+    arguments += [b"-I%b=%b" % (name.encode(), file.path) for name, file in files.items()]
+    if has_imports:
+        arguments += [b"-I" + _GOOGLE, b"--include_imports"]
+    output.write(b"")
+    if _protoc_compiler.run_main(arguments) == 0:
+        return output.read()
+    for file in files.values():
+        os.lseek(file.fd, 0, os.SEEK_SET)
+    names = {file.path.decode(): name for name, file in files.items()}
+    raise InvalidSchemaError(_problems(_errors(arguments, output), names))
+
+
+def _errors(arguments: list[bytes], file: _File) -> str:
+    """Run the compiler again; return the beginning of what it writes to standard error."""
+    file.write(b"")
+    sys.stderr.flush()
+    stderr = os.dup(2)
+    os.dup2(file.fd, 2)
+    try:
+        _protoc_compiler.run_main(arguments)
+    finally:
+        os.dup2(stderr, 2)
+        os.close(stderr)
+    return os.pread(file.fd, 4000, 0).decode("utf-8", "replace")
+
+
+def _problems(said: str, names: Mapping[str, str]) -> str:
+    """Give the compiler's first errors, with the files' names instead of their paths."""
+    said = re.sub(r"/dev/fd/\d+", lambda found: names.get(found[0], found[0]), said)
+    lines = [each for each in said.replace(f"{MAIN}:", "").splitlines() if not _NOISE.match(each)]
+    return "; ".join(lines[:_PROBLEMS_MAX]) or "the compiler refuses it"
