@@ -21,6 +21,7 @@ from streambus_broker.errors import SchemaError
 from streambus_broker.schemas.contents import OTHERS_MAX
 from streambus_broker.schemas.judge import Judge
 from streambus_broker.schemas.worker import pack
+from streambus_broker.schemas.worker_process import WorkerProcess
 from tests.schemas.test_api import record
 
 if TYPE_CHECKING:
@@ -70,6 +71,40 @@ def test_a_worker_that_dies_is_replaced(broker: EmbeddedBroker, rest: Rest) -> N
     rest.added("after", record("after"))
 
 
+def test_a_worker_that_does_not_answer_is_killed() -> None:
+    async def stop_and_ask() -> None:
+        with contextlib.closing(await WorkerProcess.start()) as worker:
+            assert await worker.exchange(["load", "AVRO"], 60) == (0, None)
+            worker.process.send_signal(signal.SIGSTOP)
+            assert await worker.exchange(["load", "AVRO"], 0.1) is None
+            assert worker.process.returncode == -signal.SIGKILL
+
+    asyncio.run(stop_and_ask())
+
+
+def test_a_worker_that_died_unnoticed_is_not_taken_for_a_missing_library() -> None:
+    async def kill_and_ask() -> None:
+        with contextlib.closing(Judge()) as judge:
+            await judge.ask(["AVRO"], "read", "AVRO", ('"int"', ()))
+            assert judge._worker is not None
+            judge._worker.process.kill()
+            assert (await judge.ask(["JSON"], "read", "JSON", ("{}", ())))[1] == "{}"
+
+    asyncio.run(kill_and_ask())
+
+
+def test_a_cancelled_request_leaves_no_answer_for_the_next() -> None:
+    async def cancel_and_ask() -> None:
+        with contextlib.closing(Judge()) as judge:
+            await judge.ask(["AVRO"], "read", "AVRO", ('"int"', ()))
+            first = asyncio.create_task(judge.ask(["AVRO"], "read", "AVRO", ('"long"', ())))
+            await asyncio.sleep(0)
+            assert first.cancel()
+            assert (await judge.ask(["AVRO"], "read", "AVRO", ('"bytes"', ())))[1] == '"bytes"'
+
+    asyncio.run(cancel_and_ask())
+
+
 def test_half_a_character_is_refused_and_spoils_no_list(rest: Rest) -> None:
     good = {"schema": json.dumps(record("half"))}
     for more in (
@@ -83,6 +118,15 @@ def test_half_a_character_is_refused_and_spoils_no_list(rest: Rest) -> None:
     whole = {"metadata": {"properties": {"a": "\N{GRINNING FACE}"}}}
     assert rest.call("POST", "/subjects/half/versions", good | whole).status == 200
     assert "half" in {each["subject"] for each in rest.get("/schemas")}
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_half_a_character_is_refused_without_an_escape_too(rest: Rest, encoding: str) -> None:
+    text = '{"schema": "\\"int\\"", "metadata": {"properties": {"a": "%s"}}}'
+    body = (text % "\ud800").encode(encoding, "surrogatepass")
+    assert rest.call("POST", "/subjects/raw/versions", body).code == 400
+    marked = (text % "\N{GRINNING FACE}").encode("utf-8-sig")
+    assert rest.call("POST", "/subjects/raw/versions", marked).status == 200
 
 
 @pytest.mark.parametrize("number", [b"NaN", b"-Infinity", b"1e999"])

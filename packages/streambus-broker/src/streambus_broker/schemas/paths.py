@@ -374,7 +374,7 @@ class _Call:
 
     def _body(self) -> dict[str, Any]:
         try:
-            found = json.loads(self._ask.body, parse_float=_finite, parse_constant=_finite)
+            found = _decode_json(self._ask.body.decode().removeprefix("\N{BYTE ORDER MARK}"))
         except (ValueError, RecursionError) as error:
             raise SchemaError(400, f"the request is no JSON: {error}") from error
         if not isinstance(found, dict):
@@ -410,6 +410,9 @@ def _finite(text: str) -> float:
     if not math.isfinite(number := float(text)):
         raise ValueError(f"{text:.60} is no finite number")
     return number
+
+
+_decode_json = json.JSONDecoder(parse_float=_finite, parse_constant=_finite).decode
 
 
 def _no_rule(kind: str, subject: str) -> SchemaError:
