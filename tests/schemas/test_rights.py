@@ -22,6 +22,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
+FORGED = "192.0.2.1"
+"""The address that bob claims to have."""
+
+
 class World:
     """A broker with certificates, its administrator, and bob with a password."""
 
@@ -44,7 +48,7 @@ class World:
         request = urllib.request.Request(
             f"https://{self.broker.http_address}{path}",
             None if body is None else json.dumps(body).encode(),
-            {"Authorization": f"Basic {login}"},
+            {"Authorization": f"Basic {login}", "X-Forwarded-For": FORGED},
             method=method,
         )
         try:
@@ -114,6 +118,7 @@ def test_changes_and_refusals_are_in_the_audit_log(world: World) -> None:
     entries = world.admin.audit_log(20)
     changes = [each for each in entries if each.get("what") == "register_schema"]
     assert changes[-1]["who"] == "user bob"
+    assert FORGED not in str(entries)
     assert changes[-1]["before"]["subject"] == "audited-value"
     assert any(each["event"] == "refusal" and "audited-value" in each["what"] for each in entries)
 

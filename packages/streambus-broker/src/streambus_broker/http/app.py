@@ -107,6 +107,7 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
         limit_concurrency=100,
         timeout_keep_alive=5,
         server_header=False,
+        proxy_headers=False,  # any local caller could choose its address in the audit log
     )
     config.load()
     said = logging.getLogger("uvicorn.error")
