@@ -20,11 +20,13 @@ from streambus_broker.requests.meters import BYTES_IN, BYTES_OUT, CHANGES
 from streambus_broker.schemas.paths import ROOTS, Ask, Text, answer
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 
     from starlette.types import ASGIApp, Receive, Scope, Send
 
     from streambus_broker.http.view import BrokerView
+
+    Pay = Callable[[str, int], Awaitable[None]]
 
 MEDIA_TYPE = "application/vnd.schemaregistry.v1+json"
 BODY_BYTES_MAX = 8 * 1024 * 1024
@@ -33,7 +35,11 @@ _PART_CHARACTERS = 64 * 1024
 _json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
 
-async def _in_parts(found: Sequence[Any], visitor: Visitor) -> AsyncIterator[str]:
+async def _pay_nothing(limit: str, amount: int) -> None:
+    """Replace `Visitor.pay` on a broker without authentication: only users have quotas."""
+
+
+async def _in_parts(found: Sequence[Any], pay: Pay) -> AsyncIterator[str]:
     """Write a list as JSON while its reader takes it: all schemas together have up to 256 MiB."""
     parts, size = ["["], 0
     for number, each in enumerate(found):
@@ -41,11 +47,11 @@ async def _in_parts(found: Sequence[Any], visitor: Visitor) -> AsyncIterator[str
         parts.append("," * (number > 0) + text)
         size += len(text)
         if size > _PART_CHARACTERS:
-            await visitor.pay(BYTES_OUT, size)
+            await pay(BYTES_OUT, size)
             yield "".join(parts)
             parts, size = [], 0
             await asyncio.sleep(0)  # others run also where the reader is fast
-    await visitor.pay(BYTES_OUT, size)
+    await pay(BYTES_OUT, size)
     yield "".join((*parts, "]"))
 
 
@@ -86,8 +92,9 @@ class SchemaPaths:
                 detail = f"the request has more than {BODY_BYTES_MAX:,} bytes"
                 return _refusal(413, detail, {"Connection": "close"})
         address = scope["client"][0] if scope["client"] else ""
-        visitor = Visitor(self._broker, scope["state"].get("caller"), address)
-        await visitor.pay(BYTES_IN, len(body))
+        caller = scope["state"].get("caller")
+        pay = _pay_nothing if caller is None else Visitor(self._broker, caller, address).pay
+        await pay(BYTES_IN, len(body))
         # A subject may have a slash in its name: only those of the path itself part it.
         path = scope["raw_path"].decode("latin-1").partition("?")[0]
         ask = Ask(
@@ -95,17 +102,17 @@ class SchemaPaths:
             tuple(map(unquote, path.strip("/").split("/"))),
             request.query_params.multi_items() if scope["query_string"] else (),
             bytes(body),
-            visitor.principal,
+            caller,
             address,
-            partial(visitor.pay, CHANGES, 1),
+            partial(pay, CHANGES, 1),
         )
         status, told = await answer(self._broker.schemas, ask)
         if isinstance(told, list):
-            return StreamingResponse(_in_parts(told, visitor), status, media_type=MEDIA_TYPE)
+            return StreamingResponse(_in_parts(told, pay), status, media_type=MEDIA_TYPE)
         response = Response(
             told if isinstance(told, Text) else _json(told), status, None, MEDIA_TYPE
         )
-        await visitor.pay(BYTES_OUT, len(response.body))
+        await pay(BYTES_OUT, len(response.body))
         return response
 
 

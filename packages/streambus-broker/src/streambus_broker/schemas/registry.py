@@ -306,7 +306,7 @@ class Registry:
             if found is not None:
                 return found
             changing.check_writable(schemas, subject, sent)
-            if not sent.schema_id:
+            if before is not None and not sent.schema_id:
                 await self._check_fits(subject, read)
 
             def decide(
