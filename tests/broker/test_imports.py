@@ -11,6 +11,7 @@ if TYPE_CHECKING:
 
 LATER = {
     "cryptography",
+    "httptools",
     "opentelemetry",
     "pathlib",
     "prometheus_client",

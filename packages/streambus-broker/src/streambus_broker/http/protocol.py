@@ -12,13 +12,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, cast
 
 from uvicorn.protocols.http.flow_control import service_unavailable
-from uvicorn.protocols.http.h11_impl import H11Protocol
+
+from streambus_broker.http.parsing import BoundedProtocol
 
 if TYPE_CHECKING:
     import asyncio
 
     from starlette.types import ASGIApp, Receive, Scope, Send
-    from uvicorn.protocols.http.h11_impl import RequestResponseCycle
 
 FREE = frozenset({"/health/live", "/health/ready", "/health/started"})
 """Orchestrators ask for these: without a certificate, and however busy the port is."""
@@ -35,7 +35,7 @@ class _Standing:
         await app(scope, receive, send)
 
 
-class HttpProtocol(H11Protocol):
+class HttpProtocol(BoundedProtocol):
     """An HTTP/1.1 connection that gives way to a new one when the port is full."""
 
     _opened_s = 0.0
@@ -55,12 +55,6 @@ class HttpProtocol(H11Protocol):
             oldest.transport.abort()
         else:
             self.app = cast("Any", _Standing(cast("ASGIApp", self.app)))
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether no request is being answered."""
-        cycle: RequestResponseCycle | None = self.cycle
-        return cycle is None or cycle.response_complete
 
     @property
     def waits_for_client(self) -> bool:

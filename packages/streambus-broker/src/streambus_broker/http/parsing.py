@@ -1,0 +1,188 @@
+"""HTTP/1.1 by uvicorn's fast parser (httptools), with the limits that it lacks.
+
+With uvicorn's other parser, h11, the parsing is a seventh of a new schema's registration. But with
+httptools, uvicorn buffers headers and pipelined requests without a limit (Kludex/uvicorn#1684).
+It also drops the body of a request with ``Upgrade: h2c``, as Java sends it (#2722).
+
+Rules:
+
+- The parser gets no byte of a request before the previous request is answered. Meanwhile the socket
+  is not read.
+- So the parser is fed in pieces that never pass the end of a request. A request ends after its
+  ``Content-Length``, or with a blank line (RFC 9112, sections 6.3 and 7.1).
+- An upgrade is declined: the request is parsed again without that header.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
+from uvicorn.protocols.http.flow_control import FlowControl
+from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from uvicorn.protocols.http.httptools_impl import RequestResponseCycle
+
+HEAD_BYTES_MAX = 64 * 1024
+"""The request line and the headers together; also what stands between or after a body's chunks."""
+_PIECES_MAX = 16
+"""Pieces in one turn of the event loop: a body of blank lines must not hold up the data port."""
+_BLANK_LINE = b"\r\n\r\n"
+_SEAM_BYTES = len(_BLANK_LINE) - 1
+
+
+class _Flow(FlowControl):
+    """Flow control that keeps reading paused while received bytes wait for the parser."""
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        super().__init__(transport)
+        self.unparsed = bytearray()
+
+    def resume_reading(self) -> None:
+        if not self.unparsed:
+            super().resume_reading()
+
+
+class BoundedProtocol(HttpToolsProtocol):
+    """An HTTP/1.1 connection that parses one request at a time, in bounded memory."""
+
+    flow: _Flow
+    _is_in_body = False
+    _body_left_bytes = 0  # of a body with a Content-Length
+    _framing_bytes = 0  # parsed since the last request or the last byte of a body
+    _seam = b""  # the last parsed bytes, in which a blank line may have begun
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no request is being answered."""
+        cycle: RequestResponseCycle | None = self.cycle
+        return cycle is None or cycle.response_complete
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn's
+        """Replace uvicorn's flow control."""
+        super().connection_made(transport)
+        self.flow = _Flow(transport)
+
+    def data_received(self, data: bytes) -> None:
+        """Parse up to the end of the current request, and keep the rest."""
+        self.flow.unparsed += data
+        self._parse()
+
+    def on_response_complete(self) -> None:
+        """Go on with the next request, if it has arrived."""
+        super().on_response_complete()
+        self._resume()
+
+    def _resume(self) -> None:
+        if self.flow.unparsed:
+            self._parse()
+            if not self.transport.is_closing():
+                self.flow.resume_reading()
+
+    def _parse(self) -> None:
+        self._unset_keepalive_if_required()
+        for _ in range(_PIECES_MAX):
+            if not self.flow.unparsed or self.transport.is_closing():
+                return
+            if not (self._is_in_body or self.is_idle):
+                self.flow.pause_reading()
+                return
+            self._parse_piece()
+        if not self.transport.is_closing() and self.flow.unparsed:
+            self.flow.pause_reading()
+            self.loop.call_soon(self._resume)
+
+    def _parse_piece(self) -> None:
+        if self._framing_bytes >= HEAD_BYTES_MAX:
+            self._refuse(f"its headers have more than {HEAD_BYTES_MAX:,} bytes")
+            return
+        try:
+            self.parser.feed_data(self._take_piece())
+        except HttpParserUpgrade:
+            self.flow.unparsed[:0] = self._head_without_upgrade()
+            self.parser = HttpRequestParser(self)
+        except HttpParserError as error:
+            self._refuse(f"{error.__context__ or error!s:.200}")
+
+    def _take_piece(self) -> bytearray:
+        """Take the next bytes that certainly belong to the current request."""
+        unparsed = self.flow.unparsed
+        size = self._body_left_bytes
+        if not size:
+            room = HEAD_BYTES_MAX - self._framing_bytes
+            size = _to_blank_line(self._seam, unparsed, room)
+            self._seam = (self._seam + unparsed[:size])[-_SEAM_BYTES:]
+            self._framing_bytes += size
+        piece = unparsed[:size]
+        del unparsed[:size]
+        return piece
+
+    def _head_without_upgrade(self) -> bytes:
+        version = self.parser.get_http_version().encode()
+        lines = [b"%b %b HTTP/%b" % (self.parser.get_method(), self.url, version)]
+        lines += [b"%b: %b" % each for each in self.headers if each[0] != b"upgrade"]
+        return b"\r\n".join(lines) + _BLANK_LINE
+
+    def _refuse(self, problem: str) -> None:
+        """Answer 400, unless the request has another answer already; close the connection."""
+        message = f"Invalid HTTP request: {problem}"
+        self.logger.warning(message)
+        if self._is_in_body and self.cycle.response_started:
+            self.transport.close()
+        else:
+            self.send_400_response(message.encode("ascii", "replace").decode())
+
+    # --- the parser's callbacks; an exception in one refuses the request -------------------------
+
+    def on_headers_complete(self) -> None:
+        """Check the head, and start to serve the request."""
+        version = self.parser.get_http_version()
+        if version not in ("1.0", "1.1") or self.parser.get_method() == b"CONNECT":
+            raise ValueError("this port speaks HTTP/1.1, and is no proxy")
+        if self.parser.should_upgrade():
+            return
+        hosts = [name for name, _ in self.headers].count(b"host")
+        if hosts > 1 or (not hosts and version == "1.1"):
+            raise ValueError("it needs exactly one Host header")
+        self._body_left_bytes = int(dict(self.headers).get(b"content-length", 0))
+        super().on_headers_complete()
+        self._is_in_body, self._framing_bytes = True, 0
+        self.headers = []  # trailers must not join the request's headers
+        if version == "1.0":
+            _never_chunk(self.cycle)
+
+    def on_body(self, body: bytes) -> None:
+        """Hand a part of the body to the request."""
+        self._framing_bytes = 0
+        self._body_left_bytes = max(self._body_left_bytes - len(body), 0)
+        super().on_body(body)
+
+    def on_message_complete(self) -> None:
+        """End the request's body."""
+        self._framing_bytes = 0
+        if self._is_in_body:
+            self._is_in_body = False
+            super().on_message_complete()
+
+
+def _to_blank_line(seam: bytes, data: bytearray, bytes_max: int) -> int:
+    """Count the bytes up to the end of the first blank line; it may begin in ``seam``."""
+    start = (seam + data[:_SEAM_BYTES]).find(_BLANK_LINE)
+    if start >= 0:
+        return min(start - len(seam) + len(_BLANK_LINE), bytes_max)
+    start = data.find(_BLANK_LINE, 0, bytes_max)
+    return min(len(data), bytes_max) if start < 0 else start + len(_BLANK_LINE)
+
+
+def _never_chunk(cycle: RequestResponseCycle) -> None:
+    """End an answer by closing the connection: HTTP/1.0, which nginx sends, has no chunks."""
+    send, cycle.chunked_encoding = cycle.send, False
+
+    async def send_plain(message: Any) -> None:
+        cycle.expected_content_length = len(message.get("body", b""))
+        await send(message)
+
+    cycle.send = send_plain  # type: ignore[method-assign]  # uvicorn has no setting for this

@@ -1,0 +1,180 @@
+"""The HTTP port reads requests as RFC 9112 says, however they are cut, and in bounded memory."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import random
+import socket
+from http.client import HTTPResponse
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.http.parsing import HEAD_BYTES_MAX
+from tests.broker.conftest import config_for
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+LIVE = b"GET /health/live HTTP/1.1\r\nHost: localhost\r\n"
+DECODE = b"POST /decode HTTP/1.1\r\nHost: localhost\r\n"
+"""Answers with as many nulls as the body has records: so it shows which body arrived."""
+CHUNKED = DECODE + b"Transfer-Encoding: chunked\r\n\r\n"
+UPGRADE = b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAEAAEAA\r\n"
+FLOOD_BYTES = 64 * 1024 * 1024
+"""More than the buffers of two sockets hold."""
+
+
+class _Kept(io.BufferedReader):
+    """A reader that stays open from one answer to the next."""
+
+    def close(self) -> None:
+        pass
+
+
+class Client:
+    """Sends any bytes, and reads answers by the standard library."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        self.socket = connection
+        self.send = connection.sendall
+        self.reader = _Kept(socket.SocketIO(connection, "rb"))
+
+    def makefile(self, mode: str) -> io.BufferedReader:
+        return self.reader
+
+    def answer(self) -> tuple[int, bytes]:
+        source: Any = self
+        response = HTTPResponse(source)
+        response.begin()
+        return response.status, response.read()
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmbeddedBroker]:
+    config = config_for(tmp_path_factory.mktemp("http"), http="127.0.0.1:0")
+    with EmbeddedBroker(config) as serving:
+        yield serving
+
+
+@pytest.fixture
+def client(broker: EmbeddedBroker) -> Iterator[Client]:
+    host, _, port = str(broker.http_address).rpartition(":")
+    with socket.create_connection((host, int(port)), timeout=30) as connection:
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        yield Client(connection)
+
+
+def decode_request(count: int, dice: random.Random) -> bytes:
+    """A request with so many records, in any of the ways in which it may be written."""
+    blank = dice.choice((b"", b"\r\n\r\n", b"\r\n" * 500, b" " * 100_000))
+    body = json.dumps({"records": [None] * count}).encode() + blank
+    head = dice.choice((b"", b"\r\n")) + DECODE + dice.choice((b"", UPGRADE))
+    if dice.random() < 0.5:
+        return head + b"Content-Length: %d\r\n\r\n%b" % (len(body), body)
+    chunks = b"".join(b"%x\r\n%b\r\n" % (len(each), each) for each in cut(body, dice))
+    trailer = dice.choice((b"", b"Host: site.example\r\nOrigin: null\r\n"))
+    return head + b"Transfer-Encoding: chunked\r\n\r\n%b0\r\n%b\r\n" % (chunks, trailer)
+
+
+def cut(data: bytes, dice: random.Random) -> Iterator[bytes]:
+    while data:
+        size = dice.choice((1, 1, 2, 3, 7, 50, 30_000))
+        yield data[:size]
+        data = data[size:]
+
+
+def test_pipelined_requests_are_answered_in_order_however_they_are_cut(client: Client) -> None:
+    seed = random.randrange(2**32)
+    print(f"seed {seed}")
+    dice = random.Random(seed)
+    for _ in range(10):
+        for part in cut(b"".join(decode_request(count, dice) for count in range(20)), dice):
+            client.send(part)
+        for count in range(20):
+            status, body = client.answer()
+            assert (status, json.loads(body)) == (200, [None] * count)
+
+
+@pytest.mark.parametrize("later_bytes", [1, 2, 3])
+def test_a_blank_line_in_two_reads_ends_its_request(client: Client, later_bytes: int) -> None:
+    request = LIVE + b"\r\n"
+    client.send(request + request[:-later_bytes])
+    assert client.answer()[0] == 200
+    client.send(request[-later_bytes:] + b"nonsense\r\n\r\n")
+    assert [client.answer()[0], client.answer()[0]] == [200, 400]
+
+
+def test_http_1_0_gets_a_stream_without_chunks(client: Client) -> None:
+    client.send(b"GET /contexts HTTP/1.0\r\n\r\n")
+    head, _, body = client.reader.read().partition(b"\r\n\r\n")
+    assert head.startswith(b"HTTP/1.1 200")
+    assert b"chunked" not in head
+    assert body == b'["."]'
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        b"GET /health/live HTTP/1.1\r\n\r\n",
+        LIVE + b"Host: site.example\r\n\r\n",
+        LIVE + b"Content-Length: 1\r\nContent-Length: 2\r\n\r\n",
+        LIVE + b"Content-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n",
+        LIVE + b"Content-Length: -1\r\n\r\n",
+        LIVE + b"Name : value\r\n\r\n",
+        CHUNKED + b"no size\r\n",
+        b"GET /\xff HTTP/1.1\r\nHost: localhost\r\n\r\n",
+        b"GET /health/live\r\n\r\n",
+        b"CONNECT site.example:443 HTTP/1.1\r\nHost: site.example\r\n\r\n",
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
+    ],
+    ids=range(11),
+)
+def test_a_malformed_request_is_refused_after_the_one_before(client: Client, sent: bytes) -> None:
+    client.send(LIVE + b"\r\n" + sent)
+    assert [client.answer()[0], client.answer()[0]] == [200, 400]
+    assert client.reader.read() == b""
+
+
+def test_each_head_may_be_as_long_as_the_limit(client: Client) -> None:
+    start = LIVE + b"Cookie: "
+    for _ in range(3):
+        client.send(start.ljust(HEAD_BYTES_MAX - 4, b"x") + b"\r\n\r\n")
+        assert client.answer()[0] == 200
+    client.send(start.ljust(HEAD_BYTES_MAX - 3, b"x") + b"\r\n\r\n")
+    status, body = client.answer()
+    assert status == 400
+    assert b"more than 65,536 bytes" in body
+
+
+@pytest.mark.parametrize(
+    ("start", "again"),
+    [
+        (b"GET /", b"x"),
+        (b"", b"\r\n"),
+        (LIVE, b"A: b\r\n"),
+        (LIVE + b"A: ", b"b"),
+        (CHUNKED + b"1;a=", b"b"),
+        (CHUNKED + b"0\r\n", b"A: b\r\n"),
+    ],
+    ids=["path", "blank lines", "headers", "one header", "chunk extension", "trailers"],
+)
+def test_a_request_without_end_is_cut_off(client: Client, start: bytes, again: bytes) -> None:
+    with pytest.raises(ConnectionError):
+        client.send(start + again * (FLOOD_BYTES // len(again)))
+
+
+def test_a_client_that_sends_faster_than_it_is_served_has_to_wait(client: Client) -> None:
+    request = DECODE + b'Content-Length: 14\r\n\r\n{"records":[]}'
+    requests, sent_bytes = request * 10_000, 0
+    client.socket.settimeout(1)
+    with contextlib.suppress(TimeoutError):
+        while sent_bytes < FLOOD_BYTES:
+            client.send(requests)
+            sent_bytes += len(requests)
+    assert sent_bytes < FLOOD_BYTES
+    client.socket.settimeout(30)
+    assert client.answer() == (200, b"[]")
