@@ -93,6 +93,20 @@ def test_a_worker_that_died_unnoticed_is_not_taken_for_a_missing_library() -> No
     asyncio.run(kill_and_ask())
 
 
+def test_a_worker_that_is_starting_ends_with_the_broker() -> None:
+    async def close_early() -> None:
+        judge = Judge()
+        asking = asyncio.create_task(judge.ask(["AVRO"], "read", "AVRO", ('"int"', ())))
+        await asyncio.sleep(0)
+        judge.close()
+        with pytest.raises(SchemaError, match="shutting down"):
+            await asking
+        assert judge._worker is not None
+        assert judge._worker.process.returncode is not None
+
+    asyncio.run(close_early())
+
+
 def test_a_cancelled_request_leaves_no_answer_for_the_next() -> None:
     async def cancel_and_ask() -> None:
         with contextlib.closing(Judge()) as judge:

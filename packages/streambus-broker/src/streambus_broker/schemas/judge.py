@@ -29,6 +29,7 @@ class Judge:
         self._worker: WorkerProcess | None = None
         self._turn = asyncio.Lock()
         self._waiting = 0
+        self._is_closed = False
 
     async def ask(self, kinds: Collection[str], task: str, *arguments: Any) -> Any:
         """Run a task in the worker process (`worker`).
@@ -39,8 +40,8 @@ class Judge:
             arguments: The task's arguments.
 
         Raises:
-            SchemaError: The schema is none, or too much for the worker; libraries are missing; or
-                too many requests wait.
+            SchemaError: The schema is none, or too much for the worker; libraries are missing; too
+                many requests wait; or the judge is closed.
         """
         if self._waiting >= _WAITING_MAX:
             raise SchemaError(42901, "too many schemas are being read: try again in a moment")
@@ -63,21 +64,24 @@ class Judge:
             answer = await _ask(self._worker, kinds, request)
             if answer is not None:
                 return answer
-            self.close()  # it may have exited before this request
+            self._worker.close()  # it may have exited before this request
         worker = self._worker = await WorkerProcess.start()
+        if self._is_closed:
+            worker.close()
+            raise SchemaError(50301, "this broker is shutting down: ask another one")
         answer = await _ask(worker, kinds, request)
         if answer is not None:
             return answer
-        self.close()
+        worker.close()
         if unloaded := sorted(set(kinds) - worker.loaded):
             return [MISSING, f"loading it for {unloaded[0]} failed"]
         return [INVALID, f"it ended what reads schemas, or took more than {ANSWER_S:g} s"]
 
     def close(self) -> None:
-        """End the process, if there is one."""
-        worker, self._worker = self._worker, None
-        if worker is not None:
-            worker.close()
+        """End the process, also one that is still starting; later requests are refused."""
+        self._is_closed = True
+        if self._worker is not None:
+            self._worker.close()
 
 
 async def _ask(worker: WorkerProcess, kinds: Collection[str], request: Sequence[Any]) -> Any:
