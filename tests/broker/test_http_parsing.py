@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import io
 import json
 import random
 import socket
+import threading
 from http.client import HTTPResponse
 from typing import TYPE_CHECKING, Any
 
 import pytest
+import uvicorn
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.http.parsing import HEAD_BYTES_MAX
+from streambus_broker.http.parsing import HEAD_BYTES_MAX, BoundedProtocol
 from tests.broker.conftest import config_for
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+    from starlette.types import Receive, Scope, Send
 
 LIVE = b"GET /health/live HTTP/1.1\r\nHost: localhost\r\n"
 DECODE = b"POST /decode HTTP/1.1\r\nHost: localhost\r\n"
@@ -125,18 +130,26 @@ def test_http_1_0_gets_a_stream_without_chunks(client: Client) -> None:
         LIVE + b"Content-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n",
         LIVE + b"Content-Length: -1\r\n\r\n",
         LIVE + b"Name : value\r\n\r\n",
+        LIVE + b"Transfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n",
         CHUNKED + b"no size\r\n",
         b"GET /\xff HTTP/1.1\r\nHost: localhost\r\n\r\n",
         b"GET /health/live\r\n\r\n",
         b"CONNECT site.example:443 HTTP/1.1\r\nHost: site.example\r\n\r\n",
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
     ],
-    ids=range(11),
+    ids=range(12),
 )
 def test_a_malformed_request_is_refused_after_the_one_before(client: Client, sent: bytes) -> None:
     client.send(LIVE + b"\r\n" + sent)
     assert [client.answer()[0], client.answer()[0]] == [200, 400]
     assert client.reader.read() == b""
+
+
+def test_a_refusal_quotes_no_password(client: Client) -> None:
+    client.send(b"GET http://bob:secret@localhost:99999/ HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    status, body = client.answer()  # the log has the same text
+    assert status == 400
+    assert b"secret" not in body
 
 
 def test_each_head_may_be_as_long_as_the_limit(client: Client) -> None:
@@ -167,14 +180,79 @@ def test_a_request_without_end_is_cut_off(client: Client, start: bytes, again: b
         client.send(start + again * (FLOOD_BYTES // len(again)))
 
 
-def test_a_client_that_sends_faster_than_it_is_served_has_to_wait(client: Client) -> None:
-    request = DECODE + b'Content-Length: 14\r\n\r\n{"records":[]}'
-    requests, sent_bytes = request * 10_000, 0
+def assert_has_to_wait(client: Client, again: bytes) -> None:
+    """Send the same bytes again and again, until the port takes no more."""
     client.socket.settimeout(1)
+    sent_bytes = 0
     with contextlib.suppress(TimeoutError):
         while sent_bytes < FLOOD_BYTES:
-            client.send(requests)
-            sent_bytes += len(requests)
+            client.send(again)
+            sent_bytes += len(again)
     assert sent_bytes < FLOOD_BYTES
     client.socket.settimeout(30)
+
+
+def test_a_client_that_sends_faster_than_it_is_served_has_to_wait(client: Client) -> None:
+    assert_has_to_wait(client, (DECODE + b'Content-Length: 14\r\n\r\n{"records":[]}') * 10_000)
     assert client.answer() == (200, b"[]")
+
+
+# --- under an application that takes its time ----------------------------------------------------
+
+
+class Slow:
+    """``/stuck`` neither reads nor answers, and ``/watch`` waits until its client is gone."""
+
+    def __init__(self) -> None:
+        self.has_left = threading.Event()
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["path"] == "/stuck":
+            await asyncio.Future()
+        elif scope["path"] == "/watch":
+            while (await receive())["type"] != "http.disconnect":
+                pass
+            self.has_left.set()
+        await send({"type": "http.response.start", "status": 204})
+        await send({"type": "http.response.body"})
+
+
+@pytest.fixture
+def slow() -> Iterator[tuple[Slow, Client]]:
+    app = Slow()
+    config = uvicorn.Config(
+        app, http=BoundedProtocol, ws="none", lifespan="off", log_config=None, timeout_keep_alive=1
+    )
+    server = uvicorn.Server(config)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        serving = threading.Thread(target=lambda: asyncio.run(server.serve([listener])))
+        serving.start()
+        try:
+            with socket.create_connection(listener.getsockname(), timeout=30) as connection:
+                yield app, Client(connection)
+        finally:
+            for each in list(server.server_state.connections):
+                each.loop.call_soon_threadsafe(each.transport.abort)
+            server.should_exit = server.force_exit = True
+            serving.join()
+
+
+@pytest.mark.parametrize("data", [b"x" * 512, b"x" * 508 + b"\r\n\r\n"], ids=["plain", "blank"])
+def test_a_body_that_nobody_reads_has_to_wait(slow: tuple[Slow, Client], data: bytes) -> None:
+    _, client = slow
+    client.send(CHUNKED.replace(b"/decode", b"/stuck"))
+    assert_has_to_wait(client, b"10000\r\n%b\r\n" % (data * 128))
+
+
+def test_a_line_after_a_request_hides_no_disconnect(slow: tuple[Slow, Client]) -> None:
+    app, client = slow
+    client.send(b"GET /watch HTTP/1.1\r\nHost: localhost\r\n\r\n\r\n")
+    client.socket.shutdown(socket.SHUT_WR)
+    assert app.has_left.wait(30)
+
+
+def test_a_line_after_a_request_keeps_no_connection_open(slow: tuple[Slow, Client]) -> None:
+    _, client = slow
+    client.send(LIVE + b"\r\n\r\n")
+    assert client.answer()[0] == 204
+    assert client.reader.read() == b""

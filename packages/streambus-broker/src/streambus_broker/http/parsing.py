@@ -6,10 +6,10 @@ It also drops the body of a request with ``Upgrade: h2c``, as Java sends it (#27
 
 Rules:
 
-- The parser gets no byte of a request before the previous request is answered. Meanwhile the socket
-  is not read.
+- The parser gets no byte of a request before the previous request is answered.
 - So the parser is fed in pieces that never pass the end of a request. A request ends after its
   ``Content-Length``, or with a blank line (RFC 9112, sections 6.3 and 7.1).
+- The socket is not read while more than 64 KiB wait for the parser, or for the request's handler.
 - An upgrade is declined: the request is parsed again without that header.
 """
 
@@ -18,31 +18,36 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
-from uvicorn.protocols.http.flow_control import FlowControl
+from uvicorn.protocols.http.flow_control import HIGH_WATER_LIMIT, FlowControl
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
 if TYPE_CHECKING:
     import asyncio
+    from collections.abc import Sequence
 
     from uvicorn.protocols.http.httptools_impl import RequestResponseCycle
 
 HEAD_BYTES_MAX = 64 * 1024
 """The request line and the headers together; also what stands between or after a body's chunks."""
-_PIECES_MAX = 16
-"""Pieces in one turn of the event loop: a body of blank lines must not hold up the data port."""
+_PIECES_MAX, _PIECE_BYTES_MAX = 16, 4096
+"""In one turn of the event loop: blank lines or tiny chunks must not hold up the data port."""
 _BLANK_LINE = b"\r\n\r\n"
 _SEAM_BYTES = len(_BLANK_LINE) - 1
 
 
+class _HeadError(Exception):
+    """A head that the parser accepts and this port refuses; the message quotes nothing of it."""
+
+
 class _Flow(FlowControl):
-    """Flow control that keeps reading paused while received bytes wait for the parser."""
+    """Flow control that keeps reading paused while too many bytes wait for the parser."""
 
     def __init__(self, transport: asyncio.Transport) -> None:
         super().__init__(transport)
         self.unparsed = bytearray()
 
     def resume_reading(self) -> None:
-        if not self.unparsed:
+        if len(self.unparsed) <= HIGH_WATER_LIMIT:
             super().resume_reading()
 
 
@@ -50,6 +55,7 @@ class BoundedProtocol(HttpToolsProtocol):
     """An HTTP/1.1 connection that parses one request at a time, in bounded memory."""
 
     flow: _Flow
+    _is_put_off = False  # parsing goes on in the next turn of the event loop
     _is_in_body = False
     _body_left_bytes = 0  # of a body with a Content-Length
     _framing_bytes = 0  # parsed since the last request or the last byte of a body
@@ -62,38 +68,46 @@ class BoundedProtocol(HttpToolsProtocol):
         return cycle is None or cycle.response_complete
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn's
-        """Replace uvicorn's flow control."""
+        """Replace uvicorn's flow control, and its parser, which ignores data after a close."""
         super().connection_made(transport)
         self.flow = _Flow(transport)
+        self.parser = HttpRequestParser(self)
 
     def data_received(self, data: bytes) -> None:
         """Parse up to the end of the current request, and keep the rest."""
         self.flow.unparsed += data
-        self._parse()
+        self._go_on()
 
     def on_response_complete(self) -> None:
         """Go on with the next request, if it has arrived."""
         super().on_response_complete()
-        self._resume()
-
-    def _resume(self) -> None:
         if self.flow.unparsed:
+            self._go_on()
+
+    def _go_on(self) -> None:
+        """Parse what may be parsed now; read on unless too much waits."""
+        if not self._is_put_off:
             self._parse()
-            if not self.transport.is_closing():
-                self.flow.resume_reading()
+        if self.transport.is_closing():
+            return
+        body_bytes = 0 if self.is_idle else len(self.cycle.body)
+        if max(len(self.flow.unparsed), body_bytes) > HIGH_WATER_LIMIT:
+            self.flow.pause_reading()
+        else:
+            self.flow.resume_reading()
+
+    def _go_on_in_next_turn(self) -> None:
+        self._is_put_off = False
+        self._go_on()
 
     def _parse(self) -> None:
-        self._unset_keepalive_if_required()
         for _ in range(_PIECES_MAX):
-            if not self.flow.unparsed or self.transport.is_closing():
-                return
-            if not (self._is_in_body or self.is_idle):
-                self.flow.pause_reading()
+            is_answering = not (self._is_in_body or self.is_idle)
+            if is_answering or not self.flow.unparsed or self.transport.is_closing():
                 return
             self._parse_piece()
-        if not self.transport.is_closing() and self.flow.unparsed:
-            self.flow.pause_reading()
-            self.loop.call_soon(self._resume)
+        self._is_put_off = True
+        self.loop.call_soon(self._go_on_in_next_turn)
 
     def _parse_piece(self) -> None:
         if self._framing_bytes >= HEAD_BYTES_MAX:
@@ -105,14 +119,15 @@ class BoundedProtocol(HttpToolsProtocol):
             self.flow.unparsed[:0] = self._head_without_upgrade()
             self.parser = HttpRequestParser(self)
         except HttpParserError as error:
-            self._refuse(f"{error.__context__ or error!s:.200}")
+            cause = error.__context__  # other errors of callbacks may quote a password in the URL
+            self._refuse(str(cause if isinstance(cause, _HeadError) else error))
 
     def _take_piece(self) -> bytearray:
         """Take the next bytes that certainly belong to the current request."""
         unparsed = self.flow.unparsed
         size = self._body_left_bytes
         if not size:
-            room = HEAD_BYTES_MAX - self._framing_bytes
+            room = min(HEAD_BYTES_MAX - self._framing_bytes, _PIECE_BYTES_MAX)
             size = _to_blank_line(self._seam, unparsed, room)
             self._seam = (self._seam + unparsed[:size])[-_SEAM_BYTES:]
             self._framing_bytes += size
@@ -133,26 +148,28 @@ class BoundedProtocol(HttpToolsProtocol):
         if self._is_in_body and self.cycle.response_started:
             self.transport.close()
         else:
-            self.send_400_response(message.encode("ascii", "replace").decode())
+            self.send_400_response(message)
 
     # --- the parser's callbacks; an exception in one refuses the request -------------------------
+
+    def on_message_begin(self) -> None:
+        """Stop the timer that closes an idle connection."""
+        self._unset_keepalive_if_required()
+        super().on_message_begin()
 
     def on_headers_complete(self) -> None:
         """Check the head, and start to serve the request."""
         version = self.parser.get_http_version()
         if version not in ("1.0", "1.1") or self.parser.get_method() == b"CONNECT":
-            raise ValueError("this port speaks HTTP/1.1, and is no proxy")
+            raise _HeadError("this port speaks HTTP/1.1, and is no proxy")
         if self.parser.should_upgrade():
             return
-        hosts = [name for name, _ in self.headers].count(b"host")
-        if hosts > 1 or (not hosts and version == "1.1"):
-            raise ValueError("it needs exactly one Host header")
-        self._body_left_bytes = int(dict(self.headers).get(b"content-length", 0))
+        self._body_left_bytes = _check_headers(self.headers, version)
         super().on_headers_complete()
         self._is_in_body, self._framing_bytes = True, 0
         self.headers = []  # trailers must not join the request's headers
         if version == "1.0":
-            _never_chunk(self.cycle)
+            _answer_as_1_0(self.cycle)
 
     def on_body(self, body: bytes) -> None:
         """Hand a part of the body to the request."""
@@ -165,7 +182,27 @@ class BoundedProtocol(HttpToolsProtocol):
         self._framing_bytes = 0
         if self._is_in_body:
             self._is_in_body = False
+            self.cycle.keep_alive &= self.parser.should_keep_alive()
             super().on_message_complete()
+
+
+def _check_headers(headers: Sequence[tuple[bytes, bytes]], version: str) -> int:
+    """Return the ``Content-Length``; 0 without one.
+
+    Raises:
+        _HeadError: A proxy could understand the headers differently.
+    """
+    hosts, size_bytes = 0, 0
+    for name, value in headers:
+        if name == b"host":
+            hosts += 1
+        elif name == b"content-length":
+            size_bytes = int(value)
+        elif name == b"transfer-encoding" and value.strip().lower() != b"chunked":
+            raise _HeadError("the only Transfer-Encoding is chunked")
+    if hosts > 1 or (not hosts and version == "1.1"):
+        raise _HeadError("it needs exactly one Host header")
+    return size_bytes
 
 
 def _to_blank_line(seam: bytes, data: bytearray, bytes_max: int) -> int:
@@ -177,8 +214,9 @@ def _to_blank_line(seam: bytes, data: bytearray, bytes_max: int) -> int:
     return min(len(data), bytes_max) if start < 0 else start + len(_BLANK_LINE)
 
 
-def _never_chunk(cycle: RequestResponseCycle) -> None:
-    """End an answer by closing the connection: HTTP/1.0, which nginx sends, has no chunks."""
+def _answer_as_1_0(cycle: RequestResponseCycle) -> None:
+    """Answer without chunks and ``100 Continue``: HTTP/1.0, which nginx sends, has neither."""
+    cycle.waiting_for_100_continue = False
     send, cycle.chunked_encoding = cycle.send, False
 
     async def send_plain(message: Any) -> None:
