@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import math
 from enum import Enum
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from streambus_client._progress import UNKNOWN, Progress
@@ -68,6 +69,7 @@ class Claim:
         working: How many of its records, or runs of them, the program is at.
         moved_s: When the first of these was begun, or one was finished, last.
         taken_from: The first offset of the records that the program took last.
+        with_workers: When a worker began each record, by its offset; the oldest first.
     """
 
     __slots__ = (
@@ -79,6 +81,7 @@ class Claim:
         "stage",
         "taken_from",
         "where",
+        "with_workers",
         "working",
     )
 
@@ -93,6 +96,7 @@ class Claim:
         self.working = 0
         self.taken_from = UNKNOWN
         self.moved_s = now
+        self.with_workers: dict[int, float] = {}
 
     def begun(self, now: float) -> None:
         """The program begins with a record, or a run of them."""
@@ -104,6 +108,16 @@ class Claim:
         """The program is at one record, or run, less."""
         self.working -= 1
         self.moved_s = now
+
+    def worker_begins(self, offset: int, now: float) -> None:
+        """A worker begins with a record."""
+        self.with_workers[offset] = now
+        self.begun(now)
+
+    def worker_ends(self, offset: int, now: float) -> None:
+        """A worker's handler has returned or raised."""
+        self.with_workers.pop(offset, None)
+        self.ended(now)
 
 
 class Membership:
@@ -339,24 +353,31 @@ class Membership:
     # --- Slow programs ----------------------------------------------------------------------------
 
     def busy_s(self, now: float) -> float:
-        """How long the program has finished no record in hand; 0 if it holds none."""
-        working = [claim.moved_s for claim in self.claims.values() if claim.working]
-        if not working:
-            return now - self._asked_s if self._stalled_at else 0.0
-        return max(now - (min(working) if self.parallel else self._asked_s), 0.0)
+        """How long the program, or its slowest worker, has been at one record; 0 for none."""
+        if slowest := self._slowest_worker():
+            return max(now - slowest[0], 0.0)
+        is_busy = self._stalled_at or any(claim.working for claim in self.claims.values())
+        return max(now - self._asked_s, 0.0) if is_busy else 0.0
 
     def _busy_at(self) -> tuple[BusyRange, ...]:
         """The records in the program's hand; with workers, the oldest of them."""
+        if slowest := self._slowest_worker():
+            return (slowest[1],)
         working = [claim for claim in self.claims.values() if claim.working]
         if not working:
             return self._stalled_at
-        if self.parallel:
-            slowest = min(working, key=lambda claim: claim.moved_s)
-            offset = slowest.progress.done_to
-            return (BusyRange(*slowest.where, offset, offset + 1),)
         return tuple(
             BusyRange(*claim.where, claim.taken_from, claim.progress.handed_to) for claim in working
         )
+
+    def _slowest_worker(self) -> tuple[float, BusyRange] | None:
+        """When the oldest record in a worker's hand was begun, and which it is."""
+        oldest = (
+            (began_s, BusyRange(*claim.where, offset, offset + 1))
+            for claim in self.claims.values()
+            for offset, began_s in islice(claim.with_workers.items(), 1)
+        )
+        return min(oldest, default=None)
 
     def stalled(self, now: float) -> bool:
         """Whether the program has asked for nothing for longer than a handler may take."""

@@ -284,11 +284,11 @@ class _Crew:
                 continue
             task = self._ready.popleft()
             if self._group.may_begin(task.claim):
-                task.claim.begun(self.clock())
+                task.claim.worker_begins(task.record.offset, self.clock())
                 try:
                     done = await self._try(task)
                 finally:
-                    task.claim.ended(self.clock())
+                    task.claim.worker_ends(task.record.offset, self.clock())
                 if not done:
                     continue
                 task.claim.progress.done(task.record.offset, task.record.offset + 1)

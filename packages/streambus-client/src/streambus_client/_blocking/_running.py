@@ -101,12 +101,12 @@ class WorkerThreads:
                 return None
             if not group.may_begin(claim):
                 return self._workers.finished(task)
-            claim.begun(time.monotonic())
+            claim.worker_begins(task.record.offset, time.monotonic())
         try:
             done = self._try(task)
         finally:
             with lock:
-                claim.ended(time.monotonic())
+                claim.worker_ends(task.record.offset, time.monotonic())
         if not done:
             return None
         with lock:
