@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import itertools
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import TYPE_CHECKING
 
@@ -17,6 +19,8 @@ from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+    from streambus_client import Record
 
 
 @pytest.fixture
@@ -69,6 +73,57 @@ def test_the_record_is_named_before_the_member_is_said_to_hang(
     [record] = [link for link in page.links if "at=" in link]
     assert record.endswith("at=1-2")
     assert "hangs" not in page.text
+
+
+def test_a_worker_that_hangs_is_named_while_the_others_go_on(broker: EmbeddedBroker) -> None:
+    over = threading.Event()
+
+    def handle(record: Record) -> None:
+        if record.value == b"poison":
+            over.wait()
+
+    with (
+        Consumer(broker.address, "t", group="g", start="earliest") as consumer,
+        Producer(broker.address) as producer,
+        ThreadPoolExecutor() as threads,
+    ):
+
+        def keep_writing() -> None:
+            while not over.wait(0.05):
+                producer.send("t", b"fine", partition=1)
+
+        threads.submit(consumer.run, handle, workers=4)
+        threads.submit(keep_writing)
+        try:
+            follow_links(broker, "hangs: it has been at offset 2 of t[1]")
+        finally:
+            over.set()
+            consumer.stop()
+
+
+def test_a_slow_member_is_not_blamed_for_a_partition_that_it_has_not_reached(
+    broker: EmbeddedBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    confluent = pytest.importorskip("confluent_kafka")
+    monkeypatch.setattr(groups, "STALLED_MS", 3000)
+    monkeypatch.setattr(groups, "BEHIND_MS", 1000)
+    settings = {"group.id": "g", "enable.auto.commit": False}
+    consumer = confluent.Consumer({"bootstrap.servers": broker.kafka_address, **settings})
+    site = Site(broker.http_address or "")
+
+    def is_stalled_after(*offsets: int) -> bool:
+        done = [confluent.TopicPartition("t", *each) for each in enumerate(offsets)]
+        consumer.commit(offsets=done, asynchronous=False)
+        return "Group g is stalled" in site.get("").text
+
+    with closing(consumer):
+        consumer.subscribe(["t"])
+        while not consumer.assignment():
+            consumer.poll(0.1)
+        is_stalled_after(0, 0, 0)
+        wait_until(lambda: "Group g is stalled" in site.get("").text)
+        wait_until(lambda: not is_stalled_after(1))  # it works off partition 0
+        assert is_stalled_after(4), "it has time for the others now"
 
 
 def test_a_client_of_kafka_is_a_member_and_its_uncommitted_record_is_shown(

@@ -109,8 +109,13 @@ async def group_page(visit: Visit) -> Context:
         "held_up": await _held_up(visit, in_hand or _first_waiting(group)),
         "all": visit.text("all"),
         "rows": group.partitions[: _ROWS_MAX if visit.text("all") else _ROWS_SHOWN],
-        "command": f"streambus group describe {shell_word(name)}",
+        "command": group_command(name),
     }
+
+
+def group_command(name: str) -> str:
+    """The command that shows a group on a terminal."""
+    return f"streambus group describe {shell_word(name)}"
 
 
 def _first_waiting(group: Group) -> list[tuple[str, int, int]]:

@@ -21,7 +21,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
 
     from streambus_broker.http.console.reading import Extent
     from streambus_broker.http.console.visit import Visit
@@ -31,6 +31,8 @@ STALLED_MS = 60_000
 """A member that has been at one record for so long is said to hang on it."""
 SLOW_MS = 5_000
 """A member that has been at one record for so long is named, before it is said to hang."""
+BEHIND_MS = 15_000
+"""A reader is behind in a partition from this age on; a commit's delay explains less."""
 _SKIPPED_MAX = 8
 """Fetches that may bring only markers and aborted records before the first waiting record."""
 _AGES_MAX = 64
@@ -47,7 +49,8 @@ class Progress(NamedTuple):
         lag_ms: The age of the first of them; 0 for none, None for unknown.
         holder: The member that reads it; None for nobody.
         first: The offset of the first waiting record; None where it was not read.
-        still_ms: How long that record has waited without any commit in its partition.
+        still_ms: How long that record has waited without any commit in its partition; 0 while its
+            member works off the backlog of another partition.
     """
 
     known: GroupPartition
@@ -232,7 +235,24 @@ async def _with_ages(
         still_ms = 0 if committed_ms < 0 else visit.now_ms - max(time_ms, committed_ms)
         return each._replace(lag_ms=max(0, visit.now_ms - time_ms), first=offset, still_ms=still_ms)
 
-    return [each._replace(partitions=tuple(map(aged, each.partitions))) for each in groups]
+    return [
+        each._replace(partitions=_excused(tuple(map(aged, each.partitions)), visit.now_ms))
+        for each in groups
+    ]
+
+
+def _excused(partitions: Sequence[Progress], now_ms: int) -> tuple[Progress, ...]:
+    """Blame no partition of a member that is slow: it may stay at another one for minutes."""
+    slow = {
+        each.known.member_id
+        for each in partitions
+        if now_ms - each.known.committed_ms < STALLED_MS
+        and each.lag
+        and (each.lag_ms is None or each.lag_ms >= BEHIND_MS)
+    }
+    return tuple(
+        each._replace(still_ms=0) if each.known.member_id in slow else each for each in partitions
+    )
 
 
 def _place(each: Progress) -> tuple[str, int, int]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.describe import troubles
-from streambus_broker.http.console.group_page import verdict
+from streambus_broker.http.console.group_page import group_command, verdict
 from streambus_broker.http.console.groups import described, with_progress
 from streambus_broker.http.console.wording import counted, shell_word
 from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, NamedTuple
@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from streambus_broker.controller.records import TopicRecord
+    from streambus_broker.http.console.groups import Group
     from streambus_broker.http.console.visit import Context, Visit
     from streambus_protocol import ClusterMember, PartitionTrouble
 
@@ -78,11 +79,7 @@ async def overview(visit: Visit) -> Context:
     groups = await with_progress(visit, known)
     groups.sort(key=lambda each: (-each.lag, each.known.group))
     worries = [*_worries(visit, troubled), *map(Worry, problems)]
-    worries += [
-        Worry(f"Group {each.known.group} is stalled.", verdict(each), group=each.known.group)
-        for each in groups
-        if each.is_stalled
-    ]
+    worries += [_stall(each) for each in groups if each.is_stalled]
     members: tuple[ClusterMember, ...] = ()
     if visit.may("describe", "cluster"):
         request = DescribeClusterRequest()
@@ -99,6 +96,11 @@ async def overview(visit: Visit) -> Context:
         "controller": broker.quorum.controller,
         "command": "streambus cluster health",
     }
+
+
+def _stall(group: Group) -> Worry:
+    name = group.known.group
+    return Worry(f"Group {name} is stalled.", verdict(group), group_command(name), group=name)
 
 
 def _row(visit: Visit, topic: TopicRecord, is_troubled: bool) -> TopicRow:
