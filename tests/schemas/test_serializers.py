@@ -114,6 +114,8 @@ def test_protobuf_with_references(registry: Any, broker: EmbeddedBroker, rest: R
     assert deserialize(data, value_of("proto")) == record
     wanted = {"id": "a", "price": {"cents": "5"}, "at": "1970-01-01T00:01:00Z"}
     assert decoded(broker, data) == wanted
+    record.price.cents = 0  # the record does not hold it, and it is searched for all the same
+    assert decoded(broker, serialize(record, value_of("proto")))["price"] == {"cents": "0"}
     # Python sends a descriptor; Java and Go want the text.
     text = rest.get("/subjects/proto-value/versions/latest")["schema"]
     assert 'import "acme/money.proto";' in text

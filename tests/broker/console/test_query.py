@@ -135,7 +135,27 @@ def test_bytes_that_are_no_json_and_missing_ones_never_fail_a_search() -> None:
     assert fits("value ~ MÜNCHEN", subject("in München".encode()))
 
 
+@pytest.mark.parametrize("written", [12.5, "12.5", "12.50"])
+def test_a_number_is_compared_however_it_is_written(written: object) -> None:
+    record = subject({"total": written, "id": str(2**63 - 1)})
+    batch = decode_columns(encode_batch([record.value], [None], base_timestamp_ms=0))
+    for line in ("total > 9", "total = 12.5", "total = 12.500", f"id > {2**63 - 2}"):
+        assert fits(f"value.{line}", record), line
+        assert may_fit(batch, needles_of(parse(f"value.{line}", NOW_MS))), line
+    assert not fits("value.total > 13", record)
+    assert not fits('value.total = "12.500"', record)
+
+
+def test_a_key_that_a_schema_decodes_to_a_string_has_no_quotes() -> None:
+    record = subject(key=b"\0\0\0\0\1\4kk")
+    record.decoded_key = '"kk"'
+    assert fits("key = kk", record)
+    assert not fits("key = k", record)
+
+
 def test_a_text_is_found_where_json_writes_it_with_escapes() -> None:
+    for line in ("€", "münchen", "ÖL", "value ~ €"):
+        assert fits(line, subject({"note": "5 € in München für Öl"})), line
     assert fits("value.user = alice", subject(b'{"user": "\\u0061lice"}'))
 
 

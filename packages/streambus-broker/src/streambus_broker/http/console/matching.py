@@ -7,7 +7,15 @@ import re
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.http.console.query import All, Compare, Contains, Not, Some, Within
+from streambus_broker.http.console.query import (
+    All,
+    Compare,
+    Contains,
+    Not,
+    Some,
+    Within,
+    read_number,
+)
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -166,6 +174,7 @@ def needles_of(node: Node) -> tuple[bytes, ...]:
         and node.field.root in ("key", "value")
         and node.op in ("=", "~")
         and node.literal is not None
+        and (node.op == "~" or type(node.literal) is not float)  # 12.50 may be written as 12.5
     )
     if is_text and _PLAIN.fullmatch(node.text):  # type: ignore[union-attr]  # one of these two
         return (node.text.lower().encode(),)  # type: ignore[union-attr]  # as above
@@ -223,17 +232,27 @@ def test_of(node: Node) -> Test:
 
 
 def _meant(decoded: str | None, data: bytes | None) -> bytes | None:
-    """The bytes as their schema decodes them, or else unchanged."""
-    return data if decoded is None else decoded.encode()
+    """The bytes as their schema decodes them, a string without its quotes; or else unchanged."""
+    if decoded is None:
+        return data
+    text: str = json.loads(decoded) if decoded.startswith('"') else decoded
+    return text.encode(errors="replace")
 
 
 def _finder(text: str) -> Callable[[bytes | None], bool]:
-    """Look for a text in bytes, whatever the case."""
+    """Look for a text in bytes, whatever the case; also as JSON escapes it."""
     if text.isascii():
         needle = text.lower().encode()
         return lambda data: data is not None and needle in data.lower()
     folded = text.casefold()
-    return lambda data: data is not None and folded in data.decode(errors="replace").casefold()
+    cases = {text, text.lower(), text.upper(), text.title()}
+    forms = {folded, *(json.dumps(each)[1:-1].lower() for each in cases)}
+
+    def holds(data: bytes | None) -> bool:
+        read = "" if data is None else data.decode(errors="replace").casefold()
+        return any(each in read for each in forms)
+
+    return holds
 
 
 def _comparison(node: Compare) -> Test:
@@ -337,21 +356,21 @@ def _scalar_test(op: str, literal: Scalar, text: str) -> Callable[[Any], bool]:
     if op == "~":
         folded = text.casefold()
         return lambda found: folded in _written(found).casefold()
-    if op == "=":
-        if literal is None:
-            return lambda found: found is None
-        return lambda found: (
-            found is not None
-            and ((type(found) is type(literal) and found == literal) or _written(found) == text)
-        )
     compare = _ORDER[op]
+    if type(literal) in (int, float):
+        return lambda found: (number := _number(found)) is not None and compare(number, literal)
+    if op != "=":
+        return lambda found: type(found) is str and compare(found, text)
+    if literal is None:
+        return lambda found: found is None
+    return lambda found: found is not None and _written(found) == text
 
-    kinds = (int, float) if isinstance(literal, int | float) else (str,)
 
-    def ordered(found: Any) -> bool:
-        return type(found) in kinds and compare(found, literal if kinds != (str,) else text)
-
-    return ordered
+def _number(found: Any) -> int | float | None:
+    """A field as a number: Protobuf's 64-bit integers and Avro's decimals are strings in JSON."""
+    if type(found) is str:
+        return read_number(found)
+    return found if type(found) in (int, float) else None
 
 
 def _written(found: Any) -> str:

@@ -42,6 +42,8 @@ _TOKEN = re.compile(
 _STEP = re.compile(r"""\.(?:"([^"]+)"|([^.\[\]"]+))|\[(\d{1,9})\]""")
 _ROOTS = ("key", "value", "header", "offset", "partition", "size")
 _NUMBERS = ("offset", "partition", "size")
+_NUMBER = re.compile(r"-?\d+(\.\d+)?([eE][+-]?\d{1,3})?")
+_NUMBER_CHARACTERS_MAX = 40
 _SPAN = re.compile(r"-?(\d{1,9})(ms|[smhdw])")
 _UNIT_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
 _CLOCK = re.compile(r"\d{1,2}:\d\d(:\d\d(\.\d{1,6})?)?")
@@ -289,13 +291,15 @@ def _scalar(text: str) -> Scalar:
     """Parse a word as a number, true, false or null; otherwise return the word."""
     if text in ("true", "false", "null"):
         return {"true": True, "false": False, "null": None}[text]
-    for kind in (int, float):
-        if re.fullmatch(r"-?\d+(\.\d+)?([eE][+-]?\d{1,3})?", text) and len(text) < 40:
-            try:
-                return kind(text)
-            except ValueError:
-                continue
-    return text
+    number = read_number(text)
+    return text if number is None else number
+
+
+def read_number(text: str) -> int | float | None:
+    """Read a number as JSON writes it; None where it is none."""
+    if len(text) > _NUMBER_CHARACTERS_MAX or not (found := _NUMBER.fullmatch(text)):
+        return None
+    return float(text) if found.lastindex else int(text)
 
 
 def _field(token: _Token) -> Field:

@@ -176,7 +176,14 @@ def decode(parsed: ProtobufSchema, data: bytes) -> str:
         message.ParseFromString(data[place:])
     except (IndexError, DecodeError) as error:
         raise ValueError(f"the bytes are no such message: {error}") from error
-    return str(json_format.MessageToJson(message, indent=None, preserving_proto_field_name=True))
+    text: str = json_format.MessageToJson(
+        message,
+        indent=None,
+        ensure_ascii=False,
+        preserving_proto_field_name=True,
+        always_print_fields_with_no_presence=True,  # 0 and false are values, too
+    )
+    return text
 
 
 def _indexes(data: bytes) -> tuple[int, list[int]]:
