@@ -177,13 +177,15 @@ class _Trail:
             low = max(self._low, high - self._step)
             found = await reader.fetch(topic, self.extent, low, _PIECE_BYTES)
             size_bytes = len(found.batches)
-            budget.read_bytes += size_bytes
-            pieces = [decode_columns(batch) for _, batch in iterate_batches(found.batches)]
+            batches = list(iterate_batches(found.batches))
             await budget.breathe()
-            end = max(found.next_offset, pieces[-1].header.next_offset if pieces else high)
+            end = max(found.next_offset, batches[-1][0].next_offset if batches else high)
             if end >= high or self._step == 1:
                 break
             self._step = max(1, (end - low) * 3 // 4)  # so many fit into one piece
+        wanted = [batch for header, batch in batches if header.base_offset < high]
+        budget.read_bytes += sum(map(len, wanted))
+        pieces = [decode_columns(batch) for batch in wanted]
         if size_bytes < _PIECE_BYTES // 2:
             self._step = min(_STEP_MAX, self._step * 4)
         self._piece_low = low
