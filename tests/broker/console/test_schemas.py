@@ -48,6 +48,7 @@ def test_values_are_what_their_schema_says(shop: EmbeddedBroker, site: Site) -> 
     page = site.get("topic", name="invoices")
     assert '{"user": "alice", "total": 0}' in page.text
     assert '"<b>dave</b>"' in page.text
+    assert "streambus consume invoices --tail 50 -e --decode" in page.text
     found = site.get("topic", name="invoices", q="value.total = 2")
     assert 'data-at="0-2"' in found.source
     assert found.source.count("data-at=") == 1

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlencode
 
 from streambus_broker.errors import RefusedError
+from streambus_broker.http.console.consuming import consume_command
 from streambus_broker.http.console.finding import Budget, Found, find
 from streambus_broker.http.console.groups import described, with_progress
 from streambus_broker.http.console.matching import Bounds, Subject, bounds_of
@@ -82,20 +83,23 @@ async def topic_page(visit: Visit) -> Context:
         "record_count": sum(each.stop - each.start for each in extents),
         "groups": [],
         "record": None,
-        "command": command_of(topic.name, bounds_of(search.node)),
         "here": "topic?" + urlencode({"name": topic.name, "q": search.text}),
     }
-    part = visit.text("only")
+    part, is_decoded = visit.text("only"), False
     try:
         if search.error is None and not part:
             found = await search_topic(visit, topic, extents, search.node)
             context["found"] = found
             context["records"] = await rows(visit, topic.name, search.text, found.records)
             context["older"] = "" if found.rest is None else write_positions(found.rest)
+            is_decoded = any(each.decoded or each.decoded_key for each in found.records)
         if visit.text("at") and part != "readers":
             context["record"] = await record_of(visit, topic, extents)
     except RefusedError as error:
         context["refusal"] = str(error)
+    context["command"], context["is_partial"] = consume_command(
+        topic.name, extents, search.node, count=PAGE_RECORDS, now_ms=visit.now_ms, decode=is_decoded
+    )
     if part != "record":
         known, _ = await described(visit)
         context["groups"] = await with_progress(visit, known, topic.name)
@@ -185,20 +189,6 @@ def _row(subject: Subject, topic: str, search: str) -> dict[str, Any]:
     }
 
 
-def command_of(topic: str, bounds: Bounds) -> str:
-    """The command that shows the same on a terminal, as far as it can."""
-    words = ["streambus consume", shell_word(topic)]
-    if bounds.partitions is not None:
-        words += [f"-p {each}" for each in sorted(bounds.partitions)[:5]]
-    if bounds.since_ms is not None:
-        words.append(f"-o @{bounds.since_ms}")
-    elif bounds.offset_min:
-        words.append(f"-o {bounds.offset_min}")
-    else:
-        words.append(f"--tail {PAGE_RECORDS}")
-    return " ".join((*words, "-e"))
-
-
 # --- one record ----------------------------------------------------------------------------------
 
 
@@ -233,6 +223,7 @@ async def record_of(visit: Visit, topic: TopicRecord, extents: Sequence[Extent])
         for each in (int(offset) - 1, int(offset) + 1)
     ]
     headers = subject.headers
+    command = f"streambus consume {shell_word(topic.name)} -p {partition} -o {offset} -n 1 -e"
     return {
         "at": at,
         "problem": "",
@@ -250,7 +241,7 @@ async def record_of(visit: Visit, topic: TopicRecord, extents: Sequence[Extent])
         "file": urlencode({"name": topic.name, "at": at}),
         "before": neighbours[0],
         "after": neighbours[1],
-        "command": f"streambus consume {shell_word(topic.name)} -p {partition} -o {offset} -n 1 -e",
+        "command": command + (" --decode" if key or value else ""),
     }
 
 

@@ -1,0 +1,60 @@
+"""The ``streambus consume`` command that prints the records of a search. Pure."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.http.console.matching import Bounds, bounds_of
+from streambus_broker.http.console.query import All
+from streambus_broker.http.console.wording import shell_word
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streambus_broker.http.console.query import Node
+    from streambus_broker.http.console.reading import Extent
+
+
+def consume_command(
+    topic: str, extents: Sequence[Extent], node: Node, *, count: int, now_ms: int, decode: bool
+) -> tuple[str, bool]:
+    """Return the command, and whether it lacks a condition of the search.
+
+    The command selects by place and time alone.
+
+    Args:
+        topic: The topic's name.
+        extents: Its partitions.
+        node: The parsed query.
+        count: The records of one page.
+        now_ms: The time; the command takes no ``--until`` in the future.
+        decode: Whether the records name schemas.
+    """
+    bounds = bounds_of(node)
+    words = ["streambus consume", shell_word(topic)]
+    words += [f"-p {each}" for each in sorted(bounds.partitions or ())]
+    is_partial = not _is_bounds(node) or bounds.partitions == frozenset()
+    start, stop = bounds.offset_min, bounds.offset_stop
+    only = next((each for each in extents if each.partition in (bounds.partitions or ())), None)
+    if only is not None and stop is not None:
+        stop = min(stop, only.stop)
+    if bounds.since_ms is not None:
+        words.append(f"-o @{bounds.since_ms}")
+        is_partial |= bool(start) or stop is not None
+    elif only is not None and stop is not None and stop > max(start, only.start):
+        start = max(start, only.start, stop - count)
+        words.append(f"-o {start} -n {stop - start}")
+    else:
+        words.append(f"-o {start}" if start else f"--tail {count}")
+        is_partial |= stop is not None
+    if bounds.until_ms is not None and bounds.until_ms <= now_ms:
+        words.append(f"--until {bounds.until_ms}")
+    words += ["-e", "--decode"] if decode else ["-e"]
+    return " ".join(words), is_partial
+
+
+def _is_bounds(node: Node) -> bool:
+    """Whether `bounds_of` says all that a query does."""
+    if isinstance(node, All):
+        return all(map(_is_bounds, node.parts))
+    return bounds_of(node) != Bounds()
