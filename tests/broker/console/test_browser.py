@@ -39,6 +39,7 @@ PAGES: tuple[tuple[str, dict[str, object]], ...] = (
     ("topic", {"name": "orders", "at": "1-7"}),
     ("topic", {"name": "orders", "q": "user = bob"}),
     ("topic", {"name": "odd", "at": "0-0"}),
+    ("topic", {"name": "big", "at": "0-0"}),
     ("topic", {"name": "empty"}),
     ("topic", {"name": LONG_NAME}),
     ("group", {"name": "billing"}),

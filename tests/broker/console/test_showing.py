@@ -89,7 +89,7 @@ def test_strangers_values_are_text(hostile: str) -> None:
         for form in (None, *Form):
             found = Markup(show(value.encode(), form).markup)
             assert found.tags <= OURS
-            assert found.attributes <= {"class", "open"}
+            assert found.attributes <= {"class", "open", "tabindex"}
 
 
 def test_a_record_cannot_turn_the_line_around() -> None:

@@ -27,6 +27,8 @@ JSON_BYTES_MAX = 512 * 1024
 _NODES_MAX = 2000
 _DEPTH_MAX = 60
 _OPEN_DEPTH, _OPEN_ITEMS = 3, 30
+_BLOCK = Markup('<pre class="{}" tabindex="0">{}</pre>')
+"""It takes the focus, so that keys can scroll it."""
 _LINE_BYTES = 16
 _UNPRINTABLE = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
 _SPACE = re.compile(r"\s+")
@@ -124,11 +126,11 @@ def show(data: bytes, wanted: Form | None = None, text: str | None = None) -> Sh
         return Shown(Form.JSON, tree, forms)
     if read is not None and wanted is not Form.HEX:
         whole = len(data if text is None else text) <= TEXT_BYTES_MAX
-        markup = Markup('<pre class="text">{}</pre>').format(plain(read[:TEXT_BYTES_MAX]))
+        markup = _BLOCK.format("text", plain(read[:TEXT_BYTES_MAX]))
         return Shown(Form.TEXT, markup, forms, None if whole else TEXT_BYTES_MAX)
     dump = "\n".join(_hex_lines(data[:HEX_BYTES_MAX]))
     whole = len(data) <= HEX_BYTES_MAX
-    markup = Markup('<pre class="hex">{}</pre>').format(dump)
+    markup = _BLOCK.format("hex", dump)
     return Shown(Form.HEX, markup, forms, None if whole else HEX_BYTES_MAX)
 
 
