@@ -12,6 +12,7 @@ import pytest
 pytest.importorskip("confluent_kafka.schema_registry", reason="confluent-kafka is not installed")
 
 from streambus_broker import EmbeddedBroker
+from streambus_client import Admin, Producer
 from tests.repository.conftest import ROOT
 from tests.repository.test_command_guide import run_line
 
@@ -20,6 +21,16 @@ if TYPE_CHECKING:
 
 GUIDE = (ROOT / "docs" / "guides" / "schemas.md").read_text(encoding="utf-8")
 BLOCK = re.compile(r"^```(python|sh)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+
+
+def test_a_record_whose_schema_is_unknown_is_printed_with_a_warning() -> None:
+    with EmbeddedBroker() as broker, Admin(broker.address) as admin:
+        admin.create_topic("t")
+        with Producer(broker.address) as producer:
+            producer.send("t", b"\0\0\0\0\7value")
+        done = run_line("streambus consume t --decode -e", broker.address)
+    assert done.stdout == b"\0\0\0\0\7value\n"
+    assert b"not decoded (schema 7): the registry has no such schema" in done.stderr
 
 
 def test_the_guide_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

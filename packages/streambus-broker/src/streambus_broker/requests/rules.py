@@ -163,11 +163,10 @@ class GrantRules:
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
         if not self._may(caller, operation, resource):
             wanted = _missing(operation, resource)
-            what = f"{resource.kind} {resource.name}".rstrip()
-            detail = (
-                f"{caller.name} may not {operation.value} {what}:"
-                f" `streambus grant {caller.name} {wanted}`"
-            )
+            what = f"{operation.value} {resource.kind} {resource.name}".rstrip()
+            if operation.value == resource.kind == "audit":
+                what = "read the audit log"
+            detail = f"{caller.name} may not {what}: `streambus grant {caller.name} {wanted}`"
             if operation is Operation.DESCRIBE and resource.kind != "cluster":
                 detail += ", or write, or manage"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)

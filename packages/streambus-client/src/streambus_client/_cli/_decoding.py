@@ -15,6 +15,9 @@ if TYPE_CHECKING:
 
 _MARK = b"\0"
 """The magic byte before a schema's id."""
+_HEAD_BYTES = 5
+"""The magic byte and the id."""
+_UNKNOWN = "the registry has no such schema, or you may not read it"
 _PIECE_BYTES = 1024 * 1024
 """So much is decoded with one request, or a single value that is larger."""
 _PIECE_COUNT = 1_000
@@ -55,11 +58,13 @@ def _decode(piece: list[bytes | None], admin: Admin, told: set[str]) -> list[byt
     answers = admin.schema_registry("POST", "/decode", {"records": records})
     found = list(piece)
     for place, answer in enumerate(answers):
-        if answer is None:
+        head = (piece[place] or b"")[:_HEAD_BYTES]
+        if records[place] is None or len(head) < _HEAD_BYTES:
             continue
-        if not answer["problem"]:
+        problem = _UNKNOWN if answer is None else answer["problem"]
+        if not problem:
             found[place] = Json(answer["text"].encode())
-        elif answer["problem"] not in told:
-            told.add(answer["problem"])
-            say(f"not decoded (schema {answer['schema_id']}): {answer['problem']}")
+        elif problem not in told:
+            told.add(problem)
+            say(f"not decoded (schema {int.from_bytes(head, 'big')}): {problem}")
     return found
