@@ -18,6 +18,7 @@ import uvicorn
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.http.parsing import HEAD_BYTES_MAX, BoundedProtocol
 from tests.broker.conftest import config_for
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -229,6 +230,7 @@ def slow() -> Iterator[tuple[Slow, Client]]:
         serving.start()
         try:
             with socket.create_connection(listener.getsockname(), timeout=30) as connection:
+                wait_until(lambda: server.server_state.connections)
                 yield app, Client(connection)
         finally:
             for each in list(server.server_state.connections):

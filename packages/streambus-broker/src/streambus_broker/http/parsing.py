@@ -75,6 +75,11 @@ class BoundedProtocol(HttpToolsProtocol):
 
     def data_received(self, data: bytes) -> None:
         """Parse up to the end of the current request, and keep the rest."""
+        if self._is_in_body and self.is_idle:  # many clients read an early answer only afterwards
+            self._unset_keepalive_if_required()
+            self.timeout_keep_alive_task = self.loop.call_later(
+                self.timeout_keep_alive, self.timeout_keep_alive_handler
+            )
         self.flow.unparsed += data
         self._go_on()
 
