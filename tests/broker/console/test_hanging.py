@@ -101,12 +101,14 @@ def test_a_worker_that_hangs_is_named_while_the_others_go_on(broker: EmbeddedBro
             consumer.stop()
 
 
+@pytest.mark.parametrize("ages_max", [64, 1], ids=["all ages are read", "too many partitions"])
 def test_a_slow_member_is_not_blamed_for_a_partition_that_it_has_not_reached(
-    broker: EmbeddedBroker, monkeypatch: pytest.MonkeyPatch
+    broker: EmbeddedBroker, monkeypatch: pytest.MonkeyPatch, ages_max: int
 ) -> None:
     confluent = pytest.importorskip("confluent_kafka")
     monkeypatch.setattr(groups, "STALLED_MS", 3000)
     monkeypatch.setattr(groups, "BEHIND_MS", 1000)
+    monkeypatch.setattr(groups, "_AGES_MAX", ages_max)
     settings = {"group.id": "g", "enable.auto.commit": False}
     consumer = confluent.Consumer({"bootstrap.servers": broker.kafka_address, **settings})
     site = Site(broker.http_address or "")
@@ -122,7 +124,8 @@ def test_a_slow_member_is_not_blamed_for_a_partition_that_it_has_not_reached(
             consumer.poll(0.1)
         is_stalled_after(0, 0, 0)
         wait_until(lambda: "Group g is stalled" in site.get("").text)
-        wait_until(lambda: not is_stalled_after(1))  # it works off partition 0
+        offsets = itertools.cycle((1, 2))  # it works off partition 0
+        wait_until(lambda: not is_stalled_after(next(offsets)))
         assert is_stalled_after(4), "it has time for the others now"
 
 

@@ -21,7 +21,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable
 
     from streambus_broker.http.console.reading import Extent
     from streambus_broker.http.console.visit import Visit
@@ -32,7 +32,7 @@ STALLED_MS = 60_000
 SLOW_MS = 5_000
 """A member that has been at one record for so long is named, before it is said to hang."""
 BEHIND_MS = 15_000
-"""A reader is behind in a partition from this age on; a commit's delay explains less."""
+"""A member is behind once its first waiting record is this old; commits are delayed by less."""
 _SKIPPED_MAX = 8
 """Fetches that may bring only markers and aborted records before the first waiting record."""
 _AGES_MAX = 64
@@ -216,43 +216,63 @@ async def _with_ages(
     visit: Visit, groups: list[Group], ends: dict[tuple[str, int], Extent]
 ) -> list[Group]:
     """Read the first waiting record of the partitions that are furthest behind."""
-    behind = [each for group in groups for each in group.partitions if each.lag]
-    behind.sort(key=lambda each: -(each.lag or 0))
     firsts: dict[tuple[str, int, int], tuple[int, int] | None] = {}
-    for each in behind:
-        known = each.known
-        if _place(each) not in firsts and len(firsts) < _AGES_MAX:
-            extent = ends[known.topic, known.partition]
-            offset = max(known.offset, extent.start)
-            firsts[_place(each)] = await _first_record(visit, known.topic, extent, offset)
 
-    def aged(each: Progress) -> Progress:
-        first = firsts.get(_place(each))
-        if first is None or not each.lag:
-            return each
-        offset, time_ms = first
-        committed_ms = each.known.committed_ms
-        still_ms = 0 if committed_ms < 0 else visit.now_ms - max(time_ms, committed_ms)
-        return each._replace(lag_ms=max(0, visit.now_ms - time_ms), first=offset, still_ms=still_ms)
+    async def read(partitions: Iterable[Progress]) -> None:
+        count_max = len(firsts) + _AGES_MAX
+        for each in sorted(partitions, key=lambda each: -(each.lag or 0)):
+            known = each.known
+            if each.lag and _place(each) not in firsts and len(firsts) < count_max:
+                extent = ends[known.topic, known.partition]
+                offset = max(known.offset, extent.start)
+                firsts[_place(each)] = await _first_record(visit, known.topic, extent, offset)
 
-    return [
-        each._replace(partitions=_excused(tuple(map(aged, each.partitions)), visit.now_ms))
-        for each in groups
-    ]
+    def aged(group: Group) -> Group:
+        rows = (_aged(each, firsts.get(_place(each)), visit.now_ms) for each in group.partitions)
+        return group._replace(partitions=tuple(rows))
 
-
-def _excused(partitions: Sequence[Progress], now_ms: int) -> tuple[Progress, ...]:
-    """Blame no partition of a member that is slow: it may stay at another one for minutes."""
-    slow = {
-        each.known.member_id
-        for each in partitions
-        if now_ms - each.known.committed_ms < STALLED_MS
-        and each.lag
-        and (each.lag_ms is None or each.lag_ms >= BEHIND_MS)
-    }
-    return tuple(
-        each._replace(still_ms=0) if each.known.member_id in slow else each for each in partitions
+    await read(each for group in groups for each in group.partitions)
+    await read(  # where the members of a stalled group go on: they may only be slow
+        each
+        for group in map(aged, groups)
+        if group.is_stalled
+        for each in group.partitions
+        if _goes_on(each.known, visit.now_ms)
     )
+    return [_excused(aged(each), visit.now_ms) for each in groups]
+
+
+def _aged(each: Progress, first: tuple[int, int] | None, now_ms: int) -> Progress:
+    """Add the offset and the time of the first waiting record, if they were read."""
+    if first is None or not each.lag:
+        return each
+    offset, time_ms = first
+    committed_ms = each.known.committed_ms
+    still_ms = 0 if committed_ms < 0 else now_ms - max(time_ms, committed_ms)
+    return each._replace(lag_ms=max(0, now_ms - time_ms), first=offset, still_ms=still_ms)
+
+
+def _goes_on(known: GroupPartition, now_ms: int) -> bool:
+    return now_ms - known.committed_ms < STALLED_MS
+
+
+def _excused(group: Group, now_ms: int) -> Group:
+    """Blame no partition of a member that works off a backlog: it may stay there for minutes.
+
+    A topic's page reads no other topics. So any commit in one of those counts as such work.
+    """
+    ages = {(each.known.topic, each.known.partition): each.lag_ms for each in group.partitions}
+    slow = {
+        each.member_id
+        for each in group.known.partitions
+        if _goes_on(each, now_ms)
+        and (ages.get((each.topic, each.partition), BEHIND_MS) or 0) >= BEHIND_MS
+    }
+    rows = (
+        each._replace(still_ms=0) if each.known.member_id in slow else each
+        for each in group.partitions
+    )
+    return group._replace(partitions=tuple(rows))
 
 
 def _place(each: Progress) -> tuple[str, int, int]:
