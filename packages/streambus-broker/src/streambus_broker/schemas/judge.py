@@ -65,17 +65,20 @@ class Judge:
             if answer is not None:
                 return answer
             self._worker.close()  # it may have exited before this request
+        self._check_open()
         worker = self._worker = await WorkerProcess.start()
-        if self._is_closed:
-            worker.close()
-            raise SchemaError(50301, "this broker is shutting down: ask another one")
-        answer = await _ask(worker, kinds, request)
+        answer = None if self._is_closed else await _ask(worker, kinds, request)
         if answer is not None:
             return answer
         worker.close()
+        self._check_open()
         if unloaded := sorted(set(kinds) - worker.loaded):
             return [MISSING, f"loading it for {unloaded[0]} failed"]
         return [INVALID, f"it ended what reads schemas, or took more than {ANSWER_S:g} s"]
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise SchemaError(50301, "this broker is shutting down: ask another one")
 
     def close(self) -> None:
         """End the process, also one that is still starting; later requests are refused."""
