@@ -27,7 +27,7 @@ def test_a_record_whose_schema_is_unknown_is_printed_with_a_warning() -> None:
     with EmbeddedBroker() as broker, Admin(broker.address) as admin:
         admin.create_topic("t")
         with Producer(broker.address) as producer:
-            producer.send("t", b"\0\0\0\0\7value")
+            producer.send("t", b"\0\0\0\0\7value", key=(5).to_bytes(8, "big"))
         done = run_line("streambus consume t --decode -e", broker.address)
     assert done.stdout == b"\0\0\0\0\7value\n"
     assert b"not decoded (schema 7): the registry has no such schema" in done.stderr

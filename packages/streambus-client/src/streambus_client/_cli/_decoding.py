@@ -58,13 +58,13 @@ def _decode(piece: list[bytes | None], admin: Admin, told: set[str]) -> list[byt
     answers = admin.schema_registry("POST", "/decode", {"records": records})
     found = list(piece)
     for place, answer in enumerate(answers):
-        head = (piece[place] or b"")[:_HEAD_BYTES]
-        if records[place] is None or len(head) < _HEAD_BYTES:
+        schema_id = int.from_bytes((piece[place] or b"")[1:_HEAD_BYTES], "big")
+        if records[place] is None or not schema_id:  # a small number in 8 bytes begins so, too
             continue
         problem = _UNKNOWN if answer is None else answer["problem"]
         if not problem:
             found[place] = Json(answer["text"].encode())
         elif problem not in told:
             told.add(problem)
-            say(f"not decoded (schema {int.from_bytes(head, 'big')}): {problem}")
+            say(f"not decoded (schema {schema_id}): {problem}")
     return found

@@ -34,7 +34,7 @@ def consume_command(
     words = ["streambus consume", shell_word(topic)]
     words += [f"-p {each}" for each in sorted(bounds.partitions or ())]
     is_partial = not _is_bounds(node) or bounds.partitions == frozenset()
-    start, stop = bounds.offset_min, bounds.offset_stop
+    start, stop = max(bounds.offset_min, 0), bounds.offset_stop
     only = next((each for each in extents if each.partition in (bounds.partitions or ())), None)
     if only is not None and stop is not None:
         stop = min(stop, only.stop)
@@ -44,6 +44,7 @@ def consume_command(
     elif only is not None and stop is not None and stop > max(start, only.start):
         start = max(start, only.start, stop - count)
         words.append(f"-o {start} -n {stop - start}")
+        is_partial |= bounds.until_ms is not None
     else:
         words.append(f"-o {start}" if start else f"--tail {count}")
         is_partial |= stop is not None
@@ -54,7 +55,7 @@ def consume_command(
 
 
 def _is_bounds(node: Node) -> bool:
-    """Whether `bounds_of` says all that a query does."""
+    """Whether a query has only conditions on partition, offset and time."""
     if isinstance(node, All):
         return all(map(_is_bounds, node.parts))
     return bounds_of(node) != Bounds()

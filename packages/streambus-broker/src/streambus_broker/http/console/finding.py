@@ -44,7 +44,7 @@ class Budget:
         time_max_s: Time that it may take.
 
     Attributes:
-        read_bytes: Bytes read so far.
+        read_bytes: Bytes of the batches decoded so far.
     """
 
     def __init__(self, bytes_max: int, time_max_s: float) -> None:

@@ -240,7 +240,7 @@ def _meant(decoded: str | None, data: bytes | None) -> bytes | None:
 
 
 def _finder(text: str) -> Callable[[bytes | None], bool]:
-    """Look for a text in bytes, whatever the case; also as JSON escapes it."""
+    """Look for a text in bytes, whatever the case; a non-ASCII text also as JSON escapes it."""
     if text.isascii():
         needle = text.lower().encode()
         return lambda data: data is not None and needle in data.lower()

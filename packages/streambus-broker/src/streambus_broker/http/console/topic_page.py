@@ -97,9 +97,10 @@ async def topic_page(visit: Visit) -> Context:
             context["record"] = await record_of(visit, topic, extents)
     except RefusedError as error:
         context["refusal"] = str(error)
-    context["command"], context["is_partial"] = consume_command(
+    context["command"], is_partial = consume_command(
         topic.name, extents, search.node, count=PAGE_RECORDS, now_ms=visit.now_ms, decode=is_decoded
     )
+    context["is_partial"] = is_partial or bool(visit.text("from"))
     if part != "record":
         known, _ = await described(visit)
         context["groups"] = await with_progress(visit, known, topic.name)
