@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import json
 import tempfile
 import time
@@ -15,6 +16,7 @@ from streambus_broker.demo.cluster import local_addresses
 
 _TARGET_MS = 2
 _PATIENCE_S = 60.0
+_TURN_CALLS = 50
 _KINDS = {  # a schema, one of its fields, and what parts them
     "AVRO": ('{"type":"record","name":"R%d","fields":[%s]}', '{"name":"f#","type":"string"}', ","),
     "JSON": ('{"title":"R%d","type":"object","properties":{%s}}', '"f#":{"type":"string"}', ","),
@@ -59,42 +61,58 @@ class Serializer:
         return took_ms
 
 
+def _row(what: str, times_ms: list[float], bare_ms: list[float] | None = None) -> Row:
+    sample, bare = Sample(tuple(times_ms)), Sample(tuple(bare_ms)) if bare_ms else None
+    return Row(
+        f"{what} (p50)",
+        sample.median,
+        "ms",
+        "parse and sync" if bare else "",
+        bare.median if bare else None,
+        at_most(_TARGET_MS),
+        sample=sample,
+        baseline_sample=bare,
+    )
+
+
+def _kind_rows(
+    client: Serializer, bare: Serializer, kind: str, count: int, fields: int
+) -> list[Row]:
+    """Measure the calls for one format; new schemas go to the broker and the baseline in turns."""
+    first, *asked = [
+        (f"/subjects/{kind}{each}", schema(kind, each, fields)) for each in range(count + 1)
+    ]
+
+    def register(to: Serializer, some: list[tuple[str, dict[str, str]]]) -> list[float]:
+        return [to.time_ms("POST", f"{path}/versions", body) for path, body in some]
+
+    register(client, [first])  # loads the libraries
+    register(bare, [first])
+    new, floor = [], []
+    for start in range(0, count, _TURN_CALLS):
+        new += register(client, asked[start : start + _TURN_CALLS])
+        floor += register(bare, asked[start : start + _TURN_CALLS])
+    known = [client.time_ms("POST", path, body) for path, body in asked]
+    return [
+        _row(f"register a new schema, {kind.lower()}", new, floor),
+        _row(f"register it again, {kind.lower()}", register(client, asked)),
+        _row(f"look one up, {kind.lower()}", known),
+    ]
+
+
 def calls(count: int, fields: int) -> list[Row]:
     """Measure what serializers and deserializers ask for."""
-    rows = []
     [http] = local_addresses(1)
-    with tempfile.TemporaryDirectory(prefix="streambus-bench-") as folder:
-        broker = BrokerProcess(folder, "--http", http)
-        try:
-            client = Serializer(http)
-            client.wait()
-            for kind in _KINDS:
-                bodies = [schema(kind, each, fields) for each in range(count + 1)]
-                paths = [f"/subjects/{kind}{each}" for each in range(count + 1)]
-                asked = list(zip(paths, bodies, strict=True))
-                client.time_ms("POST", f"{paths[0]}/versions", bodies[0])  # loads the libraries
-                new = [client.time_ms("POST", f"{path}/versions", body) for path, body in asked[1:]]
-                known = [client.time_ms("POST", path, body) for path, body in asked[1:]]
-                again = [client.time_ms("POST", f"{path}/versions", body) for path, body in asked]
-                for what, times in (
-                    ("register a new schema", new),
-                    ("register it again", again),
-                    ("look one up", known),
-                ):
-                    sample = Sample(tuple(times))
-                    what = f"{what}, {kind.lower()} (p50)"
-                    rows.append(
-                        Row(what, sample.median, "ms", target=at_most(_TARGET_MS), sample=sample)
-                    )
-            by_id = Sample(tuple(client.time_ms("GET", "/schemas/ids/1") for _ in range(count)))
-            rows.append(
-                Row(
-                    "read by id (p50)", by_id.median, "ms", target=at_most(_TARGET_MS), sample=by_id
-                )
-            )
-        finally:
-            broker.stop()
-    return rows
+    with contextlib.ExitStack() as stack:
+        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="streambus-bench-"))
+        stack.callback(BrokerProcess(f"{folder}/broker", "--http", http).stop)
+        baseline = BrokerProcess(folder, module="bench.programs.bare_registry", data=False)
+        stack.callback(baseline.stop)
+        client, bare = Serializer(http), Serializer(baseline.address)
+        client.wait()
+        rows = [row for kind in _KINDS for row in _kind_rows(client, bare, kind, count, fields)]
+        by_id = [client.time_ms("GET", "/schemas/ids/1") for _ in range(count)]
+    return [*rows, _row("read by id", by_id)]
 
 
 def main(arguments: list[str]) -> int:
