@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import signal
 import threading
 import time
+import warnings
 from contextlib import suppress
 from itertools import count
 from random import Random
@@ -288,6 +290,21 @@ def test_async_client_lives_on_after_an_exception_in_its_event_loop(
         loop.run_until_complete(asyncio.wait_for(client.close(), 40))
     assert not asyncio.all_tasks(loop)
     loop.close()
+
+
+def test_async_client_leaves_no_socket_open_after_an_exception_while_it_connects(
+    address: str,
+) -> None:
+    gc.collect()  # what earlier tests have left
+    with warnings.catch_warnings(record=True, action="always") as warned:
+        for step in range(1, 200):
+            admin = AsyncAdmin(address)
+            with asyncio.Runner() as runner:
+                with suppress(ClientError):
+                    interrupted(lambda: runner.run(admin.list_topics()), step)  # noqa: B023 - called at once
+                runner.run(admin.close())
+        gc.collect()
+    assert not [each.message for each in warned if "unclosed" in str(each.message)]
 
 
 def test_close_from_another_thread_ends_a_poll(address: str, new_topic: Callable[..., str]) -> None:

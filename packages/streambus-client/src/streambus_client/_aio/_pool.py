@@ -71,17 +71,20 @@ class AsyncConnectionPool:
         connection = AsyncConnection(address, session)
         try:
             await connection.open(timeout_s)
+            if not (self._tasks.ending or self._closed):  # a cancellation may come after `open`
+                self._tasks.start(connection.read)
+                if connection.session_s < math.inf:
+                    self._tasks.start(connection.keep_session)
+                self._connections[address] = connection
+                return connection
         except ConnectionLostError as error:
             session.circuits.failed(address, error.reason, session.clock())
             raise
-        if self._tasks.ending or self._closed:  # the cancellation came too late for `open`
-            await connection.close("the client was closed")
-            raise ConnectionLostError(str(address), "the client was closed")
-        self._tasks.start(connection.read)
-        if connection.session_s < math.inf:
-            self._tasks.start(connection.keep_session)
-        self._connections[address] = connection
-        return connection
+        except BaseException:  # a signal's handler raised, and nobody else has the connection
+            await connection.close("opening was interrupted")
+            raise
+        await connection.close("the client was closed")
+        raise ConnectionLostError(str(address), "the client was closed")
 
     async def call(self, call: Call, gives_up: Callable[[], Awaitable[bool]] | None = None) -> Any:
         """Carry out a call on its address's connection; ``gives_up`` carries out its look."""
