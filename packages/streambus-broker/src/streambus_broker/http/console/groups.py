@@ -232,14 +232,17 @@ async def _with_ages(
         return group._replace(partitions=tuple(rows))
 
     await read(each for group in groups for each in group.partitions)
+    groups, read_count = list(map(aged, groups)), len(firsts)
     await read(  # where the members of a stalled group go on: they may only be slow
         each
-        for group in map(aged, groups)
+        for group in groups
         if group.is_stalled
         for each in group.partitions
         if _goes_on(each.known, visit.now_ms)
     )
-    return [_excused(aged(each), visit.now_ms) for each in groups]
+    if len(firsts) > read_count:
+        groups = list(map(aged, groups))
+    return [_excused(each, visit.now_ms) if each.is_stalled else each for each in groups]
 
 
 def _aged(each: Progress, first: tuple[int, int] | None, now_ms: int) -> Progress:
