@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from uvicorn.protocols.http.httptools_impl import RequestResponseCycle
 
 HEAD_BYTES_MAX = 64 * 1024
-"""The request line and the headers together; also what stands between or after a body's chunks."""
+"""A request's line and headers may have so many bytes; so may a chunk's header, or the trailers."""
 _PIECES_MAX, _PIECE_BYTES_MAX = 16, 4096
 """In one turn of the event loop: blank lines or tiny chunks must not hold up the data port."""
 _BLANK_LINE = b"\r\n\r\n"

@@ -81,7 +81,7 @@ class Judge:
             raise SchemaError(50301, "this broker is shutting down: ask another one")
 
     def close(self) -> None:
-        """End the process, also one that is still starting; later requests are refused."""
+        """Kill the worker, even if it is still starting. The judge refuses all later requests."""
         self._is_closed = True
         if self._worker is not None:
             self._worker.close()

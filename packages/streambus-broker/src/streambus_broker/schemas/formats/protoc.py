@@ -45,7 +45,7 @@ class _File:
         while done < len(data):
             done += os.pwrite(self.fd, data[done:], done)
         os.ftruncate(self.fd, done)
-        os.lseek(self.fd, 0, os.SEEK_SET)  # on macOS, who opens the path shares this position
+        os.lseek(self.fd, 0, os.SEEK_SET)  # on macOS, the compiler shares this position
 
     def read(self) -> bytes:
         """Return the content."""
