@@ -76,7 +76,8 @@ class Ticker:
 
     def look(self) -> None:
         """Sleep no longer than until the next tick that matters; something may have changed it."""
-        if self._next() < self._wakes_at - self._length / 2:
+        sooner = self._wakes_at - self._length / 2
+        if self._due < sooner and self._next() < sooner:  # a busy node wakes for every tick
             self._sooner.set()
 
     def _next(self) -> float:
