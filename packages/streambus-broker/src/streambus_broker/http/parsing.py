@@ -47,7 +47,7 @@ class _Flow(FlowControl):
         self.unparsed = bytearray()
 
     def resume_reading(self) -> None:
-        if len(self.unparsed) <= HIGH_WATER_LIMIT:
+        if self.read_paused and len(self.unparsed) <= HIGH_WATER_LIMIT:
             super().resume_reading()
 
 

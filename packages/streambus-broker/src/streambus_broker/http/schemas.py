@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
 
-from starlette.requests import Request
+from starlette.datastructures import QueryParams
 from starlette.responses import Response, StreamingResponse
 
 from streambus_broker.http.sites import is_from_page
@@ -73,17 +73,16 @@ class SchemaPaths:
         """Serve one request."""
         app = self._app
         if scope["path"].removeprefix("/").partition("/")[0] in ROOTS:
-            app = await self._serve(Request(scope, receive))
+            app = await self._serve(scope, receive)
         await app(scope, receive, send)
 
-    async def _serve(self, request: Request) -> Response:
-        scope = request.scope
-        if request.method != "GET" and is_from_page(request):
+    async def _serve(self, scope: Scope, receive: Receive) -> Response:
+        if scope["method"] != "GET" and is_from_page(scope):
             detail = "a page of another site may have asked for this: schemas are not for browsers"
             return _refusal(403, detail)
         body, has_more = bytearray(), True
         while has_more:
-            message = await request.receive()
+            message = await receive()
             if message["type"] == "http.disconnect":
                 return _refusal(400, "the request was broken off")
             body += message.get("body", b"")
@@ -98,9 +97,9 @@ class SchemaPaths:
         # A subject may have a slash in its name: only those of the path itself part it.
         path = scope["raw_path"].decode("latin-1").partition("?")[0]
         ask = Ask(
-            request.method,
+            scope["method"],
             tuple(map(unquote, path.strip("/").split("/"))),
-            request.query_params.multi_items() if scope["query_string"] else (),
+            QueryParams(scope["query_string"]).multi_items() if scope["query_string"] else (),
             bytes(body),
             caller,
             address,

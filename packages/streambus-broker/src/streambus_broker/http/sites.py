@@ -16,7 +16,6 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from starlette.requests import Request
 from starlette.responses import PlainTextResponse
 
 from streambus_broker.http.protocol import FREE
@@ -27,18 +26,18 @@ if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send
 
 
-def host_of(request: Request) -> str:
+def host_of(scope: Scope) -> str:
     """The name or address by which a client calls this broker; empty where it makes no sense.
 
     A client that gives none is no browser: its host counts as ``localhost``.
     """
-    return _hostname(request.headers.get("host", "localhost"))
+    return _hostname(dict(scope["headers"]).get(b"host", b"localhost"))
 
 
 @lru_cache(maxsize=16)
-def _hostname(header: str) -> str:
+def _hostname(header: bytes) -> str:
     try:
-        return urlsplit(f"//{header}").hostname or ""
+        return urlsplit("//" + header.decode("latin-1")).hostname or ""
     except ValueError:
         return ""
 
@@ -55,16 +54,17 @@ def is_address(host: str) -> bool:
     return True
 
 
-def is_from_page(request: Request) -> bool:
+def is_from_page(scope: Scope) -> bool:
     """Whether a page that may be another site's has a browser send a change.
 
     Browsers name the page's site with each change. Only where the connection is safe from others
     do they also say whether it is this one.
     """
-    site = request.headers.get("sec-fetch-site")
+    headers = dict(scope["headers"])
+    site = headers.get(b"sec-fetch-site")
     if site is not None:
-        return site not in ("same-origin", "none")
-    return "origin" in request.headers
+        return site not in (b"same-origin", b"none")
+    return b"origin" in headers
 
 
 class OwnNames:
@@ -81,7 +81,7 @@ class OwnNames:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one request."""
-        app, host = self._app, host_of(Request(scope))
+        app, host = self._app, host_of(scope)
         if scope["path"] not in FREE and not is_address(host) and host not in self._names:
             detail = (
                 f"any site may have given this broker the name {host!a:.300}: use localhost or"

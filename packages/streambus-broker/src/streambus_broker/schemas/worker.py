@@ -49,9 +49,9 @@ def main(limit_s: float) -> None:
         task, *arguments = request
         _end_in(limit_s)
         answer = _answer(_TASKS[task], arguments)
-        _end_in(0)
         answers.write(pack(answer))
         answers.flush()
+        _end_in(0)
 
 
 def _answer(task: Callable[..., Any], arguments: Sequence[Any]) -> list[Any]:

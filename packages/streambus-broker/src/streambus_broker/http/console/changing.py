@@ -134,7 +134,7 @@ def _check_origin(visit: Visit, secret: str) -> None:
             "this form did not come from this console; open its page again (cookies must be on)"
         )
         raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
-    host = host_of(request)
+    host = host_of(request.scope)
     if is_open(visit.broker) and not is_address(host):
         # Without authentication, another site could resolve its own name to this address.
         detail = (
