@@ -62,6 +62,20 @@ def test_an_error_names_the_imported_file_among_many() -> None:
         asyncio.run(read())
 
 
+@pytest.mark.skipif(not os.access("/dev/shm", os.W_OK), reason="no shared memory on this system")
+def test_protobuf_needs_no_disk_where_python_lacks_memfd() -> None:
+    """As with conda's Python, in a container whose root file system is read-only."""
+    code = """if True:
+        import os, tempfile
+        vars(os).pop("memfd_create", None)
+        tempfile.tempdir = os.devnull
+        from streambus_broker.schemas.formats.protoc import compile_schema
+        imports = {"a.proto": 'syntax = "proto3"; message Imported {}'}
+        assert b"Imported" in compile_schema('syntax = "proto3"; import "a.proto";', imports)
+    """
+    subprocess.run([sys.executable, "-c", code], check=True, timeout=120)
+
+
 def test_a_worker_that_dies_is_replaced(broker: EmbeddedBroker, rest: Rest) -> None:
     rest.added("before", record("before"))
     assert broker.broker is not None

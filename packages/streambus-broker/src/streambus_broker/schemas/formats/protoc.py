@@ -5,6 +5,7 @@ The files have no names: a folder on disk would cost ten times the compiler's ti
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import sys
@@ -26,17 +27,30 @@ _GOOGLE = os.fsencode(os.path.join(os.path.dirname(grpc_tools.__file__), "_proto
 _NOISE = re.compile(r"WARNING: All log|W\d{4} |.*: warning: ")
 """Compiler output that is not an error."""
 _PROBLEMS_MAX = 5
+_SHARED_MEMORY = "/dev/shm"  # noqa: S108 - `tempfile` makes the files in it
+
+
+def _open_nameless() -> int:
+    """Create a file without a name, in memory where the system can; return its descriptor.
+
+    Builds of Python for an old C library, such as conda's, lack `os.memfd_create`. A file on ext4
+    triples the compiler's time, because a truncated file is written out when it is closed.
+    """
+    with contextlib.suppress(AttributeError, OSError):
+        return os.memfd_create("schema")
+    try:
+        fd, name = tempfile.mkstemp(dir=_SHARED_MEMORY)
+    except OSError:
+        fd, name = tempfile.mkstemp()
+    os.unlink(name)
+    return fd
 
 
 class _File:
-    """An open file without a name, in memory where the system can."""
+    """An open file without a name."""
 
     def __init__(self) -> None:
-        if hasattr(os, "memfd_create"):
-            self.fd = os.memfd_create("schema")
-        else:
-            self.fd, name = tempfile.mkstemp()
-            os.unlink(name)
+        self.fd = _open_nameless()
         self.path = b"/dev/fd/%d" % self.fd
 
     def write(self, data: bytes) -> None:
