@@ -115,7 +115,8 @@ class Registry:
             SchemaError: It is none.
         """
         schemas = self.schemas
-        sent = sent._replace(references=contents.fixed(schemas, sent.references))
+        if sent.references:
+            sent = sent._replace(references=contents.fixed(schemas, sent.references))
         source = contents.source_of(schemas, sent.text, sent.references)
         key = (sent.kind, source)
         known = self._known.get(key)

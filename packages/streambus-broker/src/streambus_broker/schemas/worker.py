@@ -47,11 +47,11 @@ def main(limit_s: float) -> None:
         if request is None:
             return
         task, *arguments = request
-        _end_in(limit_s)
+        signal.setitimer(signal.ITIMER_REAL, limit_s)  # the signal ends even a parser in C
         answer = _answer(_TASKS[task], arguments)
         answers.write(pack(answer))
         answers.flush()
-        _end_in(0)
+        signal.setitimer(signal.ITIMER_REAL, 0)
 
 
 def _answer(task: Callable[..., Any], arguments: Sequence[Any]) -> list[Any]:
@@ -63,12 +63,6 @@ def _answer(task: Callable[..., Any], arguments: Sequence[Any]) -> list[Any]:
         return [MISSING, str(error)]
     except Exception as error:  # noqa: BLE001 - a library that trips over a text costs one request
         return [INVALID, f"it cannot be read: {error!r:.500}"]
-
-
-def _end_in(seconds: float) -> None:
-    """End this process after a time, whatever it does then; 0 for never."""
-    if hasattr(signal, "setitimer"):  # not every system has this
-        signal.setitimer(signal.ITIMER_REAL, seconds)
 
 
 def _limit() -> None:

@@ -133,16 +133,15 @@ def _compile(text: str, others: Iterable[tuple[str, str]]) -> ProtobufSchema:
             raise InvalidSchemaError(f"{name!r:.200} is no name to import: use a/b.proto")
         descriptor = _descriptor(content)
         imports[os.path.normpath(name)] = content if descriptor is None else to_text(descriptor)
-    *imported, own = FileDescriptorSet.FromString(compile_schema(text, imports)).file
-    return ProtobufSchema(own, imported, text)
+    files = FileDescriptorSet.FromString(compile_schema(text, imports)).file
+    return ProtobufSchema(files[-1], files[:-1], text)
 
 
 def normal(parsed: ProtobufSchema) -> bytes:
     """See `Format`: the descriptor, without differences between text and generated code."""
     plain = FileDescriptorProto()
     plain.CopyFrom(parsed.file)
-    for field in ("name", "source_code_info"):
-        plain.ClearField(field)
+    plain.ClearField("name")
     return bytes(plain.SerializeToString(deterministic=True))
 
 
