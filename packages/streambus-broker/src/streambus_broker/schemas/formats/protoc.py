@@ -34,7 +34,7 @@ def _open_nameless() -> int:
     """Create a file without a name, in memory where the system can; return its descriptor.
 
     Builds of Python for an old C library, such as conda's, lack `os.memfd_create`. A file on ext4
-    triples the compiler's time, because a truncated file is written out when it is closed.
+    adds 0.6 ms to each schema, because a truncated file is written out when it is closed.
     """
     with contextlib.suppress(AttributeError, OSError):
         return os.memfd_create("schema")
