@@ -1,8 +1,9 @@
-"""Background workers outlive what nobody expected of their steps."""
+"""Background workers miss no wake, and outlive what nobody expected of their steps."""
 
 from __future__ import annotations
 
 import threading
+import time
 from typing import TYPE_CHECKING
 
 from streambus_storage import ThreadScheduler
@@ -33,3 +34,43 @@ def test_a_worker_whose_step_raises_tries_again(caplog: pytest.LogCaptureFixture
     [record] = caplog.records
     assert "streambus-storage-test" in record.getMessage()
     assert record.exc_info is not None
+
+
+def test_no_wake_is_lost_while_the_worker_falls_asleep() -> None:
+    ran = threading.Semaphore(0)
+
+    def step() -> bool:
+        ran.release()
+        return False
+
+    worker = ThreadScheduler().worker("test", step)
+    try:
+        for _ in range(5_000):
+            worker.wake()
+            assert ran.acquire(timeout=60)
+    finally:
+        worker.stop()
+    assert not ran.acquire(blocking=False)
+
+
+def test_the_earliest_wake_counts_and_stop_ends_any_sleep() -> None:
+    ran_at: list[float] = []
+    ran = threading.Event()
+
+    def step() -> bool:
+        ran_at.append(time.monotonic())
+        ran.set()
+        return False
+
+    worker = ThreadScheduler().worker("test", step)
+    try:
+        worker.wake(3_600)
+        asked_at = time.monotonic()
+        worker.wake(0.05)
+        worker.wake(3_600)
+        assert ran.wait(60)
+        worker.wake(3_600)
+    finally:
+        worker.stop()
+    [at] = ran_at
+    assert at >= asked_at + 0.05

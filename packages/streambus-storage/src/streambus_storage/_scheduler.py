@@ -70,17 +70,16 @@ class ThreadWorker:
     """`Worker` as one daemon thread, started by the first wake.
 
     Where no thread can be started (the system's limit is reached, or the interpreter ends), the
-    steps run in the thread that wakes it. The state is guarded by ``_lock``: a condition's own
-    ``with`` leaves it taken, if a signal's handler raises at the wrong moment. The condition wakes
-    all waiters, although only one thread waits. An interrupted `notify` leaves a stale waiter on
-    the list, which would swallow the next `notify`.
+    steps run in the thread that wakes it. The state is guarded by ``_lock``. The thread sleeps on
+    ``_bell``, a plain lock. A condition variable is slower, and can lose a wake-up if a signal's
+    handler raises inside it.
     """
 
     def __init__(self, name: str, step: Step) -> None:
         self._name = name
         self._step = step
         self._lock = threading.Lock()
-        self._condition = threading.Condition(self._lock)
+        self._bell = threading.Lock()  # released to make the thread read the state again
         self._due: float | None = None  # monotonic time of the earliest wake asked for
         self._stopped = False
         self._thread: threading.Thread | None = None
@@ -93,7 +92,7 @@ class ThreadWorker:
             if self._stopped or (self._due is not None and self._due <= due):
                 return
             if self._thread is not None:
-                self._condition.notify_all()
+                self._ring()
                 self._due = due  # at last: if a signal's handler raised before, who wakes it next
                 return  # would find it due, and leave it asleep for ever
             self._due = due
@@ -105,6 +104,11 @@ class ThreadWorker:
         except BaseException:  # a signal's handler raised
             self._inline = False
             raise
+
+    def _ring(self) -> None:
+        """End the thread's sleep, or its next one. Under the lock."""
+        if self._bell.locked():
+            self._bell.release()
 
     def _start(self) -> bool:
         """Start the thread; False: the system refuses. Under the lock."""
@@ -132,26 +136,24 @@ class ThreadWorker:
         """See `Worker.stop`."""
         with self._lock:
             self._stopped = True
-            self._condition.notify_all()
+            self._ring()
             thread = self._thread
         if thread is not None and thread is not threading.current_thread():
             thread.join()
 
     def _run(self) -> None:
+        thread = threading.current_thread()
         while True:
             with self._lock:
-                while not self._stopped and self._thread is threading.current_thread():
-                    if self._due is None:
-                        self._condition.wait()
-                        continue
-                    left = self._due - time.monotonic() if self._due else 0.0
-                    if left <= 0:
-                        break
-                    self._condition.wait(left)
-                else:
+                if self._stopped or self._thread is not thread:
                     return
-                self._due = None
-            self._work()
+                sleep_s = -1.0 if self._due is None else max(self._due - time.monotonic(), 0.0)
+                if not sleep_s:
+                    self._due = None
+            if sleep_s:
+                self._bell.acquire(timeout=sleep_s)
+            else:
+                self._work()
 
     def _work(self) -> None:
         """Run one step, and ask for the next if there is more."""
