@@ -138,7 +138,7 @@ class GroupCommit:
         with self._waiters_lock:
             if not self._waiters:
                 return False
-            wanted = max(waiter[0] for waiter in self._waiters)
+            wanted = max(self._waiters)[0]
         error: StorageError | None = None
         try:
             with self._sync_lock:

@@ -142,9 +142,11 @@ class MemTable:
         if not self.is_numbered and all(values):
             fresh, numbered_count = zip(keys, values, strict=True), 0
         else:
-            versions = zip(range(sequence, sequence + count), values, strict=True)
-            fresh, numbered_count = dict(zip(keys, versions, strict=True)), count
-            if len(fresh) < count or not entries.keys().isdisjoint(keys):  # older versions matter
+            fresh, numbered_count = {}, count
+            if entries.keys().isdisjoint(keys):
+                versions = zip(range(sequence, sequence + count), values, strict=True)
+                fresh = dict(zip(keys, versions, strict=True))
+            if len(fresh) < count:  # older versions matter
                 for key, value in zip(keys, values, strict=True):
                     self.put(sequence, key, value, snapshot)
                     sequence += 1

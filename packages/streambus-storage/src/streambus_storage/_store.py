@@ -273,8 +273,10 @@ class Store:
             # not be told from a torn tail.
             if self.segment is not None and self.last_sequence == durable:
                 record = encode_mark(self.segment.seed, durable + 1, durable)
-                with contextlib.suppress(OSError):  # only the mark is lost, no data
+                try:  # noqa: SIM105 - every durable write waits for this, and `suppress` is slow
                     self.segment.file.append(record)
+                except OSError:  # only the mark is lost, no data
+                    pass
         self.scheduler.notify()
 
     @contextlib.contextmanager
