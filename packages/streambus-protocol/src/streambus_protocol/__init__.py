@@ -85,10 +85,7 @@ from streambus_protocol._cluster_messages import (
     SetReplicationFactorResponse,
     TopicPartition,
 )
-from streambus_protocol._codec import (
-    DECOMPRESSED_BYTES_MAX,
-    Codec,
-)
+from streambus_protocol._codec import DECOMPRESSED_BYTES_MAX, Codec
 from streambus_protocol._columns import (
     HEADERS_MAX,
     NO_PRODUCER,
@@ -104,9 +101,7 @@ from streambus_protocol._coordination import (
     COORDINATION_TOPIC,
     coordination_partition,
 )
-from streambus_protocol._error_code import (
-    ErrorCode,
-)
+from streambus_protocol._error_code import ErrorCode
 from streambus_protocol._frame import (
     FRAME_BYTES_MAX,
     HANDSHAKE_FRAME_BYTES_MAX,
@@ -250,16 +245,14 @@ from streambus_protocol._operation_messages import (
     SchemasRequest,
     SchemasResponse,
 )
+from streambus_protocol._packing import pack_value
 from streambus_protocol._plain_answers import (
     PlainFetched,
     PlainProduced,
     plain_fetched,
     plain_produced,
 )
-from streambus_protocol._schema import (
-    decode_message,
-    encode_message,
-)
+from streambus_protocol._schema import decode_message, encode_message
 from streambus_protocol._thinning import thin_batch
 from streambus_protocol._trace import (
     TRACE_CONTEXT_BYTES,
@@ -289,9 +282,7 @@ from streambus_protocol._transaction_messages import (
     transaction_producer,
 )
 from streambus_protocol._tuples import NamedTuple
-from streambus_protocol._version import (
-    __version__,
-)
+from streambus_protocol._version import __version__
 from streambus_protocol.errors import ProtocolError
 
 __all__ = [
@@ -531,6 +522,7 @@ __all__ = [
     "flatten_headers",
     "iterate_batches",
     "negotiate",
+    "pack_value",
     "plain_fetched",
     "plain_produced",
     "read_batch_header",

@@ -31,7 +31,7 @@ from streambus_protocol._batch_header import (
 )
 from streambus_protocol._budget import SMALL_BYTES, ListBudget, no_maps
 from streambus_protocol._codec import DECOMPRESSED_BYTES_MAX, Codec, compress, decompress
-from streambus_protocol._packing import pack
+from streambus_protocol._packing import pack_value
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.errors import CorruptBatchError, InvalidRecordError
 
@@ -180,7 +180,7 @@ def encode_batch(
         if timestamp_deltas is not None:
             max_timestamp_ms += max(timestamp_deltas)
     try:
-        plain = pack(columns)
+        plain = pack_value(columns)
     except (TypeError, ValueError, OverflowError) as error:
         raise InvalidRecordError(f"a record cannot be encoded: {error}") from error
     payload = plain

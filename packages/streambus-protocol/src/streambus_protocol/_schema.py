@@ -16,7 +16,7 @@ import msgpack
 from streambus_protocol._budget import ELEMENTS_MAX, SMALL_BYTES, check_budget
 from streambus_protocol._compiled import MismatchError, compiled_decoder
 from streambus_protocol._faults import find_fault
-from streambus_protocol._packing import pack
+from streambus_protocol._packing import pack_value
 from streambus_protocol._shape import downgrade, message_shape, newest_version
 from streambus_protocol.errors import MalformedMessageError
 
@@ -29,7 +29,7 @@ def encode_message(message: tuple[Any, ...], version: int) -> bytes:
     content: Any = message
     if version < _newest(message_type):
         content = downgrade(message_shape(message_type), message, version)
-    return pack(content)
+    return pack_value(content)
 
 
 def decode_message(message_type: type[_MessageT], body: bytes, version: int) -> _MessageT:

@@ -20,7 +20,7 @@ from streambus_protocol._batch_header import (
     THINNED,
 )
 from streambus_protocol._codec import compress
-from streambus_protocol._packing import pack
+from streambus_protocol._packing import pack_value
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -45,7 +45,7 @@ def thin_batch(columns: Columns, kept: Sequence[bool]) -> bytes:
     offset_deltas = columns.offset_deltas or range(header.record_count)
     values = list(select(columns.values, kept))
     flat_headers = columns.flat_headers
-    plain = pack(
+    plain = pack_value(
         [
             values,
             None if columns.keys is None else list(select(columns.keys, kept)),

@@ -451,9 +451,9 @@ class RaftCore:
                 _reads.release_reads(node)
             else:
                 _replication.send_heartbeats(node, 0)
-        standing = Standing(node.role, node.term, node.leader)
-        changed = standing if standing != node.standing else None
-        node.standing = standing
+        changed = None
+        if node.standing != (node.role, node.term, node.leader):
+            changed = node.standing = Standing(node.role, node.term, node.leader)
         write = None
         if node.is_dirty():
             write = self._take_write(must_sync=True)

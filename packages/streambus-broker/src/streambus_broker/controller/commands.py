@@ -17,6 +17,7 @@ import msgpack
 from streambus_broker.controller.command_kinds import KINDS, LATER_FIELDS, LEVEL_OF, row_of
 from streambus_broker.controller.command_kinds import kind as _kind
 from streambus_broker.controller.link_commands import LinkCommand
+from streambus_protocol import pack_value
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -456,9 +457,11 @@ _KIND_OF = {command: kind for kind, command in KINDS.items()}
 
 def level_needed(command: Command) -> int:
     """The least level of a cluster whose brokers can all read this command."""
-    later = LATER_FIELDS[type(command)]
-    used = (each.metadata["level"] for each in later if getattr(command, each.name) != each.default)
-    return max(LEVEL_OF[type(command)], *used, 1)
+    level = LEVEL_OF[type(command)]
+    for each in LATER_FIELDS[type(command)]:
+        if getattr(command, each.name) != each.default:
+            level = max(level, each.metadata["level"])
+    return level
 
 
 def brought_by(level: int) -> list[str]:
@@ -483,8 +486,7 @@ def encode_command(command: Command) -> bytes:
         if row[-1] != each.default:
             break
         row.pop()
-    packed: bytes = msgpack.packb([FORMAT_VERSION, _KIND_OF[type(command)], *row])
-    return packed
+    return pack_value([FORMAT_VERSION, _KIND_OF[type(command)], *row])
 
 
 def decode_command(data: bytes) -> Command:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import msgpack
 from xxhash import xxh3_64_intdigest
 
+from streambus_protocol import pack_value
 from streambus_raft import (
     EMPTY_SNAPSHOT,
     NUMBER_MAX,
@@ -190,7 +191,7 @@ class TreeLogStorage:
         """See ``LogStorage``."""
         batch = WriteBatch()
         if write.hard_state is not None:
-            batch.put(_HARD, msgpack.packb(list(write.hard_state)))
+            batch.put(_HARD, pack_value(write.hard_state))
         partial, received = self._partial, self._partial_data
         if write.pieces:
             partial, received = _with_pieces(partial, received, write.pieces)
@@ -365,7 +366,7 @@ def _put_entries(entries: list[Entry], start: int, end: int, batch: WriteBatch) 
         batch.delete_range(_entry_key(first), _LOG_END)
     for entry in entries:
         row = [entry.term, int(entry.kind), entry.data]
-        batch.put(_entry_key(entry.index), msgpack.packb(row))
+        batch.put(_entry_key(entry.index), pack_value(row))
 
 
 def _hard_state(row: Any) -> HardState:

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 import msgpack
 
 from streambus_broker.schemas.formats import InvalidSchemaError, Source, format_of
+from streambus_protocol import pack_value
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -98,7 +99,10 @@ def pack(message: Any) -> bytes:
 
     JSON can hold half a character, which UTF-8 cannot: it goes as JSON writes it.
     """
-    body: bytes = msgpack.packb(message, unicode_errors="backslashreplace")
+    try:
+        body = pack_value(message)
+    except UnicodeEncodeError:
+        body = msgpack.packb(message, unicode_errors="backslashreplace")
     return len(body).to_bytes(HEAD_BYTES, "big") + body
 
 
