@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
 
 from starlette.datastructures import QueryParams
-from starlette.responses import Response, StreamingResponse
+from starlette.responses import StreamingResponse
 
 from streambus_broker.http.sites import is_from_page
 from streambus_broker.http.visitor import Visitor
@@ -20,7 +20,7 @@ from streambus_broker.requests.meters import BYTES_IN, BYTES_OUT, CHANGES
 from streambus_broker.schemas.paths import ROOTS, Ask, Text, answer
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
     from starlette.types import ASGIApp, Receive, Scope, Send
 
@@ -32,6 +32,7 @@ MEDIA_TYPE = "application/vnd.schemaregistry.v1+json"
 BODY_BYTES_MAX = 8 * 1024 * 1024
 """A schema of 1 MiB may take six times as much where its characters are escaped."""
 _PART_CHARACTERS = 64 * 1024
+_CONTENT_TYPE = (b"content-type", MEDIA_TYPE.encode())
 _json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
 
@@ -58,7 +59,7 @@ async def _in_parts(found: Sequence[Any], pay: Pay) -> AsyncIterator[str]:
 class SchemaPaths:
     """Serves the registry's paths, and passes all others on.
 
-    It stands before starlette's router, which would add a tenth to each call.
+    It stands before starlette's router and uses no `Response`: they would add a tenth to each call.
 
     Args:
         app: Serves all other paths.
@@ -71,34 +72,33 @@ class SchemaPaths:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one request."""
-        app = self._app
-        if scope["path"].removeprefix("/").partition("/")[0] in ROOTS:
-            app = await self._serve(scope, receive)
-        await app(scope, receive, send)
+        is_own = scope["path"].removeprefix("/").partition("/")[0] in ROOTS
+        await (self._serve if is_own else self._app)(scope, receive, send)
 
-    async def _serve(self, scope: Scope, receive: Receive) -> Response:
+    async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["method"] != "GET" and is_from_page(scope):
             detail = "a page of another site may have asked for this: schemas are not for browsers"
-            return _refusal(403, detail)
+            return await _refuse(send, 403, detail)
         body, has_more = bytearray(), True
         while has_more:
             message = await receive()
             if message["type"] == "http.disconnect":
-                return _refusal(400, "the request was broken off")
+                return await _refuse(send, 400, "the request was broken off")
             body += message.get("body", b"")
             has_more = message.get("more_body", False)
             if len(body) > BODY_BYTES_MAX:
                 detail = f"the request has more than {BODY_BYTES_MAX:,} bytes"
-                return _refusal(413, detail, {"Connection": "close"})
+                return await _refuse(send, 413, detail, (b"connection", b"close"))
         address = scope["client"][0] if scope["client"] else ""
         caller = scope["state"].get("caller")
         pay = _pay_nothing if caller is None else Visitor(self._broker, caller, address).pay
         await pay(BYTES_IN, len(body))
         # A subject may have a slash in its name: only those of the path itself part it.
         path = scope["raw_path"].decode("latin-1").partition("?")[0]
+        parts = path.strip("/").split("/")
         ask = Ask(
             scope["method"],
-            tuple(map(unquote, path.strip("/").split("/"))),
+            tuple(map(unquote, parts) if "%" in path else parts),
             QueryParams(scope["query_string"]).multi_items() if scope["query_string"] else (),
             bytes(body),
             caller,
@@ -107,13 +107,18 @@ class SchemaPaths:
         )
         status, told = await answer(self._broker.schemas, ask)
         if isinstance(told, list):
-            return StreamingResponse(_in_parts(told, pay), status, media_type=MEDIA_TYPE)
-        response = Response(
-            told if isinstance(told, Text) else _json(told), status, None, MEDIA_TYPE
-        )
-        await pay(BYTES_OUT, len(response.body))
-        return response
+            response = StreamingResponse(_in_parts(told, pay), status, media_type=MEDIA_TYPE)
+            return await response(scope, receive, send)
+        content = (told if isinstance(told, Text) else _json(told)).encode()
+        await pay(BYTES_OUT, len(content))
+        return await _respond(send, status, content)
 
 
-def _refusal(status: int, detail: str, headers: Mapping[str, str] | None = None) -> Response:
-    return Response(_json({"error_code": status, "message": detail}), status, headers, MEDIA_TYPE)
+async def _respond(send: Send, status: int, content: bytes, *more: tuple[bytes, bytes]) -> None:
+    headers = [(b"content-length", b"%d" % len(content)), _CONTENT_TYPE, *more]
+    await send({"type": "http.response.start", "status": status, "headers": headers})
+    await send({"type": "http.response.body", "body": content})
+
+
+async def _refuse(send: Send, status: int, detail: str, *more: tuple[bytes, bytes]) -> None:
+    await _respond(send, status, _json({"error_code": status, "message": detail}).encode(), *more)

@@ -72,14 +72,10 @@ def known(
 ) -> VersionRecord | None:
     """Find the newest version of a subject with this digest."""
     record = schemas.subjects.get(subject)
-    versions = record.versions if record else ()
-    return next(
-        (
-            each for each in reversed(versions)
-            if schemas.records[each.schema_id].digest == digest and (deleted or not each.deleted)
-        ),
-        None,
-    )  # fmt: skip
+    for each in reversed(record.versions) if record else ():
+        if schemas.records[each.schema_id].digest == digest and (deleted or not each.deleted):
+            return each
+    return None
 
 
 def check_writable(schemas: Schemas, subject: str, sent: Sent | None = None) -> None:
@@ -141,7 +137,7 @@ def register(
         record = SchemaRecord(schema_id, sent.kind, digest, text, sent.references, sent.more)
     before = schemas.subjects.get(subject) or SubjectRecord()
     number = sent.version or before.next_version
-    if any(each.number == number for each in before.versions):
+    if sent.version and any(each.number == number for each in before.versions):
         detail = f"version {number} of {subject} has another schema already"
         raise SchemaError(NOT_PERMITTED, detail)
     versions = sorted((*before.versions, VersionRecord(number, schema_id)))

@@ -69,11 +69,8 @@ def read_sent(body: Mapping[str, Any]) -> Sent:
     if len(text.encode("utf-8", "replace")) > TEXT_BYTES_MAX:
         raise SchemaError(42209, f"the schema has more than {TEXT_BYTES_MAX:,} bytes")
     try:
-        references = tuple(
-            Reference(_text(each["name"]), _text(each["subject"]), _number(each["version"]))
-            for each in body.get("references") or ()
-        )
-        schema_id, version = (_number(body.get(key) or 0) for key in ("id", "version"))
+        references = tuple(map(_reference, body.get("references") or ()))
+        schema_id, version = _number(body.get("id") or 0), _number(body.get("version") or 0)
     except (TypeError, KeyError, AttributeError) as error:
         detail = "references need name, subject and version; id and version are numbers"
         raise SchemaError(INVALID_SCHEMA, detail) from error
@@ -85,6 +82,10 @@ def read_sent(body: Mapping[str, Any]) -> Sent:
         raise SchemaError(42209, f"metadata and ruleSet have more than {TEXT_BYTES_MAX:,} bytes")
     # Clients send what a lookup gave them: -1 is as good as nothing.
     return Sent(kind, text, references, more, max(schema_id, 0), max(version, 0))
+
+
+def _reference(sent: Mapping[str, Any]) -> Reference:
+    return Reference(_text(sent["name"]), _text(sent["subject"]), _number(sent["version"]))
 
 
 def _text(value: Any) -> str:
@@ -190,6 +191,8 @@ def source_of(schemas: Schemas, text: str, references: tuple[Reference, ...]) ->
     Raises:
         SchemaError: That is more than a schema may use.
     """
+    if not references:
+        return text, ()
     chosen: dict[str, SchemaRecord] = {}
     level, size = references, 0
     while level:
@@ -226,12 +229,21 @@ def digest_of(schemas: Schemas, sent: Sent, normal: bytes) -> bytes:
         sent: The schema, with fixed references.
         normal: Its normal form.
     """
+    if not sent.references and not sent.more:
+        return sha256(_PLAIN_FACTS[sent.kind] + normal).digest()
     used = [
         (each.name, find_version(schemas, each.subject, each.version, deleted=True).schema_id)
         for each in sent.references
     ]
-    facts = json.dumps([sent.kind, sorted(used), sent.more])
-    return sha256(facts.encode() + b"\0" + normal).digest()
+    return sha256(_facts(sent.kind, sorted(used), sent.more) + normal).digest()
+
+
+def _facts(kind: str, used: list[tuple[str, int]], more: str) -> bytes:
+    """Encode what a digest covers beside the normal form."""
+    return json.dumps([kind, used, more]).encode() + b"\0"
+
+
+_PLAIN_FACTS = {kind: _facts(kind, [], "") for kind in KINDS}
 
 
 def referring(schemas: Schemas, subject: str, number: int, *, deleted: bool) -> list[int]:

@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 _BASE64 = re.compile(r"[A-Za-z0-9+/\s]+={0,2}\s*")
 _NAME = re.compile(r"[A-Za-z0-9_.-]+(?:/[A-Za-z0-9_.-]+)*\.proto")
+_OWN_NAME = FileDescriptorProto(name=MAIN).SerializeToString()
+"""The first field of each compiled descriptor."""
 _CONFLUENT = {
     "confluent/meta.proto": """\
 syntax = "proto3";
@@ -139,10 +141,8 @@ def _compile(text: str, others: Iterable[tuple[str, str]]) -> ProtobufSchema:
 
 def normal(parsed: ProtobufSchema) -> bytes:
     """See `Format`: the descriptor, without differences between text and generated code."""
-    plain = FileDescriptorProto()
-    plain.CopyFrom(parsed.file)
-    plain.ClearField("name")
-    return bytes(plain.SerializeToString(deterministic=True))
+    encoded: bytes = parsed.file.SerializeToString(deterministic=True)
+    return encoded.removeprefix(_OWN_NAME)
 
 
 def shown(parsed: ProtobufSchema, text: str) -> str:
