@@ -25,6 +25,7 @@ from streambus_broker.controller.levels import check_rise
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.peers import PeerError
+from streambus_broker.quorum.patience import Patience
 from streambus_broker.quorum.raft_log import TreeLogStorage
 from streambus_broker.quorum.raft_transport import RaftTransport
 from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, ErrorCode
@@ -175,6 +176,7 @@ class MetadataQuorum:
             complain=lambda peer, problem: logger.info("connect", problem, broker=peer),
             credentials=credentials,
         )
+        self._patience = Patience(_ANSWER_S)
         self._named = origin.addresses
         for member, address in origin.addresses.items():
             self.transport.set_peer(member, address)
@@ -438,7 +440,7 @@ class MetadataQuorum:
             server.propose(encoded) if term is None else server.propose_in_term(encoded, term)
         )
         try:
-            async with asyncio.timeout(_ANSWER_S):
+            with self._patience:
                 code, detail, answer, warnings = await proposed
         except (ProposalUnknownError, TimeoutError) as exc:
             problem = str(exc) or f"nothing within {_ANSWER_S:g} s"

@@ -1,0 +1,54 @@
+"""A timeout that many tasks share, with one timer for all of them.
+
+`asyncio.timeout` starts and cancels a timer for each use. That was a fiftieth of the time of a
+change of the metadata. Equal timeouts end in the order of their beginning, so one timer will do.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+
+class Patience:
+    """A context that acts as `asyncio.timeout`. To be made on its event loop.
+
+    Several tasks may be inside at once, but no task twice.
+
+    Args:
+        limit_s: How long a task may stay inside, seconds.
+
+    Raises:
+        TimeoutError: The task was cancelled at the limit (on leaving).
+    """
+
+    def __init__(self, limit_s: float) -> None:
+        self._limit_s = limit_s
+        self._loop = asyncio.get_running_loop()
+        self._ends_s: dict[Any, float] = {}  # by task, the earliest first
+        self._has_timer = False
+
+    def __enter__(self) -> None:
+        loop = self._loop
+        self._ends_s[asyncio.current_task(loop)] = loop.time() + self._limit_s
+        if not self._has_timer:
+            self._has_timer = True
+            loop.call_later(self._limit_s, self._cancel_late)
+
+    def __exit__(self, kind: object, error: BaseException | None, _trace: object) -> None:
+        if kind is GeneratorExit:  # the event loop has ended
+            return
+        task: Any = asyncio.current_task(self._loop)
+        is_late = self._ends_s.pop(task, None) is None
+        if is_late and not task.uncancel() and kind is asyncio.CancelledError:
+            raise TimeoutError from error
+
+    def _cancel_late(self) -> None:
+        now_s = self._loop.time()
+        for task, ends_s in list(self._ends_s.items()):
+            if ends_s > now_s:
+                self._loop.call_later(ends_s - now_s, self._cancel_late)
+                return
+            del self._ends_s[task]
+            task.cancel()
+        self._has_timer = False

@@ -1,0 +1,60 @@
+"""The shared timeout of metadata proposals behaves as `asyncio.timeout` does."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from streambus_broker.quorum.patience import Patience
+
+LIMIT_S = 0.05
+
+
+async def wait_for_ever(patience: Patience) -> float:
+    """Return how long the timeout took."""
+    loop = asyncio.get_running_loop()
+    began_s = loop.time()
+    with pytest.raises(TimeoutError), patience:
+        await asyncio.Event().wait()
+    task = asyncio.current_task()
+    assert task is not None
+    assert not task.cancelling()
+    return loop.time() - began_s
+
+
+def test_each_task_gets_the_whole_limit_and_one_that_has_left_is_not_cancelled() -> None:
+    async def test() -> None:
+        patience = Patience(LIMIT_S)
+        for _ in range(2):  # the timer starts again after a time without tasks
+            with patience:
+                pass
+            waiting = []
+            for _ in range(3):
+                await asyncio.sleep(LIMIT_S / 2)
+                waiting.append(asyncio.create_task(wait_for_ever(patience)))
+            assert min(await asyncio.gather(*waiting)) >= LIMIT_S
+
+    asyncio.run(asyncio.wait_for(test(), 60))
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_cancellation_from_outside_is_no_timeout(is_late: bool) -> None:
+    async def wait(patience: Patience) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        with patience:
+            try:
+                if not is_late:
+                    task.cancel()
+                await asyncio.Event().wait()
+            finally:
+                if is_late:
+                    task.cancel()
+
+    async def test() -> None:
+        task = asyncio.create_task(wait(Patience(LIMIT_S)))
+        await asyncio.wait([task], timeout=60)
+        assert task.cancelled()
+
+    asyncio.run(test())
