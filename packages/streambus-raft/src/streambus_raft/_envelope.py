@@ -81,7 +81,8 @@ class Envelope(NamedTuple):
 def encode_envelope(envelope: Envelope) -> bytes:
     """Encode for the log. Cost: one copy of the commands."""
     parts = envelope[:3] if envelope.requests is None else envelope
-    packed: bytes = msgpack.packb((VERSION, *parts), use_bin_type=True)
+    packer = msgpack.Packer(buf_size=256 * (len(envelope.commands) + 1))  # it grows as needed
+    packed: bytes = packer.pack((VERSION, *parts))
     return packed
 
 

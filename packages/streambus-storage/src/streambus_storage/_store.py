@@ -277,7 +277,6 @@ class Store:
                     self.segment.file.append(record)
                 except OSError:  # only the mark is lost, no data
                     pass
-        self.scheduler.notify()
 
     @contextlib.contextmanager
     def hold_writers(self) -> Iterator[None]:

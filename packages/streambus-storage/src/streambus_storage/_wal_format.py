@@ -27,6 +27,9 @@ from streambus_storage.errors import CorruptionError, FormatVersionError
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+_FIRST_BYTES_PER_KEY = 256
+"""A packer's buffer grows from there. To allocate the default of 256 KiB slows a small batch."""
+
 WAL_MAGIC = b"SBUSWAL\n"
 WAL_VERSION = 1
 _HEADER = struct.Struct("<8sIIQ")  # magic, version, salt, segment; then the checksum of these
@@ -153,7 +156,8 @@ def encode_batch_payload(
     keys: list[bytes], values: list[bytes | None], ranges: list[RangeOperation]
 ) -> bytes:
     """Return a batch as msgpack columns: [keys, values, ranges]."""
-    packed: bytes = msgpack.packb([keys, values, ranges])
+    packer = msgpack.Packer(buf_size=_FIRST_BYTES_PER_KEY * (len(keys) + 1))
+    packed: bytes = packer.pack([keys, values, ranges])
     return packed
 
 
