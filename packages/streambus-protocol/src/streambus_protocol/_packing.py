@@ -1,7 +1,7 @@
-"""One msgpack packer for the whole process: making one costs more than a small message does.
+"""Packers of msgpack that are used again: making one costs more than a small message does.
 
-Thread safety: ``pack`` holds the interpreter lock from beginning to end, because plain values call
-no Python code; on an error the packer empties itself.
+Each call has a packer to itself. Packing can start the garbage collector, whose finalizers let
+other threads run or encode something themselves. A shared buffer would then mix two values.
 """
 
 from __future__ import annotations
@@ -11,19 +11,22 @@ from typing import Any
 import msgpack
 
 _KEPT_BYTES_MAX = 1024 * 1024
-_packer = msgpack.Packer(buf_size=65536)
+_idle: list[msgpack.Packer] = []
 
 
 def pack_value(value: Any) -> bytes:
-    """Encode a value as msgpack: the same bytes as ``msgpack.packb``, in a third of the time.
+    """Encode a value as msgpack: the bytes of ``msgpack.packb``, faster. Thread-safe.
 
     Raises:
         TypeError: a value that msgpack has no type for.
         ValueError: nested too deeply, or a text that is not valid Unicode.
         OverflowError: an int beyond 64 bits.
     """
-    global _packer
-    data: bytes = _packer.pack(value)
-    if len(data) > _KEPT_BYTES_MAX:
-        _packer = msgpack.Packer(buf_size=65536)  # its buffer has grown to the largest value
+    try:
+        packer = _idle.pop()
+    except IndexError:
+        packer = msgpack.Packer(buf_size=65536)
+    data: bytes = packer.pack(value)
+    if len(data) <= _KEPT_BYTES_MAX:  # its buffer has grown to the largest value
+        _idle.append(packer)
     return data

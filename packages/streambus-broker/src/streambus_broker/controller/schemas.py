@@ -200,9 +200,10 @@ def change(state: ClusterState, command: ChangeSchemas) -> Changes:
     schemas = state.schemas
     if command.revision != schemas.revision:
         return Changes(answer=False)
-    for schema_id, _, digest, *_ in command.records:
-        known = schemas.records.get(schema_id)
-        if known is not None and known.digest != digest:
-            detail = f"schema id {schema_id} is taken, and never given twice"
+    for row in command.records:
+        record = record_from(row)
+        known = schemas.records.get(record.schema_id)
+        if known is not None and known.digest != record.digest:
+            detail = f"schema id {record.schema_id} is taken, and never given twice"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     return Changes(schemas=command, answer=True)
