@@ -58,3 +58,19 @@ def test_a_cancellation_from_outside_is_no_timeout(is_late: bool) -> None:
         assert task.cancelled()
 
     asyncio.run(test())
+
+
+def test_a_task_that_cleans_up_after_a_cancellation_gets_a_timeout() -> None:
+    """A cancelled broker still proposes its leave; a second cancellation would skip its drain."""
+
+    async def test() -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        with pytest.raises(TimeoutError), Patience(LIMIT_S):
+            await asyncio.Event().wait()
+        assert task.uncancel() == 0
+
+    asyncio.run(test())

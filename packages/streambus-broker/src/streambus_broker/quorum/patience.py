@@ -9,6 +9,9 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+_DELAY_S_MIN = 0.001
+"""uvloop rounds a shorter delay to none, and the timer would spin."""
+
 
 class Patience:
     """A context that acts as `asyncio.timeout`. To be made on its event loop.
@@ -26,11 +29,14 @@ class Patience:
         self._limit_s = limit_s
         self._loop = asyncio.get_running_loop()
         self._ends_s: dict[Any, float] = {}  # by task, the earliest first
+        self._cancelling: dict[Any, int] = {}  # how often each task was cancelled before
         self._has_timer = False
 
     def __enter__(self) -> None:
         loop = self._loop
-        self._ends_s[asyncio.current_task(loop)] = loop.time() + self._limit_s
+        task: Any = asyncio.current_task(loop)
+        self._cancelling[task] = task.cancelling()
+        self._ends_s[task] = loop.time() + self._limit_s
         if not self._has_timer:
             self._has_timer = True
             loop.call_later(self._limit_s, self._cancel_late)
@@ -39,15 +45,15 @@ class Patience:
         if kind is GeneratorExit:  # the event loop has ended
             return
         task: Any = asyncio.current_task(self._loop)
-        is_late = self._ends_s.pop(task, None) is None
-        if is_late and not task.uncancel() and kind is asyncio.CancelledError:
+        before, is_late = self._cancelling.pop(task), self._ends_s.pop(task, None) is None
+        if is_late and task.uncancel() <= before and kind is asyncio.CancelledError:
             raise TimeoutError from error
 
     def _cancel_late(self) -> None:
         now_s = self._loop.time()
         for task, ends_s in list(self._ends_s.items()):
             if ends_s > now_s:
-                self._loop.call_later(ends_s - now_s, self._cancel_late)
+                self._loop.call_later(max(ends_s - now_s, _DELAY_S_MIN), self._cancel_late)
                 return
             del self._ends_s[task]
             task.cancel()
