@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 _FIRST_BYTES_PER_KEY = 256
-"""A packer's buffer grows from there. To allocate the default of 256 KiB slows a small batch."""
+"""The first size of a packer's buffer. Its default of 256 KiB slows a small batch."""
 
 WAL_MAGIC = b"SBUSWAL\n"
 WAL_VERSION = 1

@@ -59,7 +59,7 @@ async def _in_parts(found: Sequence[Any], pay: Pay) -> AsyncIterator[str]:
 class SchemaPaths:
     """Serves the registry's paths, and passes all others on.
 
-    It stands before starlette's router and uses no `Response`: they would add a tenth to each call.
+    It stands before starlette's router, which would add a tenth to each call.
 
     Args:
         app: Serves all other paths.

@@ -60,7 +60,7 @@ def is_from_page(scope: Scope) -> bool:
     Browsers name the page's site with each change. Only where the connection is safe from others
     do they also say whether it is this one.
     """
-    headers = dict(scope["headers"])
+    headers = dict(reversed(scope["headers"]))  # the first of each name counts
     site = headers.get(b"sec-fetch-site")
     if site is not None:
         return site not in (b"same-origin", b"none")

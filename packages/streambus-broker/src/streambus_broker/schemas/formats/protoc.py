@@ -100,7 +100,7 @@ def _run(files: Mapping[str, _File], output: _File, *, has_imports: bool) -> byt
     arguments += [b"-I%b=%b" % (name.encode(), file.path) for name, file in files.items()]
     if has_imports:
         arguments += [b"-I" + _GOOGLE, b"--include_imports"]
-    if sys.platform != "linux":  # there, the compiler truncates the file by opening it
+    if sys.platform != "linux":  # on Linux, the compiler truncates the file by opening it
         output.write(b"")
     if _protoc_compiler.run_main(arguments) == 0:
         return output.read()
