@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 import urllib.error
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from http.client import HTTPException
 from typing import TYPE_CHECKING
@@ -14,12 +14,13 @@ import pytest
 
 from streambus_broker.demo.server import ServerProcess
 from streambus_client import Admin
-from tests.schemas.conftest import Rest
+from tests.schemas.conftest import Rest, Told
 from tests.schemas.test_api import record
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from pathlib import Path
 
 SHARED, OWN = 12, 12
@@ -57,8 +58,9 @@ class Writer:
         raise AssertionError(f"nobody took {field}")
 
 
-@pytest.mark.timeout(400)
-def test_registrations_go_on_when_the_controller_is_killed(tmp_path: Path) -> None:
+@contextmanager
+def cluster(tmp_path: Path) -> Iterator[tuple[dict[int, ServerProcess], list[Rest], Admin]]:
+    """Run three brokers; give their processes by number, their registries and a client."""
     native, http = free_ports(3), free_ports(3)
     voters = ",".join(f"{number}@127.0.0.1:{port}" for number, port in enumerate(native, 1))
     servers = {
@@ -79,6 +81,12 @@ def test_registrations_go_on_when_the_controller_is_killed(tmp_path: Path) -> No
         wait_until(lambda: len(admin.describe_cluster().members) == 3, "three brokers", PATIENCE_S)
         for broker in brokers:
             wait_until(partial(is_there, broker), "its HTTP port", PATIENCE_S)
+        yield servers, brokers, admin
+
+
+@pytest.mark.timeout(400)
+def test_registrations_go_on_when_the_controller_is_killed(tmp_path: Path) -> None:
+    with cluster(tmp_path) as (servers, brokers, admin):
         writers = [Writer(name, brokers) for name in "abc"]
         wait_until(lambda: len(writers[0].ids) > 4, "some schemas", PATIENCE_S)
         controller = admin.describe_cluster().controller
@@ -95,10 +103,37 @@ def test_registrations_go_on_when_the_controller_is_killed(tmp_path: Path) -> No
         assert len(given) == SHARED + 3 * OWN, "a schema has two ids"
         for broker in brokers:
             for schema_id, field in given.items():
-                assert json.loads(broker.get(f"/schemas/ids/{schema_id}")["schema"]) == record(
-                    field
-                )
-                assert broker.get(f"/subjects/{field}/versions") == [1]
+                found = settled(broker, f"/schemas/ids/{schema_id}")
+                assert found == (200, {"schema": json.dumps(record(field))})
+                assert settled(broker, f"/subjects/{field}/versions") == (200, [1])
+
+
+@pytest.mark.timeout(400)
+def test_a_broker_without_a_majority_does_not_deny_a_schema(tmp_path: Path) -> None:
+    """It may have missed the schema, and a deserializer takes "not found" for final."""
+    with cluster(tmp_path) as (servers, brokers, _):
+        writer = Writer("a", brokers)
+        writer.thread.join(PATIENCE_S)
+        known = f"/schemas/ids/{writer.ids['a0']}"
+        unknown = ("/schemas/ids/999", "/subjects/b/versions", "/subjects/a0/versions/2")
+        assert [settled(brokers[0], path).code for path in unknown] == [40403, 40401, 40402]
+        servers[2].kill()
+        servers[3].kill()
+        assert [brokers[0].call("GET", path).code for path in unknown] == [50301] * 3
+        assert brokers[0].get(known) == {"schema": json.dumps(record("a0"))}
+        assert brokers[0].register("a0", record("a0")).body == {"id": writer.ids["a0"]}
+
+
+def settled(broker: Rest, path: str) -> Told:
+    """Ask again while the broker says that it cannot know."""
+    answers = []
+
+    def has_answered() -> bool:
+        answers.append(broker.call("GET", path))
+        return answers[-1].status != 503
+
+    wait_until(has_answered, f"an answer to {path}", PATIENCE_S)
+    return answers[-1]
 
 
 def is_there(broker: Rest) -> bool:

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 ROOTS = ("subjects", "schemas", "config", "mode", "compatibility", "contexts", "decode")
 """The first segments of the registry's paths."""
 _LISTED_MAX = 10_000
+_MISSING = range(40401, 40500)
+"""Confluent's codes for a subject, version, schema or rule that is not there."""
 
 
 class Ask(NamedTuple):
@@ -90,12 +92,25 @@ class _Call:
         self._rights = Rights(registry.node.state, ask.caller)
 
     async def run(self) -> Any:
-        """Find the method that serves the path, and call it."""
-        ask = self._ask
+        """Serve the request. Only a broker that has caught up may say that something is missing."""
+        ask, registry = self._ask, self._registry
         if ask.method not in ("GET", "POST", "PUT", "DELETE"):
             raise SchemaError(405, f"HTTP 405: {ask.method:.20} is no method of this registry")
-        if ask.method != "GET" or ask.path[:2] != ("schemas", "ids"):
-            await self._registry.refresh()
+        is_by_id = ask.method == "GET" and ask.path[:2] == ("schemas", "ids")  # ids never change
+        is_current = not is_by_id and await registry.refresh()
+        try:
+            return await self._route()
+        except SchemaError as error:
+            if is_current or error.code not in _MISSING:
+                raise
+        if not await registry.refresh(patient=True):
+            detail = "this broker may be behind, and reaches no controller: ask again, or another"
+            raise SchemaError(50301, detail)
+        return await self._route()
+
+    async def _route(self) -> Any:
+        """Find the method that serves the path, and call it."""
+        ask = self._ask
         match ask.method, ask.path:
             case "GET", ("schemas", "types"):
                 return list(KINDS)
@@ -204,12 +219,8 @@ class _Call:
         return await self._formatted(self._shown(subject, found), schemas.records[found.schema_id])
 
     async def _by_id(self, schema_id: int, part: str) -> Any:
-        registry = self._registry
-        record = registry.schemas.records.get(schema_id)
-        if record is None or not record.text:
-            await registry.refresh()  # another broker may have given the id a moment ago
-            record = contents.record_of(registry.schemas, schema_id)
-        schemas = registry.schemas
+        schemas = self._registry.schemas
+        record = contents.record_of(schemas, schema_id)
         if not self._rights.may_read(schemas, schema_id):
             assert self._ask.caller is not None
             name = self._ask.caller.name

@@ -101,10 +101,16 @@ class Registry:
         """Stop the worker process that parses schemas."""
         self._judge.close()
 
-    async def refresh(self) -> None:
-        """Know everything that another broker has acknowledged, where a controller can be asked."""
-        if not self._quorum.is_alone and self._quorum.has_quorum:
-            await self._quorum.catch_up(CATCH_UP_S)
+    async def refresh(self, *, patient: bool = False) -> bool:
+        """Learn everything that another broker has acknowledged; return whether that succeeded.
+
+        Args:
+            patient: Wait up to `CATCH_UP_S` even if this broker knows no controller.
+        """
+        quorum = self._quorum
+        if quorum.is_alone:
+            return True
+        return (patient or quorum.has_quorum) and await quorum.catch_up(CATCH_UP_S)
 
     # --- reading ---------------------------------------------------------------------------------
 
