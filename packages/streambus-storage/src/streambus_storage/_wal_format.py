@@ -27,8 +27,8 @@ from streambus_storage.errors import CorruptionError, FormatVersionError
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-_FIRST_BYTES_PER_KEY = 256
-"""The first size of a packer's buffer. Its default of 256 KiB slows a small batch."""
+_FEW_KEYS, _SMALL_BUFFER_BYTES, _BUFFER_BYTES = 4, 1024, 256 * 1024
+"""The first size of a packer's buffer: to allocate the large one slows a batch of few keys."""
 
 WAL_MAGIC = b"SBUSWAL\n"
 WAL_VERSION = 1
@@ -156,7 +156,9 @@ def encode_batch_payload(
     keys: list[bytes], values: list[bytes | None], ranges: list[RangeOperation]
 ) -> bytes:
     """Return a batch as msgpack columns: [keys, values, ranges]."""
-    packer = msgpack.Packer(buf_size=_FIRST_BYTES_PER_KEY * (len(keys) + 1))
+    packer = msgpack.Packer(
+        buf_size=_BUFFER_BYTES if len(keys) > _FEW_KEYS else _SMALL_BUFFER_BYTES
+    )
     packed: bytes = packer.pack([keys, values, ranges])
     return packed
 
