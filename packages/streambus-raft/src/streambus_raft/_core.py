@@ -517,7 +517,7 @@ class RaftCore:
 
     def _take_committed(self) -> list[Entry]:
         node = self._node
-        if node.commit <= node.handed_out or not self._can_apply():
+        if not self._can_apply():
             return []
         stop = self._applicable() + 1
         room = node.config.apply_bytes_max - node.applying.bytes

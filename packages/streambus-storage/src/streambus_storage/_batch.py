@@ -42,7 +42,7 @@ class WriteBatch(Divisible["WriteBatch"]):
     def size_bytes(self) -> int:
         """Length of all keys, values and bounds. Cost: O(operations)."""
         size = sum(map(len, self.keys)) + sum(map(len, filter(None, self.values)))
-        return size + sum(len(start) + len(stop) for _, start, stop in self.ranges)
+        return size + bounds_bytes(self.ranges)
 
     def prefixed(self, prefix: Buffer) -> WriteBatch:
         """Return a view that adds keys under ``prefix`` to this batch."""
@@ -132,3 +132,8 @@ class WriteBatch(Divisible["WriteBatch"]):
 def _are_bytes(column: list[bytes], length_max: int) -> bool:
     """Report whether all items are bytes within the limit, without a call for each of them."""
     return set(map(type, column)) == {bytes} and max(map(len, column)) <= length_max
+
+
+def bounds_bytes(ranges: list[RangeOperation]) -> int:
+    """Add up the lengths of the keys that bound range deletes."""
+    return sum(len(start) + len(stop) for _, start, stop in ranges)

@@ -11,6 +11,7 @@ import contextlib
 import errno
 from typing import TYPE_CHECKING
 
+from streambus_storage._batch import bounds_bytes
 from streambus_storage._errors_io import again, translated
 from streambus_storage._options import VALUE_BYTES_MAX
 from streambus_storage._pressure import Pressure
@@ -153,7 +154,7 @@ class Writer:
         payload = encode_batch_payload(keys, values, ranges)
         size = len(payload)
         placed = places_in_batch(keys, values, self._placed_bytes) if not ranges else []
-        frees = bool(ranges) and size - _bounds_bytes(ranges) <= FREEING_BYTES_MAX
+        frees = bool(ranges) and size - bounds_bytes(ranges) <= FREEING_BYTES_MAX
         if store.gate:
             self._pass_gate(size, frees=frees)
         if size > VALUE_BYTES_MAX:  # pragma: no cover - a test would need gigabytes of memory
@@ -433,8 +434,3 @@ class Writer:
                 f"{len(state.frozen)} memtables wait for their flush, "
                 f"{len(state.tables.level0)} tables are in level 0",
             )
-
-
-def _bounds_bytes(ranges: list[RangeOperation]) -> int:
-    """Add up the lengths of the keys that bound range deletes."""
-    return sum(len(start) + len(stop) for _, start, stop in ranges)

@@ -326,8 +326,7 @@ class Registry:
                 rules = changing.rule_of(now, subject), changing.mode_of(now, subject)
                 if (now.subjects.get(subject), *rules) != judged:
                     return None, 0  # it may not fit any more
-                if read.references:
-                    contents.fixed(now, read.references)
+                contents.fixed(now, read.references)
                 return changing.register(now, subject, read, digest, text)
 
             schema_id = await self.change(author, decide)
