@@ -160,6 +160,27 @@ def test_a_text_is_found_where_json_writes_it_with_escapes() -> None:
 
 
 @pytest.mark.parametrize(
+    ("line", "written"),
+    [
+        ("'R&D <x>'", rb'{"by Go": "R\u0026D \u003cx\u003e"}'),
+        ("'https://a/b'", rb'{"by PHP": "https:\/\/a\/b"}'),
+        ("'+49 30'", rb'{"by .NET": "\u002B49 30"}'),
+        ("""'"id":7'""", rb'{"nested": "{\"id\":7}"}'),
+        ("'öl für 😀'", rb'{"cases": "\u00d6l f\u00fcr \ud83d\ude00", "path": "c:\\"}'),
+    ],
+)
+def test_a_text_is_found_whichever_characters_an_encoder_escapes(line: str, written: bytes) -> None:
+    assert fits(line, subject(written))
+    assert fits(f"value ~ {line}", subject(written))
+
+
+def test_a_backslash_that_is_no_escape_hides_nothing_and_invents_nothing() -> None:
+    assert fits("users", subject(rb"c:\users\x"))
+    assert not fits("'a&b'", subject(rb'"a\\u0026b"'))
+    assert not fits("ö", subject(b"\xff\\"))
+
+
+@pytest.mark.parametrize(
     ("line", "problem", "position"),
     [
         ("user = alice", "write value.user", 0),

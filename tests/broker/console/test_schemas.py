@@ -59,3 +59,16 @@ def test_values_are_what_their_schema_says(shop: EmbeddedBroker, site: Site) -> 
     broken = site.get("topic", name="invoices", at="0-4")
     assert broken.status == 200
     assert f"Schema {schema_id}, Avro" in broken.text
+
+
+@pytest.mark.parametrize(("topic", "first"), [("tombstone", None), ("no-schema", b"plain")])
+def test_a_search_decodes_a_batch_whatever_its_first_record_is(
+    shop: EmbeddedBroker, site: Site, topic: str, first: bytes | None
+) -> None:
+    assert shop.http_address is not None
+    order = avro(register(shop.http_address), "alice", 42)
+    with Admin(shop.address) as admin, Producer(shop.address) as producer:
+        admin.create_topic(topic)
+        producer.submit_many(topic, [first, order], keys=[b"a", b"b"])
+    for line in ("value.total = 42", "value.user = alice"):
+        assert 'data-at="0-1"' in site.get("topic", name=topic, q=line).source, line

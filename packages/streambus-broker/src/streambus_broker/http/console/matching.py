@@ -28,6 +28,10 @@ if TYPE_CHECKING:
 
 _NOTHING: Any = object()
 _REACHED_MAX = 1000
+_PLAIN = re.compile(r"[A-Za-z0-9_.:@ -]+")
+"""JSON writes these as they are, unless somebody has escaped a letter on purpose."""
+_NO_ESCAPE = re.compile(r'\\(?!["/bfnrt]|u[0-9a-fA-F]{4})')
+_LENIENT = json.JSONDecoder(strict=False)
 
 
 class Subject:
@@ -161,9 +165,6 @@ def bounds_of(node: Node) -> Bounds:
 
 # --- whole batches -------------------------------------------------------------------------------
 
-_PLAIN = re.compile(r"[A-Za-z0-9_.:@+ -]{2,}")
-"""JSON writes these as they are, unless somebody has escaped a letter on purpose."""
-
 
 def needles_of(node: Node) -> tuple[bytes, ...]:
     """Find texts in lower case that a batch has to hold, or nothing in it can fit."""
@@ -182,9 +183,12 @@ def needles_of(node: Node) -> tuple[bytes, ...]:
 
 
 def is_encoded(columns: Columns) -> bool:
-    """Whether a batch is encoded with a schema: serializers write a leading zero byte."""
-    firsts = (columns.values[0], columns.keys[0] if columns.keys else None)
-    return any(each is not None and each[:1] == b"\0" for each in firsts)
+    """Whether any key or value of a batch may name a schema: those begin with a zero byte."""
+    return min(_payloads(columns), default=b"")[:1] == b"\0"
+
+
+def _payloads(columns: Columns) -> Iterator[bytes]:
+    return filter(None, chain(columns.values, columns.keys or ()))
 
 
 def may_fit(columns: Columns, needles: Sequence[bytes]) -> bool:
@@ -194,10 +198,9 @@ def may_fit(columns: Columns, needles: Sequence[bytes]) -> bool:
     """
     if not needles:
         return True
-    values = columns.values
-    if is_encoded(columns):
+    text = b"\n".join(_payloads(columns)).lower()
+    if b"\0" in text and is_encoded(columns):
         return True  # numbers look different in these bytes
-    text = b"\n".join(filter(None, chain(values, columns.keys or ()))).lower()
     return b"\\" in text or all(needle in text for needle in needles)
 
 
@@ -240,19 +243,27 @@ def _meant(decoded: str | None, data: bytes | None) -> bytes | None:
 
 
 def _finder(text: str) -> Callable[[bytes | None], bool]:
-    """Look for a text in bytes, whatever the case; a non-ASCII text also as JSON escapes it."""
-    if text.isascii():
-        needle = text.lower().encode()
-        return lambda data: data is not None and needle in data.lower()
+    """Look for a text in bytes, whatever the case; also where JSON's escapes write it."""
     folded = text.casefold()
-    cases = {text, text.lower(), text.upper(), text.title()}
-    forms = {folded, *(json.dumps(each)[1:-1].lower() for each in cases)}
+    if _PLAIN.fullmatch(text):
+        needle = folded.encode()
+        return lambda data: data is not None and needle in data.lower()
 
     def holds(data: bytes | None) -> bool:
-        read = "" if data is None else data.decode(errors="replace").casefold()
-        return any(each in read for each in forms)
+        if data is None:
+            return False
+        read = data.decode(errors="replace")
+        return folded in read.casefold() or ("\\" in read and folded in _unescaped(read).casefold())
 
     return holds
+
+
+def _unescaped(text: str) -> str:
+    """Replace JSON's escapes in a text with their characters; other backslashes stay."""
+    single = _NO_ESCAPE.sub(r"\\u005c", text.replace("\\\\", "\\u005c"))
+    quoted = single.replace('\\"', '"').replace('"', '\\"')
+    plain: str = _LENIENT.decode(f'"{quoted}"')
+    return plain
 
 
 def _comparison(node: Compare) -> Test:
