@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import TYPE_CHECKING
@@ -144,6 +145,48 @@ def test_a_client_of_kafka_is_a_member_and_its_uncommitted_record_is_shown(
         follow_links(broker, "is connected, but has not committed offset 2 of t[1]")
         [member] = admin.describe_group("g").members
         assert (member.client_id, member.topics) == ("java", ("t",))
+
+
+def read_up_to_the_poison(broker: EmbeddedBroker) -> None:
+    """Run a member that commits everything before the poison, and leaves there."""
+    confluent = pytest.importorskip("confluent_kafka")
+    settings = {"group.id": "g", "enable.auto.commit": False}
+    consumer = confluent.Consumer({"bootstrap.servers": broker.kafka_address, **settings})
+    with closing(consumer):
+        consumer.subscribe(["t"])
+        while not consumer.assignment():
+            consumer.poll(0.1)
+        offsets = [confluent.TopicPartition("t", *each) for each in enumerate((4, 2, 4))]
+        consumer.commit(offsets=offsets, asynchronous=False)
+
+
+def test_a_program_that_fails_at_a_record_and_restarts_is_named_between_its_runs(
+    broker: EmbeddedBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site = Site(broker.http_address or "")
+
+    def is_stalled_after_a_run() -> bool:
+        read_up_to_the_poison(broker)
+        return "Group g is stalled" in site.get("").text
+
+    wait_until(is_stalled_after_a_run)
+    follow_links(broker, "its program may fail at that record")
+    monkeypatch.setattr(groups, "RESTART_MS", 0)
+    assert "nothing needs you" in site.get("").text, "nobody starts it any more"
+
+
+def test_a_group_that_was_stopped_before_its_records_came_is_not_stalled(
+    broker: EmbeddedBroker,
+) -> None:
+    site = Site(broker.http_address or "")
+    with Consumer(broker.address, "t", group="g", start="earliest") as consumer:
+        assert len(list(itertools.islice(consumer, 12))) == 12
+        consumer.commit()
+    with Producer(broker.address) as producer:
+        producer.send("t", b"late")
+    time.sleep(groups.STALLED_MS / 1000)  # the record is now as old as one that a member hangs on
+    assert "Nobody reads" in site.get("group", name="g").text
+    assert "nothing needs you" in site.get("").text
 
 
 @pytest.mark.parametrize("data", [b"", b"\xff" * 40, b"\0\0\0\0\0\1\0\1t\xff\xff\xff\xff"])

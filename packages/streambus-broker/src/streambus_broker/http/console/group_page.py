@@ -14,7 +14,7 @@ from streambus_broker.http.console.wording import counted, lasting, number, shel
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
-    from streambus_broker.http.console.groups import Group
+    from streambus_broker.http.console.groups import Group, Progress
     from streambus_broker.http.console.showing import Preview
     from streambus_broker.http.console.visit import Context, Visit
     from streambus_protocol import GroupMember
@@ -56,24 +56,32 @@ def _stay(member: GroupMember) -> str:
     return f"has been at {where} for {lasting(member.busy_ms)}"
 
 
+def _uncommitted(stalled: Progress) -> str:
+    """Say which record of a stalled partition waits for its commit, and for whom."""
+    missing = (
+        f"has not committed offset {number(stalled.first)} of"
+        f" {stalled.known.topic}[{stalled.known.partition}] for {lasting(stalled.still_ms)}"
+    )
+    if stalled.holder is not None:
+        return f"{_named(stalled.holder)} is connected, but {missing}."
+    return (
+        f"The group was last used {lasting(stalled.unused_ms)} ago, but {missing}:"
+        " its program may fail at that record."
+    )
+
+
 def verdict(group: Group) -> str:
     """Say in one sentence why a group is behind, or that it is not."""
     waiting = counted(group.lag, "record waits", "records wait")
-    if not group.known.member_count:
-        if group.lag:
-            return f"Nobody reads: the group has no members, and {waiting}."
-        return "The group has no members, and nothing waits for it."
     if group.stalled:
         member = max(group.stalled, key=lambda each: each.busy_ms)
         return f"{_named(member)} hangs: it {_stay(member)}."
     if stuck := [each for each in group.partitions if each.is_stalled]:
-        oldest = max(stuck, key=lambda each: each.lag_ms or 0)
-        assert oldest.holder is not None
-        return (
-            f"{_named(oldest.holder)} is connected, but has not committed offset"
-            f" {number(oldest.first)} of {oldest.known.topic}[{oldest.known.partition}]"
-            f" for {lasting(oldest.still_ms)}."
-        )
+        return _uncommitted(max(stuck, key=lambda each: each.lag_ms or 0))
+    if not group.known.member_count:
+        if group.lag:
+            return f"Nobody reads: the group has no members, and {waiting}."
+        return "The group has no members, and nothing waits for it."
     nobody = [each for each in group.partitions if each.lag and each.holder is None]
     if nobody:
         return f"Records wait in {counted(len(nobody), 'partition')} without a reader."

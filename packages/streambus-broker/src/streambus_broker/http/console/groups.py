@@ -33,6 +33,8 @@ SLOW_MS = 5_000
 """A member that has been at one record for so long is named, before it is said to hang."""
 BEHIND_MS = 15_000
 """A member is behind once its first waiting record is this old; commits are delayed by less."""
+RESTART_MS = 600_000
+"""A group without members may be restarting for so long; Kubernetes waits five minutes at most."""
 _SKIPPED_MAX = 8
 """Fetches that may bring only markers and aborted records before the first waiting record."""
 _AGES_MAX = 64
@@ -51,6 +53,8 @@ class Progress(NamedTuple):
         first: The offset of the first waiting record; None where it was not read.
         still_ms: How long that record has waited without any commit in its partition; 0 while its
             member works off the backlog of another partition.
+        unused_ms: How long the group has been without members; None if it has some, or if the
+            topic is a copy and the group reads the original.
     """
 
     known: GroupPartition
@@ -60,13 +64,22 @@ class Progress(NamedTuple):
     holder: GroupMember | None
     first: int | None = None
     still_ms: int = 0
+    unused_ms: int | None = None
 
     @property
     def is_stalled(self) -> bool:
-        """Whether records wait while its member hangs, or has long committed nothing."""
-        if not self.lag or self.holder is None:
+        """Whether records wait while its member hangs, or has long committed nothing.
+
+        A program that fails at a record and restarts is a member only now and then. So a stall
+        lasts for `RESTART_MS` after the last member has left.
+        """
+        if not self.lag:
             return False
-        return max(self.holder.busy_ms, self.still_ms) >= STALLED_MS
+        if self.holder is not None:
+            return max(self.holder.busy_ms, self.still_ms) >= STALLED_MS
+        if self.unused_ms is None or self.unused_ms >= RESTART_MS:
+            return False
+        return self.still_ms - self.unused_ms >= STALLED_MS
 
     @property
     def is_expired(self) -> bool:
@@ -189,16 +202,27 @@ async def with_progress(
     for group, partitions in chosen:
         if topic is None or partitions:
             members = {each.member_id: each for each in group.members}
-            rows = [_progress(each, ends, members) for each in partitions]
+            rows = [
+                _progress(each, ends, members, _unused_ms(visit, group, each.topic))
+                for each in partitions
+            ]
             rows.sort(key=lambda row: (-(row.lag or 0), row.known.topic, row.known.partition))
             found.append(Group(group, tuple(rows)))
     return await _with_ages(visit, found, ends)
+
+
+def _unused_ms(visit: Visit, group: GroupDescription, topic: str) -> int | None:
+    record = visit.broker.node.state.topics.get(topic)
+    if group.empty_since_ms < 0 or record is None or record.read_only_copy is not None:
+        return None
+    return max(0, visit.now_ms - group.empty_since_ms)
 
 
 def _progress(
     known: GroupPartition,
     ends: dict[tuple[str, int], Extent],
     members: dict[str, GroupMember],
+    unused_ms: int | None,
 ) -> Progress:
     extent = ends.get((known.topic, known.partition))
     end = None if extent is None or extent.problem else extent.stop
@@ -207,9 +231,8 @@ def _progress(
         assert extent is not None
         done = max(known.offset, extent.start) + known.finished_count
         lag = max(0, end - done)
-    return Progress(
-        known, end, lag, None if lag is None or lag else 0, members.get(known.member_id)
-    )
+    lag_ms = None if lag is None or lag else 0
+    return Progress(known, end, lag, lag_ms, members.get(known.member_id), unused_ms=unused_ms)
 
 
 async def _with_ages(
