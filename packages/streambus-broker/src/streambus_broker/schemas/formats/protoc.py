@@ -14,6 +14,7 @@ from functools import cache
 from typing import TYPE_CHECKING
 
 import grpc_tools
+from google.type import date_pb2
 from grpc_tools import _protoc_compiler
 
 from streambus_broker.schemas.formats import InvalidSchemaError
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
 MAIN = "__schema__.proto"
 """The schema's file name while it is compiled; no other file may import it."""
 _GOOGLE = os.fsencode(os.path.join(os.path.dirname(grpc_tools.__file__), "_proto"))
+_GOOGLE_TYPES = os.fsencode(os.path.dirname(date_pb2.__file__))
+"""Money, dates and the like: Confluent's serializers never register these files."""
 _NOISE = re.compile(r"WARNING: All log|W\d{4} |.*: warning: ")
 """Compiler output that is not an error."""
 _PROBLEMS_MAX = 5
@@ -99,7 +102,7 @@ def _run(files: Mapping[str, _File], output: _File, *, has_imports: bool) -> byt
     arguments = [b"protoc", b"-o" + output.path, MAIN.encode()]
     arguments += [b"-I%b=%b" % (name.encode(), file.path) for name, file in files.items()]
     if has_imports:
-        arguments += [b"-I" + _GOOGLE, b"--include_imports"]
+        arguments += [b"-I" + _GOOGLE, b"-Igoogle/type=" + _GOOGLE_TYPES, b"--include_imports"]
     if sys.platform != "linux":  # on Linux, the compiler truncates the file by opening it
         output.write(b"")
     if _protoc_compiler.run_main(arguments) == 0:

@@ -1,0 +1,68 @@
+"""Protobuf schemas as Confluent's serializers send them, and their records."""
+
+from __future__ import annotations
+
+import base64
+import json
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+pytest.importorskip("confluent_kafka.schema_registry", reason="confluent-kafka is not installed")
+
+from confluent_kafka.schema_registry import SchemaRegistryClient
+from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from google.type import money_pb2
+
+from tests.schemas.test_serializers import value_of
+
+if TYPE_CHECKING:
+    from tests.schemas.conftest import Rest
+
+pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
+
+
+def decode(rest: Rest, *records: bytes) -> list[Any]:
+    """Decode records in one request; give each as JSON, or the problem with it."""
+    body = {"records": [base64.b64encode(each).decode() for each in records]}
+    found = rest.call("POST", "/decode", body).body
+    return [each["problem"] or json.loads(each["text"]) for each in found]
+
+
+def test_a_serializer_does_not_register_googles_common_types(rest: Rest) -> None:
+    file = descriptor_pb2.FileDescriptorProto(name="bill.proto", syntax="proto3")
+    file.dependency.append("google/type/money.proto")
+    fields = file.message_type.add(name="Bill").field
+    fields.add(name="sum", number=1, type=11, label=1, type_name=".google.type.Money")
+    pool = descriptor_pool.DescriptorPool()
+    pool.AddSerializedFile(money_pb2.DESCRIPTOR.serialized_pb)
+    pool.Add(file)
+    bill = message_factory.GetMessageClass(pool.FindMessageTypeByName("Bill"))
+    record = bill(sum={"currency_code": "EUR", "units": 3})
+    with SchemaRegistryClient({"url": rest.url}) as registry:
+        data = ProtobufSerializer(bill, registry)(record, value_of("bills"))
+        deserialize = ProtobufDeserializer(bill, schema_registry_client=registry)
+        assert deserialize(data, value_of("bills")) == record
+    assert decode(rest, data) == [{"sum": {"currency_code": "EUR", "units": "3", "nanos": 0}}]
+
+
+@pytest.mark.parametrize(
+    ("name", "field"),
+    [
+        ("google/type/datetime", "google.type.DateTime a = 1"),
+        ("confluent/type/variant", "confluent.type.Variant a = 1"),
+        ("confluent/types/decimal", "confluent.type.Decimal a = 1"),
+        ("confluent/meta", 'int32 a = 1 [(confluent.field_meta).rules = {expr: "this > 0"}]'),
+    ],
+)
+def test_files_that_serializers_take_for_known(rest: Rest, name: str, field: str) -> None:
+    text = f'syntax = "proto3"; import "{name}.proto"; message M {{ {field}; }}'
+    rest.added(name.replace("/", "-"), text, "PROTOBUF")
+
+
+def test_a_reference_comes_before_a_known_file(rest: Rest) -> None:
+    rest.added("own-date", 'syntax = "proto3"; message OwnDate {}', "PROTOBUF")
+    uses = [{"name": "google/type/date.proto", "subject": "own-date", "version": 1}]
+    text = 'syntax = "proto3"; import "google/type/date.proto"; message M { OwnDate a = 1; }'
+    rest.added("dated", text, "PROTOBUF", references=uses)
