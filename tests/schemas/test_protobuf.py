@@ -66,3 +66,39 @@ def test_a_reference_comes_before_a_known_file(rest: Rest) -> None:
     uses = [{"name": "google/type/date.proto", "subject": "own-date", "version": 1}]
     text = 'syntax = "proto3"; import "google/type/date.proto"; message M { OwnDate a = 1; }'
     rest.added("dated", text, "PROTOBUF", references=uses)
+
+
+SPELLED_OUT = """
+syntax = "proto3";
+message Stock {
+  repeated .Stock.CountsEntry counts = 1;
+  string note = 2 [json_name = "option map_entry = true;"];  // it's no option
+
+  message CountsEntry {
+    option map_entry = true;
+
+    string key = 1;
+    int32 value = 2;
+  }
+}
+"""
+"""A map as Java's serializer writes it, and as Confluent's registry gives it to a migration."""
+
+
+def test_a_map_whose_entry_is_spelled_out(rest: Rest) -> None:
+    schema_id = rest.added("stock", SPELLED_OUT, "PROTOBUF")
+    assert rest.get(f"/schemas/ids/{schema_id}")["schema"] == SPELLED_OUT
+    short = """syntax = "proto3"; message Stock {
+        map<string, int32> counts = 1; string note = 2 [json_name = "option map_" "entry = true;"];
+    }"""
+    assert rest.added("stock", short, "PROTOBUF") == schema_id
+    uses = [{"name": "stock.proto", "subject": "stock", "version": 1}]
+    text = 'syntax = "proto3"; import "stock.proto"; message Shop { Stock stock = 1; }'
+    head = b"\0" + rest.added("shop", text, "PROTOBUF", references=uses).to_bytes(4) + b"\0"
+    found = decode(rest, head + b"\n\x07\n\x05\n\x01a\x10\x02")
+    assert found == [{"stock": {"counts": {"a": 2}, "note": ""}}]
+
+
+def test_an_entry_without_a_value_is_refused(rest: Rest) -> None:
+    text = SPELLED_OUT.replace("int32 value = 2;", "")
+    assert rest.register("no-value", text, "PROTOBUF").code == 42201

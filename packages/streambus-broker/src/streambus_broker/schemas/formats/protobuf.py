@@ -24,7 +24,7 @@ from streambus_broker.schemas.formats.protoc import MAIN, compile_schema
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from google.protobuf.descriptor import Descriptor
 
@@ -34,6 +34,13 @@ _BASE64 = re.compile(r"[A-Za-z0-9+/\s]+={0,2}\s*")
 _NAME = re.compile(r"[A-Za-z0-9_.-]+(?:/[A-Za-z0-9_.-]+)*\.proto")
 _OWN_NAME = FileDescriptorProto(name=MAIN).SerializeToString()
 """The first field of each compiled descriptor."""
+_ENTRY_OPTION = re.compile(
+    r"""("(?:\\.|[^"\\])*+"?|'(?:\\.|[^'\\])*+'?|//[^\n]*|/\*.*?(?:\*/|\Z))"""
+    r"|\boption\s+map_entry\s*=\s*true\s*;",
+    re.DOTALL,
+)
+"""Matches the option; strings and comments match as group 1, so that they stay unchanged."""
+_ENTRY_MARK = "StreambusMapEntryMark"
 _CONFLUENT = {
     "confluent/meta.proto": """\
 syntax = "proto3";
@@ -154,8 +161,37 @@ def _compile(text: str, others: Iterable[tuple[str, str]]) -> ProtobufSchema:
             raise InvalidSchemaError(f"{name!r:.200} is no name to import: use a/b.proto")
         descriptor = _descriptor(content)
         imports[os.path.normpath(name)] = content if descriptor is None else to_text(descriptor)
+    if "map_entry" in text or any("map_entry" in each for each in imports.values()):
+        return _compile_entries(text, imports)
     files = FileDescriptorSet.FromString(compile_schema(text, imports)).file
     return ProtobufSchema(files[-1], files[:-1], text)
+
+
+def _compile_entries(text: str, imports: Mapping[str, str]) -> ProtobufSchema:
+    """Compile files that spell out the entries of maps, as Java's serializer does.
+
+    The compiler refuses ``option map_entry``. So an empty message stands in for the option, which
+    is then set in the descriptor.
+    """
+    marked = {name: _mark_entries(each) for name, each in imports.items()}
+    files = FileDescriptorSet.FromString(compile_schema(_mark_entries(text), marked)).file
+    waiting = [message for file in files for message in file.message_type]
+    while waiting:
+        message = waiting.pop()
+        if [each.name for each in message.nested_type] == [_ENTRY_MARK]:
+            message.ClearField("nested_type")
+            message.options.map_entry = True
+        waiting += message.nested_type
+    parsed = ProtobufSchema(files[-1], files[:-1], text)
+    try:
+        parsed.pool()
+    except TypeError as error:
+        raise InvalidSchemaError(f"map_entry is set on no entry of a map: {error}") from error
+    return parsed
+
+
+def _mark_entries(text: str) -> str:
+    return _ENTRY_OPTION.sub(lambda found: found[1] or f"message {_ENTRY_MARK} {{}}", text)
 
 
 def normal(parsed: ProtobufSchema) -> bytes:
