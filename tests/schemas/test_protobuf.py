@@ -102,3 +102,10 @@ def test_a_map_whose_entry_is_spelled_out(rest: Rest) -> None:
 def test_an_entry_without_a_value_is_refused(rest: Rest) -> None:
     text = SPELLED_OUT.replace("int32 value = 2;", "")
     assert rest.register("no-value", text, "PROTOBUF").code == 42201
+
+
+def test_a_descriptor_of_an_edition_may_reserve_names(rest: Rest) -> None:
+    text = 'edition = "2023"; message M { reserved a, b; } enum E { Z = 0; reserved Y; }'
+    schema_id = rest.added("edition", text, "PROTOBUF")
+    descriptor = rest.get(f"/schemas/ids/{schema_id}?format=serialized")["schema"]
+    assert rest.added("edition", descriptor, "PROTOBUF") == schema_id

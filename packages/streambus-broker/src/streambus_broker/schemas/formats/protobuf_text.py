@@ -46,7 +46,7 @@ def _file(file: FileDescriptorProto) -> Iterator[str]:
     for message in file.message_type:
         yield from scope.message(message, "")
     for enum in file.enum_type:
-        yield from _enum(enum, "")
+        yield from _enum(enum, "", scope)
     yield from scope.extensions(file.extension, "")
     for service in file.service:
         yield from _service(service)
@@ -107,6 +107,11 @@ class _Scope:
 
     def __init__(self, syntax: str) -> None:
         self._explicit = syntax not in ("proto3", "editions")  # proto2 says optional always
+        self._is_edition = syntax == "editions"
+
+    def reserved(self, names: Iterable[str]) -> str:
+        """Write reserved names; editions want them without quotes."""
+        return f"reserved {', '.join(names if self._is_edition else map(_quoted, names))};"
 
     def message(self, message: DescriptorProto, indent: str) -> Iterator[str]:
         """Write a message."""
@@ -122,7 +127,7 @@ class _Scope:
         """
         yield from (f"{indent}option {each};" for each in _options(message.options))
         for enum in message.enum_type:
-            yield from _enum(enum, indent)
+            yield from _enum(enum, indent, self)
         left = list(message.nested_type)
         made = {each.type_name.split(".")[-1] for each in message.field if _makes_type(each, left)}
         done: set[int] = set()
@@ -151,7 +156,7 @@ class _Scope:
             pairs = [(each.start, each.end - 1) for each in message.reserved_range]
             yield f"{indent}reserved {_ranges(pairs, _FIELD_END)};"
         if message.reserved_name:
-            yield f"{indent}reserved {', '.join(map(_quoted, message.reserved_name))};"
+            yield f"{indent}{self.reserved(message.reserved_name)}"
         yield from self.extensions(message.extension, indent)
 
     def extensions(self, fields: Iterable[FieldDescriptorProto], indent: str) -> Iterator[str]:
@@ -212,7 +217,7 @@ def _type(field: FieldDescriptorProto) -> str:
     return str(field.type_name or _F.Type.Name(field.type).removeprefix("TYPE_").lower())
 
 
-def _enum(enum: EnumDescriptorProto, indent: str) -> Iterator[str]:
+def _enum(enum: EnumDescriptorProto, indent: str, scope: _Scope) -> Iterator[str]:
     yield f"{indent}enum {enum.name} {{"
     yield from (f"{indent}  option {each};" for each in _options(enum.options))
     for value in enum.value:
@@ -221,7 +226,7 @@ def _enum(enum: EnumDescriptorProto, indent: str) -> Iterator[str]:
         pairs = [(each.start, each.end) for each in enum.reserved_range]
         yield f"{indent}  reserved {_ranges(pairs, _ENUM_END)};"
     if enum.reserved_name:
-        yield f"{indent}  reserved {', '.join(map(_quoted, enum.reserved_name))};"
+        yield f"{indent}  {scope.reserved(enum.reserved_name)}"
     yield f"{indent}}}"
 
 
