@@ -165,7 +165,7 @@ def _decode(schemas: dict[int, Any], records: Any) -> list[tuple[str, str]]:
         try:
             parsed = _parse(kind, Source(*source))
             found.append((format_of(kind).decode(parsed, data), ""))
-        except (ValueError, RecursionError) as error:
+        except Exception as error:  # noqa: BLE001 - a library that trips over a record costs only it
             found.append(("", str(error) or type(error).__name__))
     return found
 

@@ -183,7 +183,14 @@ class _Reader(avro.io.DatumReader):  # type: ignore[misc]  # the library has no 
         self.values += 1
         if self.values > _VALUES_MAX:
             raise ValueError(f"the record has more than {_VALUES_MAX:,} values")
-        return super().read_data(writers, readers, decoder)
+        if writers.type not in ("int", "long"):
+            return super().read_data(writers, readers, decoder)
+        start = decoder.reader.tell()
+        try:
+            return super().read_data(writers, readers, decoder)
+        except (OverflowError, ValueError):  # a date or time that Python's calendar lacks
+            decoder.reader.seek(start)
+            return decoder.read_long()
 
 
 def decode(parsed: AvroSchema, data: bytes) -> str:

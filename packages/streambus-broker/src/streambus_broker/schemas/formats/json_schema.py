@@ -16,6 +16,7 @@ from referencing.jsonschema import specification_with
 from streambus_broker.schemas.formats import InvalidSchemaError
 from streambus_broker.schemas.formats.json_compatibility import unread
 from streambus_broker.schemas.formats.json_parts import Node
+from streambus_broker.schemas.formats.plain import to_json
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -170,4 +171,4 @@ def differences(reader: JsonSchema, writer: JsonSchema) -> list[str]:
 def decode(parsed: JsonSchema, data: bytes) -> str:
     """See `Format`: the record is JSON, and shown also where it does not fit."""
     del parsed
-    return json.dumps(json.loads(data), ensure_ascii=False)
+    return to_json(json.loads(data))

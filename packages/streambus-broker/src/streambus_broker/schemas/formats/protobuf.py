@@ -220,7 +220,8 @@ def decode(parsed: ProtobufSchema, data: bytes) -> str:
     """See `Format`: before the message stands which of the schema's messages it is."""
     place, indexes = _indexes(data)
     kind: Descriptor
-    file = parsed.pool().FindFileByName(parsed.file.name)
+    pool = parsed.pool()
+    file = pool.FindFileByName(parsed.file.name)
     messages = list(file.message_types_by_name.values())
     try:
         for index in indexes:
@@ -233,6 +234,7 @@ def decode(parsed: ProtobufSchema, data: bytes) -> str:
     text: str = json_format.MessageToJson(
         message,
         indent=None,
+        descriptor_pool=pool,  # has the messages that an `Any` may hold
         ensure_ascii=False,
         preserving_proto_field_name=True,
         always_print_fields_with_no_presence=True,  # 0 and false are values, too
