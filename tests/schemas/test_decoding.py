@@ -51,3 +51,11 @@ def test_a_time_beyond_the_calendar_is_shown_as_its_number(rest: Rest) -> None:
 def test_a_decoded_record_is_json_even_with_nan(rest: Rest) -> None:
     start = head(rest.added("readings", {"type": "array"}, "JSON"))
     assert decode(rest, start + b"[NaN, 1e999, 1.5]") == [["nan", "inf", 1.5]]
+
+
+def test_many_records_of_a_large_schema_are_decoded_in_time(rest: Rest) -> None:
+    """Building the descriptors for each record took longer than the worker may."""
+    fields = "".join(f"optional string field_{number} = {number};" for number in range(1, 21))
+    messages = "".join(f"message M{number} {{ {fields} }}" for number in range(400))
+    record = head(rest.added("large", f'syntax = "proto3"; {messages}', "PROTOBUF"))
+    assert decode(rest, *[record + b"\0" + field(1, b"a")] * 5_000) == [{"field_1": "a"}] * 5_000

@@ -10,6 +10,8 @@ import base64
 import binascii
 import os
 import re
+from dataclasses import dataclass
+from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from google.protobuf import json_format, message_factory
@@ -21,7 +23,6 @@ from streambus_broker.schemas.formats import InvalidSchemaError
 from streambus_broker.schemas.formats.protobuf_compatibility import unread
 from streambus_broker.schemas.formats.protobuf_text import to_text
 from streambus_broker.schemas.formats.protoc import MAIN, compile_schema
-from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -41,6 +42,7 @@ _ENTRY_OPTION = re.compile(
 )
 """Matches the option; strings and comments match as group 1, so that they stay unchanged."""
 _ENTRY_MARK = "StreambusMapEntryMark"
+_POOLS_MAX = 32
 _CONFLUENT = {
     "confluent/meta.proto": """\
 syntax = "proto3";
@@ -89,7 +91,8 @@ message Variant {
 """Files that Confluent's serializers take for known, and never register."""
 
 
-class ProtobufSchema(NamedTuple):
+@dataclass(frozen=True, eq=False)
+class ProtobufSchema:
     """A compiled schema.
 
     Attributes:
@@ -220,7 +223,7 @@ def decode(parsed: ProtobufSchema, data: bytes) -> str:
     """See `Format`: before the message stands which of the schema's messages it is."""
     place, indexes = _indexes(data)
     kind: Descriptor
-    pool = parsed.pool()
+    pool = _kept_pool(parsed)
     file = pool.FindFileByName(parsed.file.name)
     messages = list(file.message_types_by_name.values())
     try:
@@ -240,6 +243,12 @@ def decode(parsed: ProtobufSchema, data: bytes) -> str:
         always_print_fields_with_no_presence=True,  # 0 and false are values, too
     )
     return text
+
+
+@lru_cache(maxsize=_POOLS_MAX)
+def _kept_pool(parsed: ProtobufSchema) -> DescriptorPool:
+    """Keep the descriptors for the next record: building them costs far more than decoding."""
+    return parsed.pool()
 
 
 def _indexes(data: bytes) -> tuple[int, list[int]]:
