@@ -36,7 +36,7 @@ def fields(*given: Any) -> str:
     return json.dumps({"type": "record", "name": "R", "fields": named})
 
 
-def symbols(*names: str, **more: str) -> str:
+def symbols(*names: str, **more: Any) -> str:
     return json.dumps({"type": "enum", "name": "E", "symbols": names} | more)
 
 
@@ -67,6 +67,19 @@ AVRO = {
     ),
     "another name": (fields("int"), fields("int").replace('"R"', '"S"'), NEITHER),
     "another namespace": (fields("int"), fields("int").replace('"R"', '"x.R"'), BOTH),
+    "another name, with an alias in the same namespace": (
+        symbols("A", namespace="x"), symbols("A", namespace="x", name="F", aliases=["E"]), BACKWARD,
+    ),
+    "another name, with an alias in another namespace": (
+        symbols("A"), symbols("A", name="x.F", aliases=["E"]), NEITHER,
+    ),
+    "another name, with an alias without a namespace": (
+        symbols("A"), symbols("A", name="x.F", aliases=[".E"]), BACKWARD,
+    ),
+    "a name written as an object": (
+        fields(["null", "R"]), fields(["null", {"type": "R"}]), BOTH,
+    ),
+    "an error is a record": (fields("int").replace("record", "error"), fields("long"), BACKWARD),
     "another size": (
         '{"type":"fixed","name":"F","size":2}', '{"type":"fixed","name":"F","size":3}', NEITHER,
     ),

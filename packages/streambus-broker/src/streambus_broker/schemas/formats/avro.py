@@ -12,6 +12,7 @@ import warnings
 from typing import TYPE_CHECKING, Any
 
 import avro.compatibility
+import avro.constants
 import avro.io
 import avro.name
 import avro.schema
@@ -51,7 +52,7 @@ def parse(source: Source) -> AvroSchema:
 def _read(text: str, names: avro.name.Names) -> AvroSchema:
     try:
         written = json.loads(text)
-        schema = avro.schema.make_avsc_object(written, names)
+        schema = avro.schema.make_avsc_object(_respelled(written), names)
         _check(schema, set())
     except RecursionError:
         raise InvalidSchemaError("the schema is nested too deeply") from None
@@ -62,11 +63,34 @@ def _read(text: str, names: avro.name.Names) -> AvroSchema:
     return AvroSchema(schema, written)
 
 
+def _respelled(schema: Any) -> Any:
+    """Rewrite two forms that Java takes and the library does not.
+
+    ``{"type": "a.Name"}`` is that name. An ``error`` is a record.
+    """
+    if isinstance(schema, list):
+        return [_respelled(each) for each in schema]
+    if not isinstance(schema, dict) or not isinstance(kind := schema.get("type"), str):
+        return schema
+    if kind in ("record", "error") and isinstance(schema.get("fields"), list):
+        fields = [each | {"type": _respelled(each.get("type"))} for each in schema["fields"]]
+        return schema | {"type": "record", "fields": fields}
+    if inner := {"array": "items", "map": "values"}.get(kind):
+        return schema | {inner: _respelled(schema.get(inner))}
+    return schema if kind in avro.constants.VALID_TYPES else kind
+
+
 def _check(schema: avro.schema.Schema, seen: set[int]) -> None:
-    """Refuse names and defaults that the specification forbids."""
+    """Refuse names and defaults that the specification forbids, and write aliases in full.
+
+    The library compares an alias with full names alone.
+    """
     if id(schema) in seen:
         return
     seen.add(id(schema))
+    if isinstance(schema, avro.schema.NamedSchema) and (aliases := schema.get_prop("aliases")):
+        space = schema.fullname.rpartition(".")[0]
+        schema.set_prop("aliases", [_full(str(each), space).removeprefix(".") for each in aliases])
     if isinstance(schema, avro.schema.RecordSchema):
         for field in schema.fields:
             if not _NAME.fullmatch(field.name):
