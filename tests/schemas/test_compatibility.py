@@ -102,6 +102,7 @@ def has(*required: str, closed: bool = True, **properties: Any) -> dict[str, Any
 INT, TEXT = {"type": "integer"}, {"type": "string"}
 LIST = {"$ref": "#/definitions/list"}
 TREE = {"definitions": {"list": has(next=LIST)}, **LIST}
+EVENTS = [has("kind", kind={"const": number}, at=INT, by=TEXT) for number in range(100)]
 JSON: dict[str, tuple[Any, Any, tuple[bool, bool]]] = {
     "nothing": (has(a=INT), has(a=INT), BOTH),
     "an optional property more, closed": (has(a=INT), has(a=INT, b=INT), BACKWARD),
@@ -157,6 +158,20 @@ JSON: dict[str, tuple[Any, Any, tuple[bool, bool]]] = {
         TREE, {"definitions": {"list": has(next=LIST, v=INT)}, **LIST}, BACKWARD,
     ),
     "words that say nothing": (INT, INT | {"title": "x", "description": "y", "default": 2}, BOTH),
+    "a new description within what is excluded": (
+        {"not": INT}, {"not": INT | {"description": "x"}}, BOTH,
+    ),
+    "a property named description is no description": (
+        {"not": has(description=INT)}, {"not": has(description=TEXT)}, NEITHER,
+    ),
+    "true is not 1": ({"not": {"const": True}}, {"not": {"const": 1}}, NEITHER),
+    "a property more, below a pattern": (
+        {"patternProperties": {"^x": has()}}, {"patternProperties": {"^x": has(a=INT)}}, BACKWARD,
+    ),
+    "a property more, in one of many kinds of events": (
+        {"oneOf": [*EVENTS, has("end", end=INT)]},
+        {"oneOf": [*EVENTS, has("end", end=INT, why=TEXT)]}, BACKWARD,
+    ),
     "everything and nothing": (False, True, BACKWARD),
 }  # fmt: skip
 

@@ -10,13 +10,14 @@ pattern for another.
 from __future__ import annotations
 
 import json
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.schemas.formats.json_parts import (
     BOUNDS,
+    Likeness,
     Node,
     Way,
-    is_same,
     matches,
     types_of,
 )
@@ -56,6 +57,7 @@ class _Comparison:
         self._seen: set[tuple[int, ...]] = set()
         self._kept: list[object] = []  # so that no other object gets the same id
         self._left = _PAIRS_MAX
+        self._is_same = Likeness().is_same
 
     def check(self, reader: Node, writer: tuple[Node, ...], path: str) -> _Found:
         """Compare a reader's schema with the parts that all constrain the writer's data."""
@@ -71,14 +73,24 @@ class _Comparison:
             return []
         self._seen.add(pair)
         self._kept.append((reader, writer))
-        for way in self._ways(writer):
+        changed = self._changed(reader, writer)
+        for way in self._ways(writer) if changed else ():
             self._left -= 1
             if self._left < 0:
                 return [(path, "the schemas are too large to be compared")]
-            found = [each for part in reader.conjuncts() for each in self._admits(part, way, path)]
+            found = [each for part in changed for each in self._admits(part, way, path)]
             if found:
                 return found
         return []
+
+    def _changed(self, reader: Node, writer: tuple[Node, ...]) -> list[Node]:
+        """The reader's parts that the writer does not have just so."""
+        theirs = [part for each in writer for part in each.conjuncts() if part.contents]
+        return [
+            part
+            for part in reader.conjuncts()
+            if part.contents and not any(self._is_same(part, each) for each in theirs)
+        ]
 
     def _ways(self, writer: tuple[Node, ...]) -> Iterator[Way]:
         """The alternatives of a writer: each ``anyOf`` and ``oneOf`` is a choice."""
@@ -114,8 +126,11 @@ class _Comparison:
             branches = [reader.part(each) for each in reader.contents.get(key, ())]
             for kind in sorted(kinds) if branches else ():
                 written = (*way.parts, reader.part({"type": kind}))
-                tried = [self._try(branch, written, path) for branch in branches]
-                if all(tried):
+                if not all(self._changed(branch, written) for branch in branches):
+                    continue
+                tries = (self._try(branch, written, path) for branch in branches)
+                tried = list(takewhile(bool, tries))
+                if len(tried) == len(branches):
                     why = f"no branch of {key} admits every {kind} that was allowed"
                     return tried[0] if len(tried) == 1 else [(path, why)]
         return []
@@ -161,10 +176,8 @@ class _Comparison:
         for key in _SAME_ONLY:
             if key in wanted:
                 said = reader.part({k: wanted[k] for k in (key, "then", "else") if k in wanted})
-                if not any(
-                    is_same(said, each.part({k: each.contents.get(k) for k in said.contents}))
-                    for each in way.parts
-                ):
+                theirs = (e.part({k: e.contents.get(k) for k in said.contents}) for e in way.parts)
+                if not any(self._is_same(said, each) for each in theirs):
                     yield f"{key} is new or has changed, which may exclude old records"
 
     def _objects(self, reader: Node, way: Way, path: str) -> _Found:
@@ -198,13 +211,16 @@ class _Comparison:
         wanted = reader.contents
         found: _Found = []
         for pattern, inner in wanted.get("patternProperties", {}).items():
-            same = (
-                is_same(reader.part(inner), part.part(part.contents["patternProperties"][pattern]))
+            theirs = tuple(
+                part.part(part.contents["patternProperties"][pattern])
                 for part in way.parts
                 if pattern in part.contents.get("patternProperties", {})
             )
             closed = False in way.all("additionalProperties") and not way.all("patternProperties")
-            if not closed and not any(same):
+            if theirs:
+                place = f"{path}/patternProperties/{pattern}"
+                found += self.check(reader.part(inner), theirs, place)
+            elif not closed:
                 found.append((path, f"patternProperties {pattern!r} is new or has changed"))
         rest = reader.part(wanted.get("additionalProperties", True))
         for part in way.parts:

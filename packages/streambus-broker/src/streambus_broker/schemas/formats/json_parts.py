@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from typing import TYPE_CHECKING, Any
 
@@ -27,6 +28,16 @@ _SILENT = frozenset({
     "contentMediaType",
 })  # fmt: skip
 """Keywords that exclude nothing."""
+_WITH_SCHEMAS = frozenset({
+    "allOf", "anyOf", "oneOf", "not", "if", "then", "else", "items", "prefixItems", "contains",
+    "additionalItems", "unevaluatedItems", "additionalProperties", "unevaluatedProperties",
+    "propertyNames",
+})  # fmt: skip
+"""Keywords whose value is a schema, or a list of schemas."""
+_WITH_NAMES = frozenset({"properties", "patternProperties", "dependentSchemas", "dependencies"})
+"""Keywords whose value has a schema for each name."""
+
+_Pair = tuple[int, int]
 
 
 class Node(NamedTuple):
@@ -106,31 +117,60 @@ def _modern(schema: dict[str, Any]) -> dict[str, Any]:
     return made
 
 
-def is_same(one: Node, other: Node, seen: frozenset[tuple[int, int]] = frozenset()) -> bool:
-    """Whether two parts are equal, following their references."""
-    mine, theirs = one.contents, other.contents
-    if type(mine) is not type(theirs):
-        return False
-    if isinstance(mine, list):
-        return len(mine) == len(theirs) and all(
-            is_same(one.part(left), other.part(right), seen)
-            for left, right in zip(mine, theirs, strict=True)
-        )
-    if not isinstance(mine, dict):
-        return bool(mine == theirs)
-    pair = (id(mine), id(theirs))
-    if pair in seen:
+class Likeness:
+    """Tells which parts are equal, and remembers it: large schemas change in few places."""
+
+    def __init__(self) -> None:
+        self._known: dict[_Pair, bool] = {}
+        self._kept: list[object] = []  # so that no other object gets the same id
+
+    def is_same(self, one: Node, other: Node) -> bool:
+        """Whether two parts are equal, following references; descriptions do not count."""
+        parents: dict[_Pair, _Pair | None] = {}
+        waiting: list[tuple[Node, Node, _Pair | None]] = [(one, other, None)]
+        while waiting:
+            left, right, parent = waiting.pop()
+            pair = (id(left.contents), id(right.contents))
+            if pair in parents or self._known.get(pair):
+                continue
+            parents[pair] = parent
+            self._kept.append((left, right))
+            inner = None if pair in self._known else _inner_pairs(left, right)
+            if inner is None:
+                different: _Pair | None = pair
+                while different is not None:
+                    self._known[different] = False
+                    different = parents[different]
+                return False
+            waiting += [(mine, theirs, pair) for mine, theirs in inner]
+        self._known |= dict.fromkeys(parents, True)
         return True
-    seen |= {pair}
-    if mine.keys() != theirs.keys():
-        return False
-    left, right = one.target(), other.target()
-    if left is not None and right is not None and not is_same(left, right, seen):
-        return False
-    return all(
-        key == "$ref" or is_same(one.part(value), other.part(theirs[key]), seen)
-        for key, value in mine.items()
-    )
+
+
+def _inner_pairs(one: Node, other: Node) -> list[tuple[Node, Node]] | None:
+    """Pair the schemas within two parts; None if the parts differ in anything else."""
+    mine, theirs = one.contents, other.contents
+    if isinstance(mine, list) and isinstance(theirs, list) and len(mine) == len(theirs):
+        return list(zip(map(one.part, mine), map(other.part, theirs), strict=True))
+    if not isinstance(mine, dict) or not isinstance(theirs, dict):
+        return [] if mine == theirs else None
+    keys = mine.keys() - _SILENT
+    if keys != theirs.keys() - _SILENT:
+        return None
+    found = []
+    for key in sorted(keys):
+        left, right = mine[key], theirs[key]
+        if key == "$ref" and (target := one.target()) and (other_target := other.target()):
+            found.append((target, other_target))
+        elif key in _WITH_SCHEMAS:
+            found.append((one.part(left), other.part(right)))
+        elif key in _WITH_NAMES and isinstance(left, dict) and isinstance(right, dict):
+            if left.keys() != right.keys():
+                return None
+            found += [(one.part(left[name]), other.part(right[name])) for name in left]
+        elif json.dumps(left, sort_keys=True) != json.dumps(right, sort_keys=True):
+            return None
+    return found
 
 
 class Way(NamedTuple):
