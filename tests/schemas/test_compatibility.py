@@ -103,6 +103,11 @@ INT, TEXT = {"type": "integer"}, {"type": "string"}
 LIST = {"$ref": "#/definitions/list"}
 TREE = {"definitions": {"list": has(next=LIST)}, **LIST}
 EVENTS = [has("kind", kind={"const": number}, at=INT, by=TEXT) for number in range(100)]
+SEALED = {
+    "$schema": "https://json-schema.org/draft/2020-12/schema",
+    "unevaluatedProperties": False,
+    "unevaluatedItems": False,
+}
 JSON: dict[str, tuple[Any, Any, tuple[bool, bool]]] = {
     "nothing": (has(a=INT), has(a=INT), BOTH),
     "an optional property more, closed": (has(a=INT), has(a=INT, b=INT), BACKWARD),
@@ -171,6 +176,20 @@ JSON: dict[str, tuple[Any, Any, tuple[bool, bool]]] = {
     "a property more, in one of many kinds of events": (
         {"oneOf": [*EVENTS, has("end", end=INT)]},
         {"oneOf": [*EVENTS, has("end", end=INT, why=TEXT)]}, BACKWARD,
+    ),
+    "a property more, where nothing unevaluated is allowed": (
+        has(a=INT, closed=False) | SEALED, has(a=INT, b=INT, closed=False) | SEALED, BACKWARD,
+    ),
+    "an item more, where nothing unevaluated is allowed": (
+        {"prefixItems": [INT]} | SEALED, {"prefixItems": [INT, INT]} | SEALED, BACKWARD,
+    ),
+    "a property is gone from a part of a sealed schema": (
+        {"allOf": [has(a=INT, b={}, closed=False)]} | SEALED,
+        {"allOf": [has(a=INT, closed=False)]} | SEALED, FORWARD,
+    ),
+    "a part of a sealed schema allows more": (
+        {"allOf": [has(a=INT, closed=False)]} | SEALED,
+        {"allOf": [has(a={"type": "number"}, closed=False)]} | SEALED, BACKWARD,
     ),
     "everything and nothing": (False, True, BACKWARD),
 }  # fmt: skip

@@ -10,11 +10,12 @@ pattern for another.
 from __future__ import annotations
 
 import json
-from itertools import takewhile
+from itertools import chain, takewhile
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.schemas.formats.json_parts import (
     BOUNDS,
+    EVALUATED,
     Likeness,
     Node,
     Way,
@@ -179,6 +180,10 @@ class _Comparison:
                 theirs = (e.part({k: e.contents.get(k) for k in said.contents}) for e in way.parts)
                 if not any(self._is_same(said, each) for each in theirs):
                     yield f"{key} is new or has changed, which may exclude old records"
+        if EVALUATED in wanted:
+            lost = sorted({*chain(*way.all(EVALUATED))} - {*wanted[EVALUATED]})
+            if lost:
+                yield f"{_text(lost)} is gone, and counts as unevaluated now"
 
     def _objects(self, reader: Node, way: Way, path: str) -> _Found:
         wanted = reader.contents

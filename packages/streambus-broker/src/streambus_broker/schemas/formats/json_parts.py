@@ -20,6 +20,14 @@ BOUNDS = {
     "minProperties": ("object", 1),
 }  # fmt: skip
 """For which type each bound counts, and whether a larger one is stricter (1) or a smaller (-1)."""
+UNEVALUATED = {"unevaluatedProperties": "additionalProperties", "unevaluatedItems": "items"}
+"""What each keyword equals in a schema that has no keyword of `_COMPOSING`."""
+EVALUATED = "$evaluated"
+"""Stands beside a keyword of `UNEVALUATED`, and lists what that does not apply to."""
+_COMPOSING = frozenset({
+    "$ref", "$dynamicRef", "$recursiveRef", "allOf", "anyOf", "oneOf", "if", "dependentSchemas",
+    "contains",
+})  # fmt: skip
 _TYPES = frozenset({"null", "boolean", "integer", "number", "string", "array", "object"})
 """``number`` stands for numbers that are not integers."""
 _SILENT = frozenset({
@@ -81,7 +89,31 @@ class Node(NamedTuple):
                 left -= 1
                 waiting.append(target)
             waiting += map(each.part, each.contents.get("allOf", ()))
-            yield each.part(_modern(each.contents))
+            modern = _modern(each.contents)
+            if not modern.keys().isdisjoint(UNEVALUATED):
+                modern[EVALUATED] = sorted(each.evaluated())
+            yield each.part(modern)
+
+    def evaluated(self) -> set[str]:
+        """Name the properties and items that this part, or one applied with it, describes."""
+        found: set[str] = set()
+        waiting, seen = [self], set()
+        while waiting:
+            each = waiting.pop()
+            contents = each.contents
+            if not isinstance(contents, dict) or id(contents) in seen:
+                continue
+            seen.add(id(contents))
+            modern = _modern(contents)
+            found |= modern.keys() & {"additionalProperties", "items", "contains"}
+            for key in ("properties", "patternProperties"):
+                found |= {f"{key}/{name}" for name in modern.get(key, ())}
+            found |= {f"items/{place}" for place in range(len(modern.get("prefixItems", ())))}
+            inner = [one for key in ("allOf", "anyOf", "oneOf") for one in contents.get(key, ())]
+            inner += [contents.get(key) for key in ("if", "then", "else")]
+            inner += contents.get("dependentSchemas", {}).values()
+            waiting += filter(None, (*map(each.part, inner), each.target()))
+        return found
 
     def property(self, name: str) -> list[Node]:
         """This part's constraints on a property: its own, and those of each matching pattern."""
@@ -108,6 +140,9 @@ def _modern(schema: dict[str, Any]) -> dict[str, Any]:
         if "additionalItems" in made:
             made["items"] = made["additionalItems"]
     made.pop("additionalItems", None)
+    for unevaluated, rest in UNEVALUATED.items():
+        if unevaluated in made and _COMPOSING.isdisjoint(schema):
+            made.setdefault(rest, made.pop(unevaluated))
     for bound, exclusive in (("minimum", "exclusiveMinimum"), ("maximum", "exclusiveMaximum")):
         if isinstance(made.get(exclusive), bool) and made.pop(exclusive) and bound in made:
             made[exclusive] = made.pop(bound)
