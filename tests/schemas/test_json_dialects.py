@@ -63,3 +63,25 @@ def test_a_refusal_is_short_and_says_what_is_wrong(rest: Rest, schema: Any, said
     assert told.code == 42201
     assert said in told.body["message"]
     assert len(told.body["message"]) < 1_000
+
+
+@pytest.mark.parametrize(
+    "named",
+    [
+        "https://json-schema.org/draft-07/schema#",
+        "http://json-schema.org/draft/2020-12/schema",
+        "http://json-schema.org/schema#",
+    ],
+)
+def test_a_draft_has_the_other_addresses_that_confluent_knows(rest: Rest, named: str) -> None:
+    assert rest.register(f"named-{len(named)}", {"$schema": named}, "JSON").status == 200
+    assert rest.register("refused", {"$schema": named, "type": "text"}, "JSON").code == 42201
+
+
+@pytest.mark.parametrize("pattern", [r"^\p{L}+$", r"^(?<word>[a-z]+)$", r"^[\w-.]+$"])
+def test_a_pattern_of_java_or_javascript_is_understood(rest: Rest, pattern: str) -> None:
+    subject = f"pattern-{len(pattern)}-{pattern.count('w')}"
+    rest.added(subject, {"enum": ["abc"]}, "JSON")
+    rest.added(subject, {"pattern": pattern}, "JSON")
+    rest.added(f"{subject}-not", {"enum": ["a c"]}, "JSON")
+    assert rest.register(f"{subject}-not", {"pattern": pattern}, "JSON").status == 409

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
+
+import jsonschema_rs
 
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
 REFERENCES_MAX = 100
 """References that one part follows; more lead in a circle."""
@@ -44,6 +48,7 @@ _WITH_SCHEMAS = frozenset({
 """Keywords whose value is a schema, or a list of schemas."""
 _WITH_NAMES = frozenset({"properties", "patternProperties", "dependentSchemas", "dependencies"})
 """Keywords whose value has a schema for each name."""
+_DASH_BESIDE_CLASS = re.compile(r"(?<=\\[dswDSW])-|(?<!\\)-(?=\\[dswDSW])")
 
 _Pair = tuple[int, int]
 
@@ -278,8 +283,22 @@ def _is(value: Any, kind: str) -> bool:
 
 
 def matches(pattern: str, text: str) -> bool:
-    """Whether a pattern is found in a text; False if Python cannot compile it."""
-    try:
-        return re.search(pattern, text) is not None
-    except re.error:
-        return False
+    """Whether a pattern is found in a text; False if it is no regular expression."""
+    search = searcher(pattern)
+    return search is not None and bool(search(text))
+
+
+@lru_cache(maxsize=512)
+def searcher(pattern: str) -> Callable[[str], object] | None:
+    r"""Compile a pattern; None if it is no regular expression.
+
+    Java and JavaScript allow more than Python does, such as ``\p{L}``, ``(?<name>…)`` and
+    ``[\w-.]``. The validator's library knows the first two.
+    """
+    escaped = _DASH_BESIDE_CLASS.sub(r"\\-", pattern)
+    for each in (pattern, escaped):
+        with contextlib.suppress(re.error, OverflowError):
+            return re.compile(each).search
+        with contextlib.suppress(ValueError):
+            return jsonschema_rs.validator_for({"pattern": each}).is_valid
+    return None

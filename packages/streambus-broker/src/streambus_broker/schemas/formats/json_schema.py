@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from functools import cache
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urljoin
@@ -15,7 +14,7 @@ from referencing.jsonschema import specification_with
 
 from streambus_broker.schemas.formats import InvalidSchemaError
 from streambus_broker.schemas.formats.json_compatibility import unread
-from streambus_broker.schemas.formats.json_parts import Node
+from streambus_broker.schemas.formats.json_parts import Node, searcher
 from streambus_broker.schemas.formats.plain import to_json
 from streambus_protocol import NamedTuple
 
@@ -34,6 +33,10 @@ _DIALECTS = (
     "https://json-schema.org/draft/2019-09/schema",
     "https://json-schema.org/draft/2020-12/schema",
 )
+_BY_ADDRESS = {each.partition("://")[2]: each for each in _DIALECTS} | {
+    "json-schema.org/schema": _DRAFT_7
+}
+"""The dialects by their address without ``http://`` or ``https://``: people write both."""
 
 
 class JsonSchema(NamedTuple):
@@ -73,8 +76,8 @@ def _resource(text: str) -> SchemaResource:
     if not isinstance(written, (dict, bool)):
         raise InvalidSchemaError("a JSON Schema is an object, true or false")
     named = written.get("$schema") if isinstance(written, dict) else None
-    dialect = str(named or _DRAFT_7).rstrip("#")
-    if dialect not in _DIALECTS:
+    dialect = _BY_ADDRESS.get(str(named or _DRAFT_7).rstrip("#").partition("://")[2])
+    if dialect is None:
         known = "drafts 4, 6, 7, 2019-09 and 2020-12 are known"
         raise InvalidSchemaError(f"$schema is {named!r:.200}; {known}")
     try:
@@ -105,11 +108,7 @@ def _is_address(_text: str) -> bool:
 
 def _is_pattern(text: str) -> bool:
     """Whether the comparison of schemas can use a regular expression."""
-    try:
-        re.compile(text)
-    except (re.error, OverflowError):
-        return False
-    return True
+    return searcher(text) is not None
 
 
 def _check_references(root: SchemaResource, resolver: Any) -> None:
