@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
+
+import pytest
 
 from streambus_broker import EmbeddedBroker
+from streambus_broker.controller.schemas import Reference, Schemas
+from streambus_broker.errors import SchemaError
+from streambus_broker.schemas.changing import delete_subject, register
+from streambus_broker.schemas.contents import Sent
 from tests.broker.conftest import config_for
 from tests.schemas.conftest import Rest
 from tests.schemas.test_api import record
@@ -90,3 +96,20 @@ def test_transitive_rules_see_a_field_that_came_back_with_another_type(rest: Res
     assert versions("blind") == 200
     rest.call("PUT", "/config/seeing", {"compatibility": "BACKWARD_TRANSITIVE"})
     assert versions("seeing") == 409
+
+
+@pytest.mark.parametrize(
+    "heavy",
+    [{"more": "x" * 2**20}, {"references": (Reference("x" * 2**20, "other", 1),)}],
+    ids=["metadata", "references"],
+)
+def test_all_that_a_schema_brings_counts_against_the_limit(heavy: dict[str, Any]) -> None:
+    """Otherwise the writer of one topic could fill the memory of every broker."""
+    schemas, sent = Schemas(), Sent("AVRO", '"int"', **heavy)
+    for number in range(255):
+        schemas.adopt(register(schemas, "s", sent, b"%d" % number, sent.text)[0])
+    with pytest.raises(SchemaError, match="all schemas together"):
+        register(schemas, "s", sent, b"last", sent.text)
+    for permanent in (False, True):
+        schemas.adopt(delete_subject(schemas, "s", permanent=permanent)[0])
+    assert schemas.size_bytes == 0

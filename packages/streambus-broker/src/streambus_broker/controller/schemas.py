@@ -28,6 +28,8 @@ BACKWARD = "BACKWARD"
 READWRITE = "READWRITE"
 ID_MAX = 2**31 - 1
 """Records carry an id in four signed bytes."""
+_REFERENCE_BYTES = 100
+"""What a reference takes beside its two names."""
 
 
 class Reference(NamedTuple):
@@ -63,6 +65,14 @@ class SchemaRecord(NamedTuple):
     text: str
     references: tuple[Reference, ...] = ()
     more: str = ""
+
+    @property
+    def size_bytes(self) -> int:
+        """About the memory that its text, references and kept fields take."""
+        size = len(self.text) + len(self.more)
+        for each in self.references:
+            size += len(each.name) + len(each.subject) + _REFERENCE_BYTES
+        return size
 
 
 class VersionRecord(NamedTuple):
@@ -114,7 +124,7 @@ class Schemas:
         ids: The id of each schema, by its digest; the first one, where an import has brought
             several for schemas that are equal.
         uses: For each id the subjects with a version of it, deleted ones included.
-        size_bytes: The total size of all schema texts.
+        size_bytes: The total size of all schemas, with their references and kept fields.
     """
 
     def __init__(self) -> None:
@@ -132,8 +142,8 @@ class Schemas:
         """Add a schema, or change its record."""
         before = self.records.get(record.schema_id)
         if before is not None:
-            self.size_bytes -= len(before.text)
-        self.size_bytes += len(record.text)
+            self.size_bytes -= before.size_bytes
+        self.size_bytes += record.size_bytes
         self.records[record.schema_id] = record
         self.ids.setdefault(record.digest, record.schema_id)
 

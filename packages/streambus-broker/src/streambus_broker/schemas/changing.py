@@ -38,7 +38,7 @@ DIRECTIONS = {
 IMPORT, READONLY = "IMPORT", "READONLY"
 MODES = (READWRITE, READONLY, IMPORT, "READONLY_OVERRIDE")
 SIZE_BYTES_MAX = 256 * 1024 * 1024
-"""All texts together: every broker holds them in memory."""
+"""All schemas together: every broker holds them in memory."""
 SUBJECT_CHARACTERS_MAX = 1_000
 
 NOT_PERMITTED, REFERRED_TO = 42205, 42206
@@ -123,9 +123,6 @@ def register(
         SchemaError: There is no room, or the id or version has another meaning already.
     """
     _check_name(subject)
-    if schemas.size_bytes + len(text) > SIZE_BYTES_MAX:
-        detail = f"all schemas together have {SIZE_BYTES_MAX:,} bytes: delete some for good first"
-        raise SchemaError(42209, detail)
     schema_id = sent.schema_id or schemas.ids.get(digest) or schemas.next_id
     if schema_id > ID_MAX:
         raise SchemaError(NOT_PERMITTED, "there are no more ids")
@@ -135,6 +132,9 @@ def register(
         raise SchemaError(NOT_PERMITTED, detail)
     if record is None or not record.text:
         record = SchemaRecord(schema_id, sent.kind, digest, text, sent.references, sent.more)
+    if schemas.size_bytes + record.size_bytes > SIZE_BYTES_MAX:
+        detail = f"all schemas together have {SIZE_BYTES_MAX:,} bytes: delete some for good first"
+        raise SchemaError(42209, detail)
     before = schemas.subjects.get(subject) or SubjectRecord()
     number = sent.version or before.next_version
     if sent.version and any(each.number == number for each in before.versions):
