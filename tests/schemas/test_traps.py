@@ -113,3 +113,19 @@ def test_all_that_a_schema_brings_counts_against_the_limit(heavy: dict[str, Any]
     for permanent in (False, True):
         schemas.adopt(delete_subject(schemas, "s", permanent=permanent)[0])
     assert schemas.size_bytes == 0
+
+
+def test_equal_schemas_keep_their_own_references(rest: Rest) -> None:
+    """A deserializer fetches the references, and may not read another team's subjects."""
+    ids = {}
+    for team in ("red", "blue"):
+        rest.added(f"{team}-common", {"type": "fixed", "name": "Hash", "size": 4})
+        uses = [{"name": "Hash", "subject": f"{team}-common", "version": 1}]
+        ids[team] = rest.added(f"{team}-value", ["null", "Hash"], references=uses)
+        assert rest.get(f"/schemas/ids/{ids[team]}")["references"] == uses
+        assert rest.added(f"{team}-key", ["null", "Hash"], references=uses) == ids[team]
+        assert rest.call("DELETE", f"/subjects/{team}-common").code == 42206
+    for subject in ("blue-value", "blue-key"):
+        for query in ("", "?permanent=true"):
+            assert rest.call("DELETE", f"/subjects/{subject}{query}").status == 200
+    assert rest.added("blue-value", ["null", "Hash"], references=uses) == ids["blue"]

@@ -123,7 +123,7 @@ def register(
         SchemaError: There is no room, or the id or version has another meaning already.
     """
     _check_name(subject)
-    schema_id = sent.schema_id or schemas.ids.get(digest) or schemas.next_id
+    schema_id = sent.schema_id or _id_of(schemas, sent, digest) or schemas.next_id
     if schema_id > ID_MAX:
         raise SchemaError(NOT_PERMITTED, "there are no more ids")
     record = schemas.records.get(schema_id)
@@ -147,6 +147,24 @@ def register(
     next_id = max(schemas.next_id, schema_id + 1)
     change = ChangeSchemas(schemas.revision, (record,), {subject: after}, next_id)
     return change, schema_id
+
+
+def _id_of(schemas: Schemas, sent: Sent, digest: bytes) -> int | None:
+    """Find the id of an equal schema that refers to the same subjects, or was deleted for good.
+
+    A digest does not cover those subjects. Readers fetch them, and need rights on them.
+
+    Cost: one look at each schema, if an equal one with references exists.
+    """
+    first = schemas.ids.get(digest)
+    if first is None or not sent.references:
+        return first
+    wanted = {(each.name, each.subject) for each in sent.references}
+    equal = [record for record in schemas.records.values() if record.digest == digest]
+    for record in equal:
+        if {(each.name, each.subject) for each in record.references} == wanted:
+            return record.schema_id
+    return next((record.schema_id for record in equal if not record.text), None)
 
 
 def delete_subject(
