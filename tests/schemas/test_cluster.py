@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+    from tests.broker.secured import Certificates
+
 SHARED, OWN = 12, 12
 PATIENCE_S = 100.0
 
@@ -59,7 +61,9 @@ class Writer:
 
 
 @contextmanager
-def cluster(tmp_path: Path) -> Iterator[tuple[dict[int, ServerProcess], list[Rest], Admin]]:
+def cluster(
+    tmp_path: Path, certificates: Certificates | None = None
+) -> Iterator[tuple[dict[int, ServerProcess], list[Rest], Admin]]:
     """Run three brokers; give their processes by number, their registries and a client."""
     native, http = free_ports(3), free_ports(3)
     voters = ",".join(f"{number}@127.0.0.1:{port}" for number, port in enumerate(native, 1))
@@ -68,7 +72,8 @@ def cluster(tmp_path: Path) -> Iterator[tuple[dict[int, ServerProcess], list[Res
             str(tmp_path / str(number)),
             f"127.0.0.1:{native[number - 1]}",
             ("--node-id", str(number), "--voters", voters,
-             "--http", f"127.0.0.1:{http[number - 1]}"),
+             "--http", f"127.0.0.1:{http[number - 1]}",
+             *(("--security", certificates.broker(number)) if certificates else ())),
         )
         for number in (1, 2, 3)
     }  # fmt: skip
@@ -77,9 +82,10 @@ def cluster(tmp_path: Path) -> Iterator[tuple[dict[int, ServerProcess], list[Res
         for server in servers.values():
             stack.callback(server.stop)
             server.start()
-        admin = stack.enter_context(Admin([f"127.0.0.1:{port}" for port in native]))
+        root = certificates.user("admin") if certificates else None
+        admin = stack.enter_context(Admin([f"127.0.0.1:{port}" for port in native], security=root))
         wait_until(lambda: len(admin.describe_cluster().members) == 3, "three brokers", PATIENCE_S)
-        for broker in brokers:
+        for broker in () if certificates else brokers:  # `Rest` speaks no TLS
             wait_until(partial(is_there, broker), "its HTTP port", PATIENCE_S)
         yield servers, brokers, admin
 
@@ -120,6 +126,8 @@ def test_a_broker_without_a_majority_does_not_deny_a_schema(tmp_path: Path) -> N
         servers[2].kill()
         servers[3].kill()
         assert [brokers[0].call("GET", path).code for path in unknown] == [50301] * 3
+        uses = [{"name": "R", "subject": "b", "version": 1}]
+        assert brokers[0].register("c", '"R"', references=uses).code == 50301
         assert brokers[0].get(known) == {"schema": json.dumps(record("a0"))}
         assert brokers[0].register("a0", record("a0")).body == {"id": writer.ids["a0"]}
 

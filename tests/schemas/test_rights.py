@@ -7,6 +7,7 @@ import json
 import ssl
 import urllib.error
 import urllib.request
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -17,9 +18,12 @@ from streambus_client.errors import NotAllowedError
 from tests.broker.conftest import config_for
 from tests.broker.secured import Certificates
 from tests.schemas.test_api import record
+from tests.schemas.test_cluster import PATIENCE_S, cluster
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
 
 FORGED = "192.0.2.1"
@@ -29,7 +33,7 @@ FORGED = "192.0.2.1"
 class World:
     """A broker with certificates, its administrator, and bob with a password."""
 
-    def __init__(self, broker: EmbeddedBroker, root: Security) -> None:
+    def __init__(self, broker: EmbeddedBroker | SimpleNamespace, root: Security) -> None:
         self.broker = broker
         self.admin = Admin(broker.address, security=root)
         self.admin.add_user("bob", "secret")
@@ -150,3 +154,28 @@ def test_references_show_nothing_that_the_caller_may_not_see(world: World) -> No
         assert world.ask("POST", path, peeking) == 403, path
     world.grant("write t", "read salaries")
     assert world.ask("POST", "/compatibility/subjects/t-value/versions", peeking) == 200
+
+
+@pytest.mark.timeout(400)
+def test_a_broker_that_may_be_behind_does_not_forbid_an_id(tmp_path: Path) -> None:
+    """The id may have got a subject that the caller may read, and a refusal is final."""
+    certificates = Certificates(tmp_path / "certificates")
+    root = certificates.user("admin")
+    with cluster(tmp_path, certificates) as (servers, brokers, admin):
+        address = brokers[0].url.removeprefix("http://")
+        world = World(SimpleNamespace(address=servers[1].address, http_address=address), root)
+        with world.admin:
+            world.grant("read t")
+        number = admin.schema_registry("POST", "/subjects/other/versions", SCHEMA)["id"]
+        path = f"/schemas/ids/{number}"
+
+        def is_forbidden() -> bool:
+            try:
+                return world.ask("GET", path) == 403
+            except OSError:  # the HTTP port opens last
+                return False
+
+        wait_until(is_forbidden, "a refusal", PATIENCE_S)
+        servers[2].kill()
+        servers[3].kill()
+        assert world.ask("GET", path) == 503

@@ -92,16 +92,20 @@ class _Call:
         self._rights = Rights(registry.node.state, ask.caller)
 
     async def run(self) -> Any:
-        """Serve the request. Only a broker that has caught up may say that something is missing."""
+        """Serve the request. Only a broker that has caught up may say that something is missing.
+
+        The right to read an id comes with its subjects, so a refusal may be outdated as well.
+        """
         ask, registry = self._ask, self._registry
         if ask.method not in ("GET", "POST", "PUT", "DELETE"):
             raise SchemaError(405, f"HTTP 405: {ask.method:.20} is no method of this registry")
         is_by_id = ask.method == "GET" and ask.path[:2] == ("schemas", "ids")  # ids never change
-        is_current = not is_by_id and await registry.refresh()
+        lists_subjects = ask.path[3:] in (("subjects",), ("versions",))  # but their subjects do
+        is_current = (lists_subjects or not is_by_id) and await registry.refresh()
         try:
             return await self._route()
         except SchemaError as error:
-            if is_current or error.code not in _MISSING:
+            if is_current or not (_is_missing(error) or (is_by_id and error.code == FORBIDDEN)):
                 raise
         if not await registry.refresh(patient=True):
             detail = "this broker may be behind, and reaches no controller: ask again, or another"
@@ -404,6 +408,13 @@ class Text(str):
     """A schema's text that is the whole answer: sent as it is."""
 
     __slots__ = ()
+
+
+def _is_missing(error: BaseException | None) -> bool:
+    """Whether an error says that something is not there; a reference's error has it as cause."""
+    return isinstance(error, SchemaError) and (
+        error.code in _MISSING or _is_missing(error.__cause__)
+    )
 
 
 def _described(record: SchemaRecord) -> dict[str, Any]:
