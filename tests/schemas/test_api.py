@@ -86,8 +86,9 @@ def test_what_is_not_there_has_its_own_code(rest: Rest) -> None:
         ({"schema": '{"type":"record","name":"R","fields":[{"name":"a-b","type":"int"}]}'}, 42201),
         ({"schema": json.dumps(record("a") | {"fields": [
             {"name": "a", "type": "int", "default": "x"}]})}, 42201),
+        ({"schema": '[{"type":"fixed","name":"F","size":1},"F"]'}, 42201),
     ],
-    ids=range(18),
+    ids=range(19),
 )  # fmt: skip
 def test_bad_input_is_refused_with_a_reason(rest: Rest, body: Any, code: int) -> None:
     told = rest.call("POST", "/subjects/bad/versions", body)

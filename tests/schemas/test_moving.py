@@ -5,12 +5,15 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
+from streambus_broker import EmbeddedBroker
+from tests.broker.conftest import config_for
 from tests.migrate.cluster import run
 from tests.migrate.registry import PlayedRegistry, playing
+from tests.schemas.conftest import Rest
 from tests.schemas.test_api import record
 
 if TYPE_CHECKING:
-    from tests.schemas.conftest import Rest
+    from pathlib import Path
 
 
 def test_schemas_come_with_ids_versions_references_and_deletions(rest: Rest) -> None:
@@ -37,3 +40,26 @@ def test_schemas_come_with_ids_versions_references_and_deletions(rest: Rest) -> 
     assert rest.get("/config/orders-value") == {"compatibilityLevel": "FULL"}
     assert rest.added("new", record("new")) == 901
     assert rest.added("orders-value", order, "JSON", references=uses) == 300
+
+
+def test_schemas_that_only_older_registries_took_come_too(tmp_path: Path) -> None:
+    fields = [{"name": "a", "type": "int", "default": None}]
+    old = {"type": "record", "name": "Value", "namespace": "db-1.shop", "fields": fields}
+    mended = old | {"namespace": "db_1.shop", "fields": [{"name": "a", "type": "int"}]}
+    source = PlayedRegistry()
+    source.add("legacy", 1, 40, json.dumps(old))
+    with (
+        playing(source) as address,
+        EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker,
+    ):
+        rest = Rest(broker.http_address or "")
+        assert "db-1.shop.Value" in rest.register("legacy", old).body["message"]
+        run("schemas", "--from", address, "--to", rest.url)
+        assert rest.added("legacy", old) == 40, "a serializer registers at each start"
+        assert rest.call("POST", "/subjects/legacy", {"schema": json.dumps(old)}).body["id"] == 40
+        assert rest.register("legacy", old | {"doc": "new"}).code == 42201
+        asked = {"schema": json.dumps(mended | {"fields": fields})}
+        assert rest.call("POST", "/compatibility/subjects/legacy/versions/1", asked).code == 42201
+        uses = [{"name": "db-1.shop.Value", "subject": "legacy", "version": 1}]
+        assert rest.added("user", ["null", "db-1.shop.Value"], references=uses) == 41
+        assert rest.added("legacy", mended) == 42

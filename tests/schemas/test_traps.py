@@ -129,3 +129,12 @@ def test_equal_schemas_keep_their_own_references(rest: Rest) -> None:
         for query in ("", "?permanent=true"):
             assert rest.call("DELETE", f"/subjects/{subject}{query}").status == 200
     assert rest.added("blue-value", ["null", "Hash"], references=uses) == ids["blue"]
+
+
+def test_an_avro_type_may_leave_the_enclosing_namespace(rest: Rest) -> None:
+    def order(*more: dict[str, str], **inner: str) -> dict[str, object]:
+        state = {"name": "a", "type": {"type": "enum", "name": "State", "symbols": ["A"], **inner}}
+        return {"type": "record", "name": "shop.Order", "fields": [state, *more]}
+
+    assert rest.added("inside", order()) != rest.added("outside", order(namespace=""))
+    assert rest.added("named-again", order({"name": "b", "type": "State"}, namespace=""))

@@ -263,7 +263,7 @@ class _Call:
         self._rights.check("describe", subject)
         schemas, hidden = self._registry.schemas, self._flag("deleted")
         contents.find_subject(schemas, subject, deleted=hidden)
-        _, digest, _ = await self._registry.read(self._sent())
+        digest = (await self._registry.read(self._sent())).digest
         found = changing.known(schemas, subject, digest, deleted=hidden)
         if found is None:
             raise SchemaError(contents.NO_SCHEMA, "Schema not found")
@@ -272,14 +272,15 @@ class _Call:
     async def _compatibility(self, subject: str, version: str) -> dict[str, Any]:
         self._rights.check("describe", subject)
         registry, schemas = self._registry, self._registry.schemas
-        read, _, _ = await registry.read(self._sent())
+        new = await registry.read(self._sent())
+        new.check_new()
         rule = changing.rule_of(schemas, subject)
         if version:
             earlier = [contents.find_version(schemas, subject, _version(version))]
         else:
             earlier = list(changing.earlier(schemas, subject))
         pairs = [(each.number, each.schema_id) for each in earlier]
-        found = await registry.differences(read, pairs, rule)
+        found = await registry.differences(new.sent, pairs, rule)
         told: dict[str, Any] = {"is_compatible": not found}
         return told | ({"messages": found} if self._flag("verbose") else {})
 

@@ -58,6 +58,31 @@ class Decoded(NamedTuple):
     problem: str
 
 
+class Understood(NamedTuple):
+    """A schema that was sent, and could be read.
+
+    Attributes:
+        sent: The schema, with fixed references.
+        digest: Equal for equal schemas.
+        text: The text to keep.
+        objection: Why it may only be imported; else empty.
+    """
+
+    sent: Sent
+    digest: bytes
+    text: str
+    objection: str
+
+    def check_new(self) -> None:
+        """See that the schema may be added without an import.
+
+        Raises:
+            SchemaError: It may not.
+        """
+        if self.objection:
+            raise SchemaError(42201, f"Invalid schema: {self.objection}")
+
+
 class Author(NamedTuple):
     """The author of a change, for the audit log and the quota.
 
@@ -88,7 +113,7 @@ class Registry:
         self.node = node
         self._quorum = quorum
         self._judge = Judge()
-        self._known: dict[tuple[object, ...], tuple[bytes, str]] = {}
+        self._known: dict[tuple[object, ...], tuple[bytes, str, str]] = {}
         self._known_bytes = 0
         self._changing = asyncio.Lock()
 
@@ -114,8 +139,8 @@ class Registry:
 
     # --- reading ---------------------------------------------------------------------------------
 
-    async def read(self, sent: Sent) -> tuple[Sent, bytes, str]:
-        """Understand a schema; give it with fixed references, its digest, and the text to keep.
+    async def read(self, sent: Sent) -> Understood:
+        """Understand a schema.
 
         Raises:
             SchemaError: It is none.
@@ -132,8 +157,8 @@ class Registry:
                 self._known, self._known_bytes = {}, 0
             self._known[key] = known
             self._known_bytes += len(sent.text) + sum(map(len, known))
-        normal, text = known
-        return sent, contents.digest_of(schemas, sent, normal), text
+        normal, text, objection = known
+        return Understood(sent, contents.digest_of(schemas, sent, normal), text, objection)
 
     def source(self, record: SchemaRecord) -> Source:
         """A registered schema with everything that it uses."""
@@ -308,18 +333,20 @@ class Registry:
             schemas = self.schemas
             before = schemas.subjects.get(subject)
             rules = changing.rule_of(schemas, subject), changing.mode_of(schemas, subject)
-            read, digest, text = await self.read(sent)
-            found = _same(schemas, subject, sent, digest)
+            new = await self.read(sent)
+            found = _same(schemas, subject, sent, new.digest)
             if found is not None:
                 return found
             changing.check_writable(schemas, subject, sent)
-            if before is not None and not sent.schema_id:
-                await self._check_fits(subject, read)
+            if not sent.schema_id:
+                new.check_new()
+                if before is not None:
+                    await self._check_fits(subject, new.sent)
 
             def decide(
-                now: Schemas, read: Sent = read, digest: bytes = digest, text: str = text,
-                judged: object = (before, *rules),
-            ) -> tuple[ChangeSchemas | None, int]:  # fmt: skip
+                now: Schemas, new: Understood = new, judged: object = (before, *rules)
+            ) -> tuple[ChangeSchemas | None, int]:
+                read, digest, text, _ = new
                 there = _same(now, subject, read, digest)
                 if there is not None:
                     return None, there

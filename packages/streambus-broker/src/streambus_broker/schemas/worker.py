@@ -119,10 +119,10 @@ def _load(kind: str) -> None:
     format_of(kind)
 
 
-def _read(kind: str, source: Any) -> tuple[bytes, str]:
-    """Give a schema's normal form and the text to keep."""
+def _read(kind: str, source: Any) -> tuple[bytes, str, str]:
+    """Give a schema's normal form, the text to keep, and the objection to adding it."""
     form, parsed = format_of(kind), _parse(kind, Source(*source))
-    return form.normal(parsed), form.shown(parsed, source[0])
+    return form.normal(parsed), form.shown(parsed, source[0]), form.objection(parsed)
 
 
 def _compare(kind: str, source: Any, earlier: Any, directions: str) -> list[list[str]]:

@@ -48,6 +48,12 @@ class Format(Protocol):
             InvalidSchemaError: It is none.
         """
 
+    def objection(self, parsed: Any) -> str:
+        """Say why a readable schema may not be added; empty if it may.
+
+        Older registries took such schemas, and stored records name them. So they may be imported.
+        """
+
     def normal(self, parsed: Any) -> bytes:
         """Write a schema so that equal ones are equal byte for byte."""
 
@@ -73,4 +79,4 @@ def format_of(kind: str) -> Format:
         ImportError: Its libraries are not installed.
     """
     module: Any = import_module(KINDS[kind])
-    return module  # type: ignore[no-any-return]  # a module that has the five functions
+    return module  # type: ignore[no-any-return]  # a module that has these functions

@@ -1,6 +1,6 @@
 """Avro: schemas are read and compared by Apache's library, which forgives more than Java does.
 
-So names and defaults are checked here as well: a schema that Java refuses would stop its readers.
+So `objection` checks names and defaults here: a schema that Java refuses would stop its readers.
 """
 
 from __future__ import annotations
@@ -23,6 +23,8 @@ from streambus_broker.schemas.formats.plain import to_json
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from streambus_broker.schemas.formats import Source
 
 PRIMITIVE = frozenset({"null", "boolean", "int", "long", "float", "double", "bytes", "string"})
@@ -35,32 +37,49 @@ warnings.simplefilter("ignore", avro.errors.IgnoredLogicalType)  # the base type
 
 
 class AvroSchema(NamedTuple):
-    """A schema as the library has it, and as it was written."""
+    """A schema as the library has it, as it was written, and the named types that it defines."""
 
     schema: avro.schema.Schema
     written: Any
+    defined: Sequence[avro.schema.NamedSchema]
+
+
+class _Names(avro.name.Names):  # type: ignore[misc]  # the library has no types
+    """Looks a name up in the enclosing namespace, and then without one, as Java does."""
+
+    def has_name(self, name_attr: str, space_attr: str | None = None) -> bool:
+        """Whether a type has this name."""
+        return self.get_name(name_attr, space_attr) is not None
+
+    def get_name(self, name_attr: str, space_attr: str | None = None) -> Any:
+        """Find the type of this name; None if there is none."""
+        found = super().get_name(name_attr, space_attr)
+        return self.names.get(name_attr) if found is None else found
 
 
 def parse(source: Source) -> AvroSchema:
     """See `Format`."""
-    names = avro.name.Names()
+    names = _Names(validate_names=False)
     for _, text in source.others:
         _read(text, names)
     return _read(source.text, names)
 
 
-def _read(text: str, names: avro.name.Names) -> AvroSchema:
+def _read(text: str, names: _Names) -> AvroSchema:
+    known_count = len(names.names)
     try:
         written = json.loads(text)
-        schema = avro.schema.make_avsc_object(_respelled(written), names)
-        _check(schema, set())
+        schema = avro.schema.make_avsc_object(_respelled(written), names, validate_names=False)
+        defined = list(names.names.values())[known_count:]
+        for each in defined:
+            _write_aliases_in_full(each)
     except RecursionError:
         raise InvalidSchemaError("the schema is nested too deeply") from None
     except AvroException as error:
         raise InvalidSchemaError(str(error)) from error
     except (ValueError, TypeError, AttributeError, KeyError) as error:
         raise InvalidSchemaError(f"no Avro schema: {error}") from error
-    return AvroSchema(schema, written)
+    return AvroSchema(schema, written, defined)
 
 
 def _respelled(schema: Any) -> Any:
@@ -80,34 +99,39 @@ def _respelled(schema: Any) -> Any:
     return schema if kind in avro.constants.VALID_TYPES else kind
 
 
-def _check(schema: avro.schema.Schema, seen: set[int]) -> None:
-    """Refuse names and defaults that the specification forbids, and write aliases in full.
-
-    The library compares an alias with full names alone.
-    """
-    if id(schema) in seen:
-        return
-    seen.add(id(schema))
-    if isinstance(schema, avro.schema.NamedSchema) and (aliases := schema.get_prop("aliases")):
+def _write_aliases_in_full(schema: avro.schema.NamedSchema) -> None:
+    """The library compares an alias with full names alone."""
+    if aliases := schema.get_prop("aliases"):
         space = schema.fullname.rpartition(".")[0]
         schema.set_prop("aliases", [_full(str(each), space).removeprefix(".") for each in aliases])
-    if isinstance(schema, avro.schema.RecordSchema):
-        for field in schema.fields:
+
+
+def objection(parsed: AvroSchema) -> str:
+    """See `Format`: the first name, default or union that the specification forbids."""
+    types = [parsed.schema]
+    for schema in parsed.defined:
+        if not all(map(_NAME.fullmatch, schema.fullname.split("."))):
+            return f"{schema.fullname!r:.200} is no name of a type: use A-Z a-z 0-9 _ and dots"
+        for field in schema.fields if isinstance(schema, avro.schema.RecordSchema) else ():
             if not _NAME.fullmatch(field.name):
-                raise InvalidSchemaError(f"{field.name!r} is no name of a field: use A-Z a-z 0-9 _")
+                return f"{field.name!r:.200} is no name of a field: use A-Z a-z 0-9 _"
             if field.has_default and not _takes(field.type, field.default):
-                raise InvalidSchemaError(
-                    f"the default of field {field.name!r}, {json.dumps(field.default)}, is no"
-                    f" {_named(field.type)}"
+                return (
+                    f"the default of field {field.name!r:.200}, {json.dumps(field.default):.200},"
+                    f" is no {_named(field.type)}"
                 )
-            _check(field.type, seen)
-    elif isinstance(schema, avro.schema.UnionSchema):
-        for each in schema.schemas:
-            _check(each, seen)
-    elif isinstance(schema, avro.schema.ArraySchema):
-        _check(schema.items, seen)
-    elif isinstance(schema, avro.schema.MapSchema):
-        _check(schema.values, seen)
+            types.append(field.type)
+    return "a union names one type twice" if any(map(_repeats, types)) else ""
+
+
+def _repeats(schema: avro.schema.Schema) -> bool:
+    """Whether a union in this type has two equal branches; the library misses named ones."""
+    if isinstance(schema, avro.schema.UnionSchema):
+        branches = schema.schemas
+        return len(set(map(id, branches))) < len(branches) or any(map(_repeats, branches))
+    if isinstance(schema, avro.schema.ArraySchema):
+        return _repeats(schema.items)
+    return isinstance(schema, avro.schema.MapSchema) and _repeats(schema.values)
 
 
 def _takes(schema: avro.schema.Schema, value: Any) -> bool:
@@ -160,11 +184,7 @@ def _normal(schema: Any, space: str) -> Any:
         return kind
     made = dict(schema)
     if kind in _NAMED:
-        name = made["name"]
-        if "." not in name and made.get("namespace"):
-            name = f"{made['namespace']}.{name}"
-        made["name"] = name = _full(name, space)
-        made.pop("namespace", None)
+        made["name"] = name = _full(made["name"], made.pop("namespace", space))
         space = name.rpartition(".")[0]
         if "aliases" in made:
             made["aliases"] = [_full(each, space) for each in made["aliases"]]

@@ -132,6 +132,12 @@ def _check_references(root: SchemaResource, resolver: Any) -> None:
         waiting += [(each, base.in_subresource(each)) for each in resource.subresources()]
 
 
+def objection(parsed: JsonSchema) -> str:
+    """See `Format`: `parse` has refused everything."""
+    del parsed
+    return ""
+
+
 def normal(parsed: JsonSchema) -> bytes:
     """See `Format`."""
     plain = _normal(parsed.written, is_schema=True)

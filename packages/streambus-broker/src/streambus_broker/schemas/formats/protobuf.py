@@ -197,6 +197,12 @@ def _mark_entries(text: str) -> str:
     return _ENTRY_OPTION.sub(lambda found: found[1] or f"message {_ENTRY_MARK} {{}}", text)
 
 
+def objection(parsed: ProtobufSchema) -> str:
+    """See `Format`: `parse` has refused everything."""
+    del parsed
+    return ""
+
+
 def normal(parsed: ProtobufSchema) -> bytes:
     """See `Format`: the descriptor, without differences between text and generated code."""
     encoded: bytes = parsed.file.SerializeToString(deterministic=True)
