@@ -85,3 +85,12 @@ def test_a_pattern_of_java_or_javascript_is_understood(rest: Rest, pattern: str)
     rest.added(subject, {"pattern": pattern}, "JSON")
     rest.added(f"{subject}-not", {"enum": ["a c"]}, "JSON")
     assert rest.register(f"{subject}-not", {"pattern": pattern}, "JSON").status == 409
+
+
+def test_dependencies_may_mix_schemas_and_lists_of_names(rest: Rest) -> None:
+    schema = {
+        "dependencies": {"a": {"$ref": "#card"}, "b": ["c"]},
+        "definitions": {"card": {"$id": "#card", "required": ["number"]}},
+    }
+    first = rest.added("mixed", schema, "JSON")
+    assert rest.added("mixed", schema | {"title": "new"}, "JSON") != first

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urljoin
 
 import jsonschema_rs
-from referencing import Registry, Resource
+from referencing import Registry, Resource, Specification
 from referencing.exceptions import Unresolvable
 from referencing.jsonschema import specification_with
 
@@ -87,7 +87,26 @@ def _resource(text: str) -> SchemaResource:
         raise InvalidSchemaError(f"{error.message:.500} (at {where:.500})") from error
     except ValueError as error:
         raise InvalidSchemaError(f"the schema cannot be checked: {error}") from error
-    return Resource(written, specification_with(dialect))
+    return Resource(written, _specification(dialect))
+
+
+@cache
+def _specification(dialect: str) -> Specification[Any]:
+    """The library's rules for a dialect, but for one fault.
+
+    Older drafts mix schemas and lists of names in ``dependencies``. The library takes all for
+    schemas if the first is one.
+    """
+    known = specification_with(dialect)
+    return Specification(
+        name=known.name,
+        id_of=known.id_of,
+        subresources_of=lambda each: [
+            inner for inner in known.subresources_of(each) if not isinstance(inner, list)
+        ],
+        maybe_in_subresource=known.maybe_in_subresource,
+        anchors_in=lambda _, each: known.anchors_in(each),
+    )
 
 
 @cache
