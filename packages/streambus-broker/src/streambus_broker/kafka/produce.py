@@ -22,7 +22,9 @@ from streambus_protocol.kafka import (
     KafkaErrorCode,
     decode_record_batch,
     kafka_code_of,
+    read_record_batch_header,
     wrap_produced_batch,
+    wrap_record_batch,
 )
 from streambus_protocol.kafka.messages.produce import (
     BatchIndexAndErrorMessage,
@@ -182,10 +184,10 @@ def checked_batch(
     """
     if not records:
         raise UnsupportedBatchError("a partition without a batch")
-    if log is None or not node.config.kafka_check_records:
-        return wrap_produced_batch(records, check_inside=False)
-    limit = _EXPANSION_MAX * log.settings.max_message_bytes
-    return wrap_produced_batch(records, decompressed_bytes_max=limit)
+    if log is None:  # the partition is not here, and nothing limits the decompression
+        return read_record_batch_header(records), wrap_record_batch(records)
+    checks, limit = node.config.kafka_check_records, _EXPANSION_MAX * log.settings.max_message_bytes
+    return wrap_produced_batch(records, check_inside=checks, decompressed_bytes_max=limit)
 
 
 def _failed(partition: int, code: KafkaErrorCode, detail: str | None) -> PartitionProduceResponse:

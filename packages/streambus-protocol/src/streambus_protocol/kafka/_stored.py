@@ -75,6 +75,9 @@ def wrap_produced_batch(
 ) -> tuple[RecordBatchHeader, bytes]:
     """Check a producer's batch, as a broker must before consumers see it, and wrap it.
 
+    A largest timestamp below the base timestamp is replaced by the true one. Sarama leaves it at
+    -1, and retention would delete such a batch at once.
+
     Args:
         batch: exactly one batch of magic 2; its CRC32C is verified.
         check_inside: check each record, too.
@@ -92,6 +95,8 @@ def wrap_produced_batch(
     if header.length + LENGTH_FROM != len(batch):
         raise UnsupportedBatchError("a partition takes one batch from each request")
     section = memoryview(batch)[RECORD_BATCH_HEADER_BYTES:]
+    if header.max_timestamp_ms < header.base_timestamp_ms:
+        header = _with_max_timestamp(header, section, decompressed_bytes_max)
     stored = _wrapped(header, section)
     if check_inside:
         if header.last_offset_delta != header.record_count - 1:
@@ -99,6 +104,24 @@ def wrap_produced_batch(
         records = decompress_records(header.codec, section, decompressed_bytes_max)
         check_records(records, header.record_count)
     return header, stored
+
+
+def _with_max_timestamp(
+    header: RecordBatchHeader, section: memoryview, bytes_max: int
+) -> RecordBatchHeader:
+    """Take the largest timestamp from the records, as Kafka's brokers do."""
+    records = decompress_records(header.codec, section, bytes_max)
+    deltas = decode_records(records, header.record_count, header.last_offset_delta).timestamp_deltas
+    largest_ms = header.base_timestamp_ms + max(deltas or (0,))
+    if not -(2**63) <= largest_ms < 2**63:
+        raise CorruptBatchError("a record's timestamp does not fit 64 bits")
+    return _resealed(header._replace(max_timestamp_ms=largest_ms), section)
+
+
+def _resealed(header: RecordBatchHeader, section: memoryview) -> RecordBatchHeader:
+    """Give a changed header its checksum."""
+    crc32c = crc32c_function()
+    return header._replace(crc=crc32c(section, crc32c(KAFKA_CHECKED_HEADER.pack(*header[5:]))))
 
 
 def detach_record_batch(batch: bytes | memoryview) -> bytes:
@@ -120,9 +143,7 @@ def detach_record_batch(batch: bytes | memoryview) -> bytes:
         base_sequence=header.leader_epoch,
     )
     section = memoryview(batch)[RECORD_BATCH_HEADER_BYTES : header.size]
-    crc32c = crc32c_function()
-    crc = crc32c(section, crc32c(KAFKA_CHECKED_HEADER.pack(*header[5:])))
-    return _wrapped(header._replace(crc=crc), section)
+    return _wrapped(_resealed(header, section), section)
 
 
 def _wrapped(header: RecordBatchHeader, section: memoryview) -> bytes:
