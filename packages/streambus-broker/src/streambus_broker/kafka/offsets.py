@@ -105,6 +105,8 @@ class EpochEndsTranslation(Translation):
             answers = []
             for one in topic.partitions:
                 error, _, epoch, end_offset = next(outcomes)
+                if not error and epoch < 0 <= one.leader_epoch:
+                    epoch, end_offset = one.leader_epoch, self._start(topic.topic, one.partition)
                 answers.append(
                     offset_for_leader_epoch.EpochEndOffset(
                         kafka_code(error), one.partition, epoch, end_offset
@@ -114,6 +116,16 @@ class EpochEndsTranslation(Translation):
                 offset_for_leader_epoch.OffsetForLeaderTopicResult(topic.topic, tuple(answers))
             )
         return offset_for_leader_epoch.OffsetForLeaderEpochResponse(throttle_ms, tuple(topics))
+
+    def _start(self, topic: str, partition: int) -> int:
+        """Where the first epoch with records begins, and so where all earlier epochs end.
+
+        ListOffsets names epochs that may never write. A client that is told of no end for its epoch
+        applies ``auto.offset.reset``, and may skip records.
+        """
+        log = self.node.logs[topic, partition]
+        starts = self.node.replicas[log.partition_id].stored.epochs.starts
+        return starts[0] if starts else log.next_offset
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
         """Refuse every partition."""
