@@ -166,18 +166,16 @@ class KafkaGroups:
     # --- members of KIP-848 --------------------------------------------------------------------
 
     def holding(self, group: KafkaGroup, member_id: str) -> Holding:
-        """A member's claims.
-
-        After a change of coordinator, these are only the partitions that it reads.
-        """
+        """A member's claims; after a change of coordinator, those that the log gives it."""
         known = self._holdings.setdefault(group.coordinator, {})
         holding = known.get((group.name, member_id))
         if holding is None:
             holding = known[group.name, member_id] = Holding()
             entries = group.coordinator.shard.groups.get(group.name)
-            member = None if entries is None else entries.members.get(member_id)
-            if member is not None:
-                holding.name, _, _, holding.rack, holding.topics = member
+            if entries is not None and member_id in entries.members:
+                holding.name, _, _, holding.rack, holding.topics = entries.members[member_id]
+                claims = (entries.claims[each] for each in entries.owned.get(member_id, ()))
+                holding.inherit({each.epoch: (each.topic, each.partition) for each in claims})
         return holding
 
     def give_time(self, group: KafkaGroup, member_id: str, rebalance_s: float) -> None:

@@ -4,7 +4,7 @@ Pure.
 
 Such a member speaks of partitions, and StreamBus's own groups of claims: each ownership has its own
 epoch. The broker keeps a member's claims for it, so that both kinds of client are members of the
-same groups. A successor of the coordinator begins without them, and learns them again.
+same groups. A successor of the coordinator takes them from its log.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from streambus_broker.coordinators.attendance import RETURN_S
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Mapping
 
     from streambus_protocol import GroupHeartbeatResponse
 
@@ -51,23 +51,30 @@ class Holding:
         self._claims: dict[int, Partition] = {}
         self._asked: set[int] = set()
         self._told: frozenset[Partition] | None = None
+        self._may_read: set[Partition] = set()  # reported by the member, or told to it
+
+    def inherit(self, claims: Mapping[int, Partition]) -> None:
+        """Take the claims of an earlier coordinator, which may have told the member of them."""
+        self._claims, self._may_read = dict(claims), set(claims.values())
 
     def begin(self) -> None:
         """Drop all claims: the member joins or rejoins."""
         self._claims.clear()
         self._asked.clear()
+        self._may_read.clear()
         self._told = None
 
     def epochs(self, owned: Collection[Partition] | None) -> Epochs:
         """Translate the member's partitions into claim epochs; None means unchanged.
 
-        It gives a claim back when it was asked to, and does not name the partition any more.
+        It gives a claim back when it was asked to, and does not name the partition any more. A
+        claim of which it was never told goes back at once.
         """
+        if owned is not None:
+            self._may_read = {*owned, *(self._told or ())}
         held = tuple(epoch for epoch in self._claims if epoch not in self._asked)
-        returned = (
-            ()
-            if owned is None
-            else tuple(epoch for epoch in self._asked if self._claims[epoch] not in owned)
+        returned = tuple(
+            epoch for epoch in self._asked if self._claims.get(epoch) not in self._may_read
         )
         return Epochs(held, tuple(self._asked), returned)
 
@@ -80,7 +87,7 @@ class Holding:
         """
         for claim in answer.gained:
             self._claims[claim.epoch] = (claim.topic, claim.partition)
-        self._asked |= {epoch for epoch in answer.asked_back if epoch in self._claims}
+        self._asked.update(answer.asked_back)
         for epoch in answer.taken:
             self._claims.pop(epoch, None)
             self._asked.discard(epoch)
@@ -90,4 +97,5 @@ class Holding:
         if now == self._told and not wants_all:
             return None
         self._told = now
+        self._may_read |= now
         return now
