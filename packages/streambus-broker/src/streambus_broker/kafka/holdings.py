@@ -50,7 +50,7 @@ class Holding:
         self.rebalance_s = RETURN_S
         self._claims: dict[int, Partition] = {}
         self._asked: set[int] = set()
-        self._told: frozenset[Partition] | None = None
+        self._told: dict[int, Partition] | None = None
         self._may_read: set[Partition] = set()  # reported by the member, or told to it
 
     def inherit(self, claims: Mapping[int, Partition]) -> None:
@@ -71,7 +71,7 @@ class Holding:
         claim of which it was never told goes back at once.
         """
         if owned is not None:
-            self._may_read = {*owned, *(self._told or ())}
+            self._may_read = {*owned, *(self._told or {}).values()}
         held = tuple(epoch for epoch in self._claims if epoch not in self._asked)
         returned = tuple(
             epoch for epoch in self._asked if self._claims.get(epoch) not in self._may_read
@@ -91,11 +91,10 @@ class Holding:
         for epoch in answer.taken:
             self._claims.pop(epoch, None)
             self._asked.discard(epoch)
-        now = frozenset(
-            partition for epoch, partition in self._claims.items() if epoch not in self._asked
-        )
+        # Claims are compared, not names: a topic that was made again has another id.
+        now = {epoch: each for epoch, each in self._claims.items() if epoch not in self._asked}
         if now == self._told and not wants_all:
             return None
         self._told = now
-        self._may_read |= now
-        return now
+        self._may_read.update(now.values())
+        return frozenset(now.values())
