@@ -80,6 +80,11 @@ class ConsumerHeartbeat(GroupRequest):
                 member_id=member_id, member_epoch=epoch
             )
         holding = self.groups.holding(group, member_id)
+        was_partial, holding.is_partial = holding.is_partial, False
+        if was_partial and epoch > _JOINS and request.rebalance_timeout_ms < 0:
+            # Clients omit unchanged fields, and send all of them again after this error.
+            self.groups.give_time(group, member_id, holding.rebalance_s)
+            return self.failed(KafkaErrorCode.NOT_COORDINATOR)
         if epoch == _JOINS:
             holding.begin()
         self._note(holding)

@@ -40,6 +40,7 @@ class Holding:
         name: Its fixed name, or None.
         rack: Where it is, or None.
         rebalance_s: How long it may take to give a partition back.
+        is_partial: Whether it comes from the log, which lacks pattern, assignor and timeout.
     """
 
     def __init__(self) -> None:
@@ -48,6 +49,7 @@ class Holding:
         self.name: str | None = None
         self.rack: str | None = None
         self.rebalance_s = RETURN_S
+        self.is_partial = False
         self._claims: dict[int, Partition] = {}
         self._asked: set[int] = set()
         self._told: dict[int, Partition] | None = None
@@ -56,6 +58,7 @@ class Holding:
     def inherit(self, claims: Mapping[int, Partition]) -> None:
         """Take the claims of an earlier coordinator, which may have told the member of them."""
         self._claims, self._may_read = dict(claims), set(claims.values())
+        self.is_partial = True
 
     def begin(self) -> None:
         """Drop all claims: the member joins or rejoins."""
