@@ -38,7 +38,7 @@ _JOINS, _LEAVES, _COMES_BACK = 0, -1, -2
 INTERVAL_MS = 1000
 """Between two heartbeats: a partition moves in two or three of them."""
 _UNIFORM, _RANGE = _ASSIGNORS = ("uniform", "range")
-_EPOCH_MAX = 2**31 - 1
+EPOCH_MAX = 2**31 - 1
 _NOTHING = ""
 """The name of no topic, for a member that wants none."""
 _CODES = {
@@ -193,7 +193,7 @@ class ConsumerHeartbeat(GroupRequest):
 def epoch_of(group: Group | None) -> int:
     """The epoch reported to members: it rises whenever a partition changes its owner."""
     value = None if group is None else group.value
-    return 1 if value is None else min(max(1, value.epoch), _EPOCH_MAX)
+    return 1 if value is None else min(max(1, value.epoch), EPOCH_MAX)
 
 
 class DescribeConsumerGroups(GroupRequest):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.controller.grants import may_also
 from streambus_broker.coordinators.claims import Kept
 from streambus_broker.errors import RefusedError
+from streambus_broker.kafka.consumer_requests import EPOCH_MAX
 from streambus_broker.kafka.group_requests import GroupRequest, NamedGroups
 from streambus_broker.kafka.membership import State
 from streambus_broker.kafka.topic_ids import NO_ID, names_by_id
@@ -121,10 +122,7 @@ class OffsetCommit(GroupRequest):
                 except RefusedError:
                     codes.append(KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
                     continue
-                claim = None if known is None else known.claims.get(partition_id)
-                if known is not None and claim is not None and claim.owner in known.members and (
-                    claim.owner != request.member_id
-                ):  # fmt: skip
+                if known is not None and self._is_stale(known, partition_id):
                     codes.append(KafkaErrorCode.STALE_MEMBER_EPOCH)
                     continue
                 codes.append(0)
@@ -139,6 +137,17 @@ class OffsetCommit(GroupRequest):
                     )
                 )
         return codes, kept
+
+    def _is_stale(self, group: Group, partition_id: int) -> bool:
+        """Whether the partition has changed its owner since the sender's epoch (KIP-1251)."""
+        member_id: str = self.request.member_id
+        epoch: int = self.request.generation_id_or_member_epoch
+        claim, member = group.claims.get(partition_id), group.members.get(member_id)
+        if claim is None:
+            return False
+        if member is None or claim.topic not in member.topics:
+            return claim.owner in group.members and claim.owner != member_id
+        return claim.owner != member_id or epoch < min(claim.epoch, EPOCH_MAX)
 
     def _problem(self, classic: Any, native: Group | None) -> int:
         """Say why offsets are not taken from this client."""
