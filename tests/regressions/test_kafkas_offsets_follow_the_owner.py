@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Consumer, Producer
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages import txn_offset_commit
 from streambus_protocol.kafka.messages.consumer_group_heartbeat import (
@@ -60,3 +61,26 @@ def test_a_member_that_got_its_partition_back_commits_nothing_from_before(writer
     assert commit(client, 10, member) == Code.STALE_MEMBER_EPOCH
     assert fetch(client)[1][1] == 20
     assert hold(writer, "one", now, 30) == 0
+
+
+@pytest.mark.parametrize(("commits", "first_offset"), [(True, 2), (False, 0)])
+def test_a_native_member_begins_after_the_outcome(
+    broker: EmbeddedBroker, writer: Writer, commits: bool, first_offset: int
+) -> None:
+    with Producer(broker.address) as producer:
+        for partition in (1, 1, 1, 0):
+            producer.send("t", b"value", partition=partition)
+    member = Member(writer.client, "one")
+    assert hold(writer, "one", member.epoch, 2) == 0
+    member.beat(ConsumerGroupHeartbeatRequest("g", "one", -1))
+    with Consumer(broker.address, "t", group="g", start="earliest") as consumer:
+        read: list[tuple[int, int]] = []
+
+        def reads(partition: int) -> bool:
+            read.extend((one.partition, one.offset) for one in consumer.poll(timeout=0.1))
+            return partition in dict(read)
+
+        wait_until(lambda: reads(0), "the partition without pending offsets")
+        assert writer.end(0, commit=commits) == (0, 1)
+        wait_until(lambda: reads(1), "the other partition")
+        assert read[:2] == [(0, 0), (1, first_offset)]

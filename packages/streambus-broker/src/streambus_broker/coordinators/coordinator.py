@@ -398,7 +398,8 @@ class Coordinator:
                 "group", "members were silent for too long", group=name, members=silent
             )
         self._write(groups.emptied(group, self._node.own_time_ms()))
-        placed = groups.place(group, attendance, self._catalogue(), now_s)
+        unstable = self.shard.transactions.unstable(name)
+        placed = groups.place(group, attendance, self._catalogue(), now_s, unstable)
         self._write(placed.entries)
         attendance.follow(placed.asked_back, self._group(name), now_s)
         self._tell(name, placed.concerned)

@@ -42,7 +42,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Container, Iterable, Mapping, Sequence
 
     from streambus_broker.coordinators.attendance import Attendance
     from streambus_broker.coordinators.shard import Group
@@ -241,11 +241,20 @@ class Placement(NamedTuple):
     concerned: set[str]
 
 
-def place(group: Group, attendance: Attendance, catalogue: Catalogue, now_s: float) -> Placement:
+def place(
+    group: Group,
+    attendance: Attendance,
+    catalogue: Catalogue,
+    now_s: float,
+    unstable: Container[int] = (),
+) -> Placement:
     """Move partition ownership closer to the target assignment.
 
     Assigns free partitions, revokes misplaced partitions, and takes away partitions not released in
     time. Drops the claims of deleted topics.
+
+    An ``unstable`` partition gets no new owner: a Kafka client's open transaction holds an offset
+    for it, and the owner would read those records again (KIP-447).
     """
     readers = _readers(group, attendance, catalogue)
     topics = {topic for reader in readers.values() for topic in reader.topics}
@@ -264,6 +273,7 @@ def place(group: Group, attendance: Attendance, catalogue: Catalogue, now_s: flo
     value = group.value or GroupValue(KINDS[0], 0, LIVING)
     new_from = value.new_from or catalogue.next_partition_id
     kept, asked = _keep_or_ask(group, attendance, owners, target, now_s)
+    target = {part: taker for part, taker in target.items() if part not in unstable}
     epoch = value.epoch
     for placed in partitions:
         part, taker = placed.partition_id, target.get(placed.partition_id)

@@ -70,6 +70,11 @@ class Group:
         """Whether nothing is left of it."""
         return not (self.value or self.members or self.claims or self.classic)
 
+    def is_read(self, partition_id: int) -> bool:
+        """Whether a member owns a partition."""
+        claim = self.claims.get(partition_id)
+        return claim is not None and claim.owner in self.members
+
     def claim_of(self, member_id: str, epoch: int) -> tuple[int, ClaimValue] | None:
         """The partition that a member reads under this epoch; None if it does not."""
         partition_id = self.by_epoch.get(epoch)

@@ -115,6 +115,15 @@ class Transactions:
             return self.pending[key.group, key.part]
         return self.by_id[key.part]
 
+    def unstable(self, group: str) -> set[int]:
+        """The ids of the partitions for which open transactions hold offsets of a group."""
+        return {
+            offset[0]
+            for (name, _), value in self.pending.items()
+            if name == group
+            for offset in value.offsets
+        }
+
     def latest_of(self, transaction_id: int) -> int:
         """The last transaction of the same producer; -1 where none is known."""
         return self._latest.get(transaction_producer(transaction_id), -1)

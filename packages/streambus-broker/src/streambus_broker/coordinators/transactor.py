@@ -280,8 +280,10 @@ class Transactor:
         now_ms, entries = self._node.own_time_ms(), []
         held = transactions.held_for(self.known, marker.transaction_id, marker.epoch)
         for name, offsets in held.items():
+            group = self._coordinator.shard.groups.get(name)
+            if group and group.members and not all(group.is_read(each[0]) for each in offsets):
+                self._coordinator.attendance(name).settled = False  # `place` has waited for this
             if marker.commit:
-                group = self._coordinator.shard.groups.get(name)
                 entries += claims.keep(group, name, offsets, now_ms)
             entries.append(transactions.release(name, marker.transaction_id))
         self._coordinator.store(entries)

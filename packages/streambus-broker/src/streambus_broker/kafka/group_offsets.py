@@ -272,9 +272,10 @@ class OffsetFetch(GroupRequest):
 
         Offsets of a deleted topic are not those of a new one with its name.
         """
-        group = self.groups.of(name).coordinator.shard.groups.get(name)
+        shard = self.groups.of(name).coordinator.shard
+        group = shard.groups.get(name)
         claims = {} if group is None else group.claims
-        unstable = self._unstable(name) if self.request.require_stable else set()
+        unstable = shard.transactions.unstable(name) if self.request.require_stable else set()
         known = self.groups.coordinators.catalogue().topics
         if topics is None:
             wanted = [
@@ -308,16 +309,6 @@ class OffsetFetch(GroupRequest):
             if rows or topics is not None:
                 found.append((topic, ids.get(topic, topic_id), rows))
         return found
-
-    def _unstable(self, name: str) -> set[int]:
-        """Partitions of which a transaction may be committing offsets (KIP-447)."""
-        pending = self.groups.of(name).coordinator.shard.transactions.pending
-        return {
-            offset[0]
-            for (group, _), value in pending.items()
-            if group == name
-            for offset in value.offsets
-        }
 
     def failed(self, code: KafkaErrorCode) -> Any:
         """Build the response that says an error of every group."""
