@@ -247,6 +247,8 @@ class ClassicGroup:
         self.kind = said.kind
         if known is None:
             known = self.members[member_id] = Member(said, now_s)
+        elif known.joins is not None:  # an unanswered request would keep its connection for ever
+            known.joins(Joined(Code.REBALANCE_IN_PROGRESS, member_id))
         known.said, known.heard_s, known.joins = said, now_s, answer
         self._prepare(now_s)
         self._try_to_complete(now_s)
@@ -271,6 +273,8 @@ class ClassicGroup:
         elif self.state is State.STABLE:
             answer(Synced(0, member.assignment))
         else:
+            if member.syncs is not None:
+                member.syncs(Synced(Code.REBALANCE_IN_PROGRESS))
             member.syncs = answer
             if member_id == self.leader:
                 self.state, self.has_news = State.STABLE, True
@@ -323,14 +327,16 @@ class ClassicGroup:
     def next_due(self) -> float:
         """When time alone changes something."""
         times = [member.dies_at() for member in self.members.values()]
-        if self.state is State.PREPARING:
+        if self.state in (State.PREPARING, State.COMPLETING):
             times.append(self._deadline_s)
         return min([*times, *self._invited.values()], default=float("inf"))
 
     def tick(self, now_s: float) -> None:
-        """Remove members that are silent or do not rejoin in time."""
+        """Remove members that are silent or do not rejoin or sync in time."""
         self._invited = {each: until for each, until in self._invited.items() if until > now_s}
         silent = [each for each, member in self.members.items() if member.dies_at() <= now_s]
+        if self.state is State.COMPLETING and self._deadline_s <= now_s:  # KAFKA-12890: no sync
+            silent = [each for each, member in self.members.items() if member.syncs is None]
         if silent:
             self._remove(silent, now_s)
         self._try_to_complete(now_s)
@@ -423,6 +429,10 @@ class ClassicGroup:
             self.leader = next(iter(self.members))
         self.protocol = self._chosen()
         self.state = State.COMPLETING
+        patience_s = (
+            max(one.said.rebalance_s, one.said.session_s) for one in self.members.values()
+        )
+        self._deadline_s = now_s + max(patience_s)
         for member_id, member in self.members.items():
             joins, member.joins = member.joins, None
             member.heard_s = now_s
