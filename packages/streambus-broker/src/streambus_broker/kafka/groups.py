@@ -81,7 +81,7 @@ class KafkaGroups:
         self.coordinators = coordinators
         self._node = node
         self._known: WeakKeyDictionary[Coordinator, dict[str, ClassicGroup]] = WeakKeyDictionary()
-        self._timers: dict[str, asyncio.TimerHandle] = {}
+        self._timers: dict[tuple[Coordinator, str], asyncio.TimerHandle] = {}
         self._answers: list[Callable[[str | None], None]] = []
         self._holdings: WeakKeyDictionary[Coordinator, dict[tuple[str, str], Holding]] = (
             WeakKeyDictionary()
@@ -156,12 +156,12 @@ class KafkaGroups:
         else:
             known.pop(name, None)
             coordinator.foreign.discard(name)
-        timer = self._timers.pop(name, None)
+        timer = self._timers.pop((coordinator, name), None)
         if timer is not None:
             timer.cancel()
         if name in known:
             look_s = min(due_s, self.now_s + 1.0)  # a coordinator may end without a word
-            self._timers[name] = self._node.loop.call_at(look_s, self._look, group)
+            self._timers[coordinator, name] = self._node.loop.call_at(look_s, self._look, group)
 
     # --- members of KIP-848 --------------------------------------------------------------------
 
@@ -220,7 +220,7 @@ class KafkaGroups:
     # --- time ----------------------------------------------------------------------------------
 
     def _look(self, group: KafkaGroup) -> None:
-        self._timers.pop(group.name, None)
+        self._timers.pop((group.coordinator, group.name), None)
         if not group.coordinator.in_office or self._node.closing:
             group.classic.end()
             self._known.pop(group.coordinator, None)
