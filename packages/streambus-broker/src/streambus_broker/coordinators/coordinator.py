@@ -36,6 +36,7 @@ from streambus_protocol import (
     GroupHeartbeatResponse,
     encode_batch,
 )
+from streambus_protocol.errors import BatchTooLargeError
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:
@@ -451,6 +452,8 @@ class Coordinator:
             appended = append(self._node, self.replica, batch, ACKS_ALL)
         except StorageError as error:
             raise RefusedError(*self._node.storage.failed("coordinate", error)) from error
+        except BatchTooLargeError as error:
+            raise RefusedError(error.code, f"a decision is too large to store: {error}") from error
         for place, entry in enumerate(entries):
             size_bytes = len(keys[place]) + len(values[place] or b"")
             self.shard.apply(appended.base_offset + place, entry, size_bytes)

@@ -34,6 +34,7 @@ REFRESH_BYTES_MIN = 16 * 1024 * 1024
 """A log below this is short enough."""
 REFRESH_RATIO = 4
 """A log is refreshed when it is so many times as large as its live entries."""
+_REWRITTEN_BYTES_MAX = 4 * 1024 * 1024
 _SIZES = 1 << 32
 """More than the bytes of any record."""
 
@@ -179,8 +180,15 @@ class Shard:
         return log_bytes > max(REFRESH_BYTES_MIN, REFRESH_RATIO * self.live_bytes)
 
     def oldest(self, count: int) -> Sequence[Entry]:
-        """The ``count`` oldest live entries, to be rewritten."""
-        return [Entry(key, self._value(key)) for key in islice(self._written, count)]
+        """Up to ``count`` oldest live entries, to be rewritten; they fit into one batch."""
+        entries: list[Entry] = []
+        size_bytes = 0
+        for key, written in islice(self._written.items(), count):
+            size_bytes += written % _SIZES
+            if entries and size_bytes > _REWRITTEN_BYTES_MAX:
+                break
+            entries.append(Entry(key, self._value(key)))
+        return entries
 
     def written_at(self, key: Key) -> int:
         """The offset of a key's live entry."""
