@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 _REBALANCE_FROM = 1
 _ASKS_TWICE_FROM = 4
+_SKIPS_FROM = 9
 _MEMBERS_FROM = 3
 _PROTOCOL_TYPE_FROM = 7
 
@@ -103,6 +104,7 @@ class JoinGroup(GroupRequest):
             lambda joined: later.answer(self._told(joined, group.classic.kind)),
             new_id=groups.new_member_id(client_id),
             asks_twice=self.version >= _ASKS_TWICE_FROM,
+            can_skip=self.version >= _SKIPS_FROM,
         )
         groups.changed(group)
         return None
@@ -114,6 +116,7 @@ class JoinGroup(GroupRequest):
             protocol_type=kind,
             protocol_name=joined.protocol,
             leader=joined.leader,
+            skip_assignment=joined.skips_assignment,
             member_id=joined.member_id,
             members=tuple(join_group.JoinGroupResponseMember(*one) for one in joined.members),
         )

@@ -50,6 +50,7 @@ class Joined(NamedTuple):
         protocol: the way of dealing that all members know.
         leader: who deals.
         members: for the leader: id, fixed name and metadata of each member.
+        skips_assignment: whether the leader must keep the present assignment.
     """
 
     error: int
@@ -58,6 +59,7 @@ class Joined(NamedTuple):
     protocol: str = ""
     leader: str = ""
     members: tuple[tuple[str, str | None, bytes], ...] = ()
+    skips_assignment: bool = False
 
 
 class Synced(NamedTuple):
@@ -201,6 +203,7 @@ class ClassicGroup:
         *,
         new_id: str,
         asks_twice: bool,
+        can_skip: bool = False,
     ) -> None:
         """Take a member in; it is answered when all have joined.
 
@@ -211,6 +214,7 @@ class ClassicGroup:
             new_id: an unused id, for a new member.
             asks_twice: whether a new member first gets its id, and then joins with it (KIP-394). A
                 client that never reads the answer then leaves no ghost member.
+            can_skip: whether the client can lead without assigning partitions (KIP-814).
         """
         member_id = said.member_id
         problem = self._problem(said)
@@ -222,7 +226,7 @@ class ClassicGroup:
             if member_id:
                 answer(Joined(Code.FENCED_INSTANCE_ID, member_id))
                 return
-            self._replace(twin, said._replace(member_id=new_id), now_s, answer)
+            self._replace(twin, said._replace(member_id=new_id), now_s, answer, can_skip)
             return
         if not member_id:
             if asks_twice and said.name is None:
@@ -377,7 +381,12 @@ class ClassicGroup:
         return next((each for each, one in self.members.items() if one.said.name == name), None)
 
     def _replace(
-        self, old_id: str, said: Joining, now_s: float, answer: Callable[[Joined], None]
+        self,
+        old_id: str,
+        said: Joining,
+        now_s: float,
+        answer: Callable[[Joined], None],
+        can_skip: bool,
     ) -> None:
         """A member with a fixed name has come back: it takes its own place (KIP-345)."""
         old, new_id = self.members.pop(old_id), said.member_id
@@ -391,9 +400,12 @@ class ClassicGroup:
             self.leader = new_id
         if self.state is State.STABLE and said.wants_the_same(old.said):
             self.has_news = True
-            # No rebalance is needed. The answer names another leader, so that the member only
-            # fetches its assignment.
-            answer(Joined(0, new_id, self.generation, self.protocol, old_id))
+            # No rebalance is needed. A leader has to know its role, because it watches for added
+            # partitions. An older client is told of another leader, so that it assigns nothing.
+            if can_skip:
+                answer(self._told(new_id)._replace(skips_assignment=self.leader == new_id))
+            else:
+                answer(Joined(0, new_id, self.generation, self.protocol, old_id))
             return
         member.joins = answer
         self._prepare(now_s)
