@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.embedded import EmbeddedBroker
+from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages import join_group, sync_group
 from tests.broker.test_kafka_groups import connect, synced
 
@@ -39,3 +40,15 @@ def test_a_leader_knows_that_it_leads() -> None:
         assert synced(client, again) == (0, b"mine")
         older = join(client, 8)
         assert older.leader != older.member_id, "it could not be told to skip the assignment"
+
+
+def test_an_id_that_was_not_stored_is_not_given_out() -> None:
+    """The next coordinator fenced that id, which is fatal for a client (KAFKA-10284)."""
+    with EmbeddedBroker(kafka=True) as broker:
+        with connect(broker) as client:
+            form(client, bytes(8_000_000))
+            told = join(client, 9, READS_T + bytes(8_000_000))  # together too large for the log
+            assert (told.error_code, told.member_id) == (Code.COORDINATOR_NOT_AVAILABLE, "")
+        broker.restart()
+        with connect(broker) as client:
+            assert synced(client, join(client, 9))[0] == 0

@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.kafka.groups import group_code
-from streambus_broker.kafka.membership import Joined, Joining, Synced
+from streambus_broker.kafka.membership import Joined, Joining, State, Synced
 from streambus_broker.kafka.translation import Translation
 from streambus_broker.network.calls import Later
 from streambus_protocol import ApiKey, NamedTuple
@@ -15,6 +15,7 @@ from streambus_protocol.kafka.messages import heartbeat, join_group, leave_group
 
 if TYPE_CHECKING:
     from streambus_broker.kafka.groups import KafkaGroups
+    from streambus_broker.kafka.membership import ClassicGroup
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.pipeline import Pipeline
     from streambus_protocol import ErrorCode
@@ -101,13 +102,24 @@ class JoinGroup(GroupRequest):
         group.classic.join(
             said,
             groups.now_s,
-            lambda joined: later.answer(self._told(joined, group.classic.kind)),
+            partial(self._tell, later, group.classic),
             new_id=groups.new_member_id(client_id),
             asks_twice=self.version >= _ASKS_TWICE_FROM,
             can_skip=self.version >= _SKIPS_FROM,
         )
         groups.changed(group)
         return None
+
+    def _tell(self, later: Later, classic: ClassicGroup, joined: Joined) -> None:
+        response = self._told(joined, classic.kind)
+        if joined.error or not (classic.has_news and classic.state is State.STABLE):
+            later.answer(response)
+            return
+        # A static member has a new id. A coordinator that does not know the id would fence it.
+        unknown = self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
+        self.groups.answer_later(
+            lambda problem: later.answer(response if problem is None else unknown)
+        )
 
     def _told(self, joined: Joined, kind: str) -> join_group.JoinGroupResponse:
         return join_group.JoinGroupResponse(
