@@ -86,6 +86,7 @@ class KafkaGroups:
         self._holdings: WeakKeyDictionary[Coordinator, dict[tuple[str, str], Holding]] = (
             WeakKeyDictionary()
         )
+        self._kept: WeakKeyDictionary[Coordinator, int] = WeakKeyDictionary()  # by the last drop
         self._patterns: dict[str, tuple[Catalogue, list[str]]] = {}
         coordinators.on_read = self._meet
         self.producer_ids = ProducerIds(
@@ -170,6 +171,7 @@ class KafkaGroups:
         known = self._holdings.setdefault(group.coordinator, {})
         holding = known.get((group.name, member_id))
         if holding is None:
+            self._drop_departed(group.coordinator)
             holding = known[group.name, member_id] = Holding()
             entries = group.coordinator.shard.groups.get(group.name)
             if entries is not None and member_id in entries.members:
@@ -177,6 +179,15 @@ class KafkaGroups:
                 claims = (entries.claims[each] for each in entries.owned.get(member_id, ()))
                 holding.inherit({each.epoch: (each.topic, each.partition) for each in claims})
         return holding
+
+    def _drop_departed(self, coordinator: Coordinator) -> None:
+        """Forget expelled and refused members, each time the holdings have doubled."""
+        known, groups = self._holdings[coordinator], coordinator.shard.groups
+        if len(known) > 2 * self._kept.get(coordinator, 0):
+            for name, member_id in list(known):
+                if name not in groups or member_id not in groups[name].members:
+                    del known[name, member_id]
+            self._kept[coordinator] = len(known)
 
     def give_time(self, group: KafkaGroup, member_id: str, rebalance_s: float) -> None:
         """Give a Kafka member the timeouts that its program expects."""
