@@ -225,6 +225,11 @@ def check_columns(
         raise InvalidRecordError(problem)
 
 
+def fit_columns(deltas: list[int] | None, flat_headers: Any) -> bool:
+    """Whether a decoder of columns takes these timestamp deltas and headers."""
+    return _invalid_rest(deltas, flat_headers, None) is None
+
+
 def _invalid_rest(
     deltas: Any, flat_headers: Any, offset_deltas: Any, *, thinned: bool = False
 ) -> str | None:

@@ -14,25 +14,26 @@ from xxhash import xxh3_64_intdigest
 from streambus_protocol._batch_header import (
     BATCH_HEADER_BYTES,
     CHECKED_HEADER,
+    KAFKA_MAGIC,
     LOG_APPEND_TIME,
     MAGIC,
     PREFIX,
     THINNED,
 )
 from streambus_protocol._codec import compress
+from streambus_protocol._columns import Columns, fit_columns
 from streambus_protocol._packing import pack_value
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
-
-    from streambus_protocol._columns import Columns
 
 
 def thin_batch(columns: Columns, kept: Sequence[bool]) -> bytes:
     """Re-encode an opened batch without some of its records.
 
     It covers the offsets and sequence numbers of the removed records, and keeps its codec, even
-    where that makes it larger.
+    where that makes it larger. Kafka's records become columns, unless they exceed the limits of
+    columns: then they stay in Kafka's format.
 
     Args:
         columns: The opened batch.
@@ -42,21 +43,22 @@ def thin_batch(columns: Columns, kept: Sequence[bool]) -> bytes:
     deltas = columns.timestamp_deltas
     if deltas is not None:
         deltas = list(select(deltas, kept))
-    offset_deltas = columns.offset_deltas or range(header.record_count)
+    offset_deltas = list(select(columns.offset_deltas or range(header.record_count), kept))
     values = list(select(columns.values, kept))
-    flat_headers = columns.flat_headers
-    plain = pack_value(
-        [
-            values,
-            None if columns.keys is None else list(select(columns.keys, kept)),
-            deltas,
-            None if flat_headers is None else list(select(flat_headers, kept)),
-            list(select(offset_deltas, kept)),
-        ]
+    keys = None if columns.keys is None else list(select(columns.keys, kept))
+    flat_headers = (
+        None if columns.flat_headers is None else list(select(columns.flat_headers, kept))
     )
     max_timestamp_ms = header.max_timestamp_ms
     if not header.flags & LOG_APPEND_TIME:
-        max_timestamp_ms = header.base_timestamp_ms + (max(deltas) if deltas is not None else 0)
+        largest_ms = header.base_timestamp_ms + (max(deltas) if deltas is not None else 0)
+        max_timestamp_ms = max(-(2**63), min(largest_ms, 2**63 - 1))  # a producer may send any sum
+    if header.magic == KAFKA_MAGIC and not fit_columns(deltas, flat_headers):
+        from streambus_protocol.kafka._stored import store_columns  # loaded by who needs it
+
+        left = header._replace(record_count=len(values), max_timestamp_ms=max_timestamp_ms)
+        return store_columns(Columns(left, values, keys, deltas, flat_headers, offset_deltas))
+    plain = pack_value([values, keys, deltas, flat_headers, offset_deltas])
     payload = compress(header.codec, plain)
     checked = (
         CHECKED_HEADER.pack(

@@ -248,6 +248,15 @@ def _translate(columns: Columns) -> bytes:
     )
 
 
+def store_columns(columns: Columns) -> bytes:
+    """Encode records as a stored batch of magic 2; the inverse of `open_stored`.
+
+    Raises:
+        ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.
+    """
+    return wrap_record_batch(_translate(columns))
+
+
 def open_stored(header: BatchHeader, stored: bytes | memoryview, bytes_max: int) -> Columns:
     """Decode the records of a stored batch of magic 2; ``decode_columns`` calls this.
 
