@@ -312,6 +312,9 @@ PROTOBUF = {
     "a new field in a oneof": (
         proto("oneof o { int32 a = 1; }"), proto("oneof o { int32 a = 1; int32 b = 2; }"), BACKWARD,
     ),
+    "a new field in a renamed oneof": (
+        proto("oneof o { int32 a = 1; }"), proto("oneof p { int32 a = 1; int32 b = 2; }"), BACKWARD,
+    ),
     "a single field gets a oneof": (proto("int32 a = 1;"), proto("oneof o { int32 a = 1; }"), BOTH),
     "optional": (proto("int32 a = 1;"), proto("optional int32 a = 1;"), BOTH),
     "a required field more": (

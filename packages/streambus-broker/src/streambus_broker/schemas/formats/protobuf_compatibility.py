@@ -89,6 +89,7 @@ def _message(reader: DescriptorProto, writer: DescriptorProto, name: str) -> Ite
     mine, theirs = _Oneofs(reader), _Oneofs(writer)
     numbers = {each.number: each for each in reader.field}
     known = {each.number for each in writer.field}
+    staying = {*mine.members, *(theirs.of[each] for each in mine.of if each in theirs.of)}
     for field in writer.field:
         same, choice = numbers.get(field.number), theirs.of.get(field.number)
         place = f"{name}.{field.name} = {field.number}"
@@ -96,7 +97,7 @@ def _message(reader: DescriptorProto, writer: DescriptorProto, name: str) -> Ite
             yield from _field(same, field, place)
         elif field.label == _F.LABEL_REQUIRED:
             yield f"{place}: a required field is gone"
-        if choice is not None and choice in mine.members and field.number not in mine.of:
+        if choice in staying and field.number not in mine.of:
             yield f"{place}: the field left oneof {choice}"
     for field in reader.field:
         if field.label == _F.LABEL_REQUIRED and field.number not in known:
