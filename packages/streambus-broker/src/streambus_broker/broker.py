@@ -322,7 +322,7 @@ class Broker:
             self.health,
         )
         self.pipeline = Pipeline(server, (*table, *link_rows(self.links, node)))
-        set_rules(node, self.pipeline, self.logins)
+        set_rules(node, quorum, self.pipeline, self.logins)
 
     def _begin_work(self) -> None:
         """Start the background jobs."""

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.controller.commands import RevokeCertificates
 from streambus_broker.errors import BrokerError, RefusedError
 from streambus_broker.network.peers import PeerError
+from streambus_broker.quorum.current import check_current
 from streambus_broker.security.principal import Principal, parse_uri, principal_of
 from streambus_protocol import (
     ErrorCode,
@@ -46,7 +47,13 @@ class CertificatesApi:
         self._quorum = quorum
 
     async def renew(self, call: Call, request: RenewCertificateRequest) -> RenewCertificateResponse:
-        """RENEW_CERTIFICATE."""
+        """RENEW_CERTIFICATE.
+
+        Raises:
+            RefusedError: This broker may have missed a revocation.
+        """
+        if request.request:
+            check_current(self._node, self._quorum)
         shown: dict[str, Any] = call.connection.transport.get_extra_info("peercert") or {}
         owner, credentials = principal_of(shown), self._node.server.credentials
         if owner is None or credentials is None:

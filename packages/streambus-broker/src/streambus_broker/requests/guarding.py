@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.quorum.current import check_current
 from streambus_broker.requests.audit import NOTE_S, note_head
 from streambus_broker.requests.certificates import RENEW_S, Renewal
 from streambus_broker.requests.rules import GrantRules
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.logs import Logger
 
 
-def set_rules(node: Node, pipeline: Pipeline, logins: Logins) -> None:
+def set_rules(node: Node, quorum: MetadataQuorum, pipeline: Pipeline, logins: Logins) -> None:
     """Turn on authentication and authorisation, if the broker has certificates."""
     credentials = node.server.credentials
     if credentials is None:
@@ -27,6 +28,7 @@ def set_rules(node: Node, pipeline: Pipeline, logins: Logins) -> None:
     rules = GrantRules(credentials.own.domain, node.state, optional=credentials.optional)
     node.grants_changed = lambda: pipeline.use_rules(rules)
     node.grants_changed()
+    pipeline.check_current = lambda: check_current(node, quorum)
     node.users_changed = logins.users_changed
     credentials.when_reloaded = node.server.close_revoked
 

@@ -90,6 +90,7 @@ class _Call:
         self._ask = ask
         self._query = dict(ask.query)
         self._rights = Rights(registry.node.state, ask.caller)
+        self._doubt = registry.doubt()
 
     async def run(self) -> Any:
         """Serve the request. Only a broker that has caught up may say that something is missing.
@@ -349,7 +350,7 @@ class _Call:
         return before if method == "DELETE" else {key: wanted}
 
     def _author(self, what: str, **about: object) -> Author:
-        return Author(self._ask.caller, self._ask.address, what, about, self._ask.pay)
+        return Author(self._ask.caller, self._ask.address, what, about, self._ask.pay, self._doubt)
 
     def _said(self, key: str) -> str:
         found = self._body().get(key)

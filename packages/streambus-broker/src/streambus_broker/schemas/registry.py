@@ -11,6 +11,7 @@ import asyncio
 from typing import TYPE_CHECKING, TypeVar
 
 from streambus_broker.errors import RefusedError, SchemaError, UncertainError
+from streambus_broker.quorum.current import check_current
 from streambus_broker.schemas import changing, contents
 from streambus_broker.schemas.judge import Judge
 from streambus_protocol import ErrorCode, NamedTuple
@@ -92,6 +93,7 @@ class Author(NamedTuple):
         what: The caller's action.
         about: The target of the action.
         pay: Counts one change against the caller's quota, and may wait.
+        doubt: The result of `Registry.doubt` when the request came.
     """
 
     caller: Principal | None
@@ -99,6 +101,7 @@ class Author(NamedTuple):
     what: str
     about: Mapping[str, object]
     pay: Callable[[], Awaitable[None]]
+    doubt: str
 
 
 class Registry:
@@ -125,6 +128,15 @@ class Registry:
     def close(self) -> None:
         """Stop the worker process that parses schemas."""
         self._judge.close()
+
+    def doubt(self) -> str:
+        """Why the callers' rights may be out of date on this broker; empty if they are not."""
+        try:
+            if self.node.server.credentials is not None:
+                check_current(self.node, self._quorum)
+        except RefusedError as error:
+            return error.detail
+        return ""
 
     async def refresh(self, *, patient: bool = False) -> bool:
         """Learn everything that another broker has acknowledged; return whether that succeeded.
@@ -265,6 +277,8 @@ class Registry:
         """
         decide = _once_a_revision(decide)
         if decide(self.schemas)[0] is not None:
+            if author.doubt:
+                raise SchemaError(50301, f"the schemas cannot change now: {author.doubt}")
             await author.pay()  # before the lock: other callers do not wait for this one's quota
         async with self._changing:
             change, answer = decide(self.schemas)

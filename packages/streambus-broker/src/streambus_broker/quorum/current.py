@@ -1,0 +1,30 @@
+"""A broker with old metadata changes nothing for its clients.
+
+A broker that was down or cut off has missed revocations, new passwords and withdrawn grants. A
+change that it admitted by the old ones would outlast them, such as a renewed certificate.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.errors import RefusedError
+from streambus_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.metadata import MetadataQuorum
+
+
+def check_current(node: Node, quorum: MetadataQuorum) -> None:
+    """Refuse a change, unless this broker knows the present users, grants and revocations.
+
+    Raises:
+        RefusedError: The broker has not caught up since its start, or has lost its lease. A retry
+            may succeed.
+    """
+    if node.knows_latest and (quorum.is_controller or not node.lapsed()):
+        return
+    why = "it has not caught up yet" if quorum.has_quorum else quorum.why_no_quorum()
+    detail = f"broker {node.config.node_id} cannot check the caller's rights now: {why}"
+    raise RefusedError(ErrorCode.NO_QUORUM, detail)
