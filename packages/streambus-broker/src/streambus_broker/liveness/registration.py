@@ -245,6 +245,7 @@ class Registration:
         )
         # Proposed together, they share one write to the disk.
         *_, epoch = await asyncio.gather(*map(quorum.propose, [*forming, command]))
+        quorum.note_cluster_id()
         quorum.follow_addresses()
         node.cluster_logger.info("register", "broker registered", epoch=epoch)
 

@@ -26,6 +26,7 @@ _META_KEY = b"cluster/identity"
 _DATA_KEY = KEY.pack(0, 2**64 - 1)
 _DAMAGE_KEY = b"cluster/damage"
 _SCRUB_KEY = b"cluster/scrubbed"
+_CLUSTER_KEY = b"cluster/id"
 _OWN, _OWN_END = b"cluster/", b"cluster0"
 
 
@@ -102,6 +103,20 @@ def keep_group(
         data.put(_DATA_KEY, identity.storage_id, sync=True)
         whole = identity._replace(group=group, founders=founders)
         meta.put(_META_KEY, msgpack.packb([FORMAT_VERSION, *whole]), sync=True)
+
+
+def note_cluster_id(meta: LSMTree, cluster_id: str) -> None:
+    """Store the cluster's id, so that a starting broker knows it before it replays its log.
+
+    Raises:
+        StorageError: The id could not be stored.
+    """
+    meta.put(_CLUSTER_KEY, cluster_id.encode())
+
+
+def noted_cluster_id(meta: LSMTree) -> str:
+    """The stored id of the cluster; empty if the broker has not registered yet."""
+    return (meta.get(_CLUSTER_KEY) or b"").decode()
 
 
 def read_own(meta: LSMTree) -> dict[bytes, bytes]:

@@ -25,12 +25,14 @@ from streambus_broker.controller.levels import check_rise
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.peers import PeerError
+from streambus_broker.quorum.identity import note_cluster_id, noted_cluster_id
 from streambus_broker.quorum.patience import Patience
 from streambus_broker.quorum.raft_log import TreeLogStorage
 from streambus_broker.quorum.raft_transport import RaftTransport
 from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, ErrorCode
 from streambus_raft import Change, ChangeKind, Config, NodeId, RaftServer
 from streambus_raft.errors import ProposalUnknownError, RaftError, TransferError
+from streambus_storage import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -54,6 +56,8 @@ QUORUM_TICKS = 48
 """How long a controller waits for late answers of a majority. Its lease ends long before."""
 SNAPSHOT_LOG_BYTES = 4 * 1024 * 1024
 _GREET_S = 2.0
+_FOUNDING_BYTES = 1024 * 1024
+"""The command that forms the cluster lies within so much of the log's beginning."""
 _ANSWER_S = 10.0
 """A leader that was cut off learns the outcome of its proposals only when it is back, if ever."""
 
@@ -167,11 +171,14 @@ class MetadataQuorum:
         self.name = origin.group
         self.state = state
         self.machine = MetadataMachine(state, logger)
+        self._tree = tree
+        self._noted_id = noted_cluster_id(tree)
         self.transport = RaftTransport(
             node_id,
             origin.group,
-            lambda: state.cluster.cluster_id,
+            lambda: self.cluster_id,
             gone,
+            may_lead=self._has_founding_of,
             greet=self._greet,
             complain=lambda peer, problem: logger.info("connect", problem, broker=peer),
             credentials=credentials,
@@ -206,6 +213,24 @@ class MetadataQuorum:
             clock=steady_s,
             random=random,
         )
+
+    @property
+    def cluster_id(self) -> str:
+        """The cluster's id, also before the log is replayed; empty while it is unknown."""
+        return self.state.cluster.cluster_id or self._noted_id
+
+    def note_cluster_id(self) -> None:
+        """Store the cluster's id for later starts; after a failure the next call tries again."""
+        if not self._noted_id:
+            with contextlib.suppress(StorageError):
+                note_cluster_id(self._tree, self.cluster_id)
+                self._noted_id = self.cluster_id
+
+    def _has_founding_of(self, cluster_id: str) -> bool:
+        """Whether the log holds the command that formed a cluster, committed or not."""
+        first, last = self._storage.first_index(), self._storage.last_index()
+        entries = self._storage.entries(first, last + 1, _FOUNDING_BYTES) if first <= last else ()
+        return any(cluster_id.encode() in each.data for each in entries)
 
     @property
     def controller(self) -> int | None:

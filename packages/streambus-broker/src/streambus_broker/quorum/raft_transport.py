@@ -17,9 +17,11 @@ from streambus_broker.network.peers import PeerConnection, PeerError, connect
 from streambus_protocol import RaftMessagesRequest
 from streambus_raft import (
     AppendReply,
+    AppendRequest,
     Codec,
     Forward,
     ForwardRefused,
+    Heartbeat,
     HeartbeatReply,
     TransportMetrics,
 )
@@ -39,6 +41,8 @@ Messages are not answered on the connection that carries them, and TCP needs a q
 notice. Without probes the leader could not reach the node for so long."""
 _ANSWERS = (HeartbeatReply, AppendReply)
 """Replies prove that the outgoing connection works, although they arrive on the incoming one."""
+_ORDERS = (AppendRequest, Heartbeat)
+"""By these a leader changes or commits the log of another node."""
 _FORWARD, _REFUSED, _CORE = b"f", b"r", b"c"
 
 
@@ -50,6 +54,7 @@ class RaftTransport:
         group: The name that the members have in common.
         cluster_id: Tells the cluster's id once it is known.
         gone: Called with a node whose connection broke and whose address refuses new ones.
+        may_lead: Tells whether this node's log is of a cluster, while its own id is unknown.
         greet: Checks a new connection before it is used; raises `PeerError` to reject it.
         complain: Called once for each reason why a node cannot be reached.
         credentials: This broker's certificates; None connects without TLS.
@@ -68,6 +73,7 @@ class RaftTransport:
         cluster_id: Callable[[], str],
         gone: Callable[[int], None],
         *,
+        may_lead: Callable[[str], bool],
         greet: Callable[[PeerConnection], Awaitable[None]],
         complain: Callable[[int, str], None],
         credentials: Credentials | None,
@@ -78,6 +84,7 @@ class RaftTransport:
         self._node_id = node_id
         self._cluster_id = cluster_id
         self._told_gone = gone
+        self._may_lead = may_lead
         self._greet = greet
         self._complain = complain
         self._credentials = credentials
@@ -143,11 +150,25 @@ class RaftTransport:
         """See ``Transport``."""
         link = self._links.get(to)
         encoded = tuple(map(self._encode, messages))
+        if link is not None and self._is_foreign(link.cluster_id, messages):
+            link.close()
+            link = None
         if link is None or not link.post(RaftMessagesRequest(self._node_id, encoded)):
             self.metrics.messages_dropped += len(messages)
             return
         self.metrics.messages_sent += len(messages)
         self.metrics.bytes_sent += sum(map(len, encoded))
+
+    def _is_foreign(self, other: str, messages: Sequence[PeerMessage]) -> bool:
+        """Whether a node with this cluster id must not get the messages.
+
+        Empty directories with the same ``voters`` found a new cluster under the old quorum's name.
+        They may have connected to a survivor of the old cluster before their own had an id.
+        """
+        own = self._cluster_id()
+        if own or not other:
+            return other not in ("", own)
+        return any(isinstance(each, _ORDERS) for each in messages) and not self._may_lead(other)
 
     def arrived(self, request: RaftMessagesRequest) -> None:
         """Deliver another node's messages; drop them if a sender or a receiver is wrong."""

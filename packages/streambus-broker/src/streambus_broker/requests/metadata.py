@@ -73,7 +73,7 @@ class MetadataApi:
                 f"the certificate of {revoked} was revoked; `streambus security issue`, where"
                 " ca.key is, issues a valid one",
             )
-        cluster_id = node.state.cluster.cluster_id
+        cluster_id = self._quorum.cluster_id
         error, detail = ErrorCode.NONE, None
         if cluster_id and request.cluster_id not in (None, cluster_id):
             error = ErrorCode.WRONG_CLUSTER
