@@ -81,3 +81,29 @@ def test_moments_are_not_mixed(tmp_path: Path, whole: bool) -> None:
             assert batches(new, "t", 1) == before
         with Admin(new.address) as admin:
             assert [each.latest for each in admin.offsets("t")] == [2]
+
+
+def back_up_two_topics(broker: EmbeddedBroker, folder: Path) -> str:
+    """Save the topics ``t`` and ``u``, and end the backup, so that its newest moment stays."""
+    folder.mkdir()
+    with Admin(broker.address) as admin, Producer(broker.address) as producer:
+        admin.start_backup(str(folder))
+        for name in ("t", "u"):
+            admin.create_topic(name)
+            producer.send(name, name.encode())
+        saved(broker)
+        admin.stop_backup()
+    return str(folder)
+
+
+def test_topics_are_not_mixed(tmp_path: Path) -> None:
+    with EmbeddedBroker(config_for(tmp_path / "old")) as old:
+        url = back_up_two_topics(old, tmp_path / "backup")
+    with EmbeddedBroker(config_for(tmp_path / "new")) as new, Admin(new.address) as admin:
+        ran(new, "restore", url, "--yes", "--topic", "t")
+        admin.alter_topic("t", config={"importing": True})  # as if killed before its last step
+        refused = streambus(
+            "restore", url, "--yes", "--topic", "u", "--as", "t", address=new.address
+        )
+        assert refused.returncode
+        assert b"delete this one first" in refused.stderr

@@ -96,9 +96,8 @@ async def restore_topics(
         ClientError, BrokerError, OSError: As for `restore_cluster`.
     """
     taken = {each.name for each in await admin.list_topics()}
-    source = source_of(plan.time_ms)
     for topic in plan.topics:
-        name = names[topic.name]
+        name, source = names[topic.name], source_of(plan.time_ms, topic.name)
         if name in taken and not await _is_ours(admin, name, source):
             remedy = "give the restored one another name with --as, or delete this one first"
             raise BackupError(f"topic {name!r}", "exists", remedy)
@@ -108,6 +107,7 @@ async def restore_topics(
         factor = min(brokers, len(topic.partitions[0].replicas))
         if int(config.get("min_insync_replicas", "-1")) > factor:
             del config["min_insync_replicas"]
+        source = source_of(plan.time_ms, topic.name)
         await admin.create_topic(
             names[topic.name],
             partitions=len(topic.partitions),

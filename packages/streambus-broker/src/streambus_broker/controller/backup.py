@@ -56,9 +56,14 @@ def set_backup(state: ClusterState, command: c.SetBackup) -> Changes:
     )
 
 
-def source_of(time_ms: int) -> str:
-    """The `imported_from` of topics that are restored as they were at a moment."""
-    return f"{_SOURCE}{time_ms}"
+def source_of(time_ms: int, topic: str = "") -> str:
+    """The `imported_from` of topics that are restored as they were at a moment.
+
+    Args:
+        time_ms: The moment.
+        topic: The saved name of a single topic, which may get another name; empty for a cluster.
+    """
+    return f"{_SOURCE}{time_ms} {topic}".rstrip()
 
 
 def other_moment(source: str, wanted: str) -> str | None:
@@ -68,8 +73,8 @@ def other_moment(source: str, wanted: str) -> str | None:
         source: The `imported_from` of a topic that still waits for records.
         wanted: The `imported_from` of the restore that is asked for.
     """
-    time_ms = source.removeprefix(_SOURCE)
-    if source == wanted or time_ms == source or not time_ms.isdecimal():
+    time_ms, wanted_ms = (each.removeprefix(_SOURCE).partition(" ")[0] for each in (source, wanted))
+    if time_ms == wanted_ms or not source.startswith(_SOURCE) or not time_ms.isdecimal():
         return None
     moment = dt.datetime.fromtimestamp(int(time_ms) / 1000, dt.UTC).replace(tzinfo=None)
     return moment.isoformat(" ", "milliseconds") + "Z"
