@@ -107,3 +107,17 @@ def test_topics_are_not_mixed(tmp_path: Path) -> None:
         )
         assert refused.returncode
         assert b"delete this one first" in refused.stderr
+
+
+def test_a_restore_that_had_opened_some_topics_opens_the_others(tmp_path: Path) -> None:
+    with EmbeddedBroker(config_for(tmp_path / "old")) as old:
+        url = back_up_two_topics(old, tmp_path / "backup")
+    command = ("restore", url, "--yes", "--topic", "*")
+    with EmbeddedBroker(config_for(tmp_path / "new")) as new, Admin(new.address) as admin:
+        ran(new, *command)
+        admin.alter_topic("u", config={"importing": True})  # as if killed before its last step
+        with Producer(new.address) as producer:
+            assert producer.send("t", b"after the restore").offset == 1
+            ran(new, *command)
+            assert [producer.send(name, b"new").offset for name in ("t", "u")] == [2, 1]
+        assert b"exists" in streambus(*command, address=new.address).stderr

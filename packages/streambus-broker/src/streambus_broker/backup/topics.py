@@ -6,6 +6,7 @@ import re
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from streambus_broker.backup.format import PackedObjects
 from streambus_broker.backup.restoring import restore_records
 from streambus_broker.config.table import setting_text
 from streambus_broker.controller.backup import marked, other_moment, source_of
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
     from streambus_broker.backup.place import Place
     from streambus_broker.backup.plan import Plan
     from streambus_client import AsyncAdmin, AsyncImporter
+
+_TAKEN = "give the restored one another name with --as, or delete this one first"
 
 
 def choose(pattern: str, target: str, names: Iterable[str]) -> dict[str, str]:
@@ -95,12 +98,7 @@ async def restore_topics(
         BackupError: One of the names is taken.
         ClientError, BrokerError, OSError: As for `restore_cluster`.
     """
-    taken = {each.name for each in await admin.list_topics()}
-    for topic in plan.topics:
-        name, source = names[topic.name], source_of(plan.time_ms, topic.name)
-        if name in taken and not await _is_ours(admin, name, source):
-            remedy = "give the restored one another name with --as, or delete this one first"
-            raise BackupError(f"topic {name!r}", "exists", remedy)
+    plan = await _unfinished(plan, admin, names)
     brokers = len((await admin.cluster()).brokers)
     for topic in plan.topics:
         config = {key: setting_text(value) for key, value in topic.overrides.items()}
@@ -116,21 +114,44 @@ async def restore_topics(
             if_not_exists=True,
         )
     await restore_records(place, plan, importer, names, whole=False, told=told)
-    for name in names.values():
-        await admin.alter_topic(name, config={"importing": None})
+    for topic in plan.topics:
+        await admin.alter_topic(names[topic.name], config={"importing": None})
 
 
-async def _is_ours(admin: AsyncAdmin, name: str, source: str) -> bool:
-    """Whether a topic was begun by the same restore, which was interrupted.
+async def _unfinished(plan: Plan, admin: AsyncAdmin, names: dict[str, str]) -> Plan:
+    """Leave out the topics that an interrupted run of the same restore has opened already.
 
     Raises:
-        BackupError: It was begun by a restore to another moment.
+        BackupError: One of the names is taken, or waits for the records of another moment.
     """
-    config = (await admin.describe_topic(name)).config
-    if config.get("importing") != "true":
-        return False
-    known = config.get("imported_from") or ""
-    if other := other_moment(known, source):
-        remedy = f"go on with --at '{other}', or delete this topic first"
-        raise BackupError(f"topic {name!r}", "waits for the records of another moment", remedy)
-    return known == source
+    taken = {each.name for each in await admin.list_topics()}
+    opened, is_begun = [], False
+    for topic in plan.topics:
+        name, source = names[topic.name], source_of(plan.time_ms, topic.name)
+        if name not in taken:
+            continue
+        config = (await admin.describe_topic(name)).config
+        known, waits = config.get("imported_from") or "", config.get("importing") == "true"
+        if waits and (other := other_moment(known, source)):
+            remedy = f"go on with --at '{other}', or delete this topic first"
+            raise BackupError(f"topic {name!r}", "waits for the records of another moment", remedy)
+        if known != source:
+            raise BackupError(f"topic {name!r}", "exists", _TAKEN)
+        if waits:
+            is_begun = True
+        else:
+            opened.append(topic.name)
+    if opened and not is_begun:
+        raise BackupError(f"topic {names[opened[0]]!r}", "exists", _TAKEN)
+    return _without(plan, set(opened)) if opened else plan
+
+
+def _without(plan: Plan, topics: set[str]) -> Plan:
+    """Take some topics and their records out of a plan."""
+    parts = {key: part for key, part in plan.parts.items() if part.topic not in topics}
+    objects = PackedObjects()
+    for saved in plan.objects:
+        if pieces := tuple(each for each in saved.pieces if each.partition_id in parts):
+            objects.append(saved._replace(pieces=pieces))
+    left = tuple(each for each in plan.topics if each.name not in topics)
+    return plan._replace(topics=left, parts=parts, objects=objects)
