@@ -78,15 +78,20 @@ def load_config(
 
 
 def find_security(data_dir: str) -> str:
-    """Name the folder with certificates in a data directory; empty where there is none."""
+    """Name the folder with certificates in a data directory; empty where there is none.
+
+    One of its files is enough: a broker that has lost the others must not start without logins.
+    """
     folder = f"{data_dir}/security"
-    try:
-        open(f"{folder}/broker.crt", "rb").close()
-    except (FileNotFoundError, NotADirectoryError):
-        return ""
-    except OSError:
-        return folder  # the broker will say why it cannot be read, and not start without it
-    return folder
+    for name in ("broker.crt", "broker.key", "ca.crt", "ca.key"):
+        try:
+            open(f"{folder}/{name}", "rb").close()
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        except OSError:
+            return folder  # the broker will say why it cannot be read, and not start without it
+        return folder
+    return ""
 
 
 def read_config_file(path: str) -> dict[str, object]:
