@@ -136,6 +136,7 @@ class AlterMemberRequest(NamedTuple):
     ``action`` is one of:
 
     - ``add``: add the broker to the metadata quorum, as a learner at ``host`` and ``port``.
+    - ``moved``: a member that cannot be reached listens at ``host`` and ``port`` now.
     - ``promote``: make it a voter as soon as it has caught up.
     - ``transfer``: make it the controller.
     - ``restart``: restart its process cleanly.

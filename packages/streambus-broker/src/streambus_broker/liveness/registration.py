@@ -19,6 +19,8 @@ from streambus_broker.jobs import set_or_later
 from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
+    AlterMemberRequest,
+    AlterMemberResponse,
     DescribeClusterRequest,
     DescribeClusterResponse,
     ErrorCode,
@@ -196,8 +198,18 @@ class Registration:
                         " give each broker a node id and a data directory of its own"
                     )
                     return
+                if each.broker_id == number and (each.host, each.port) != here:
+                    await self._tell_address(found.controller)
             break
         self._refused_since_s = None
+
+    async def _tell_address(self, controller: int) -> None:
+        """Name this broker's new address: it cannot register before the controller reaches it."""
+        link = self._quorum.transport.link(controller)
+        if link is not None:
+            request = AlterMemberRequest("moved", self._node.config.node_id, *self._node.advertised)
+            with contextlib.suppress(PeerError):
+                await link.request(request, AlterMemberResponse, REQUEST_TIMEOUT_S)
 
     def own_record(self) -> BrokerRecord | None:
         """This broker's record, if it registered with this data directory; else None."""

@@ -333,6 +333,10 @@ class MetadataQuorum:
                 raise RefusedError(ErrorCode.INVALID_REQUEST, "a new member needs HOST:PORT")
             self.transport.set_peer(node_id, address)
             await self.server.add_learner(node_id)
+        elif action == "moved":
+            is_away = node_id in self.transport.problems and node_id in self.state.brokers
+            if is_away and all(address):
+                self.transport.set_peer(node_id, address)
         elif action in ("promote", "demote"):
             await self._wish_vote(node_id, wanted=action == "promote")
         elif action == "transfer":
@@ -498,12 +502,16 @@ class MetadataQuorum:
         """Connect to every broker at its registered address, and drop removed brokers.
 
         A broker may have moved since it registered. The address that this broker's settings name
-        counts until it has registered again.
+        counts until it has registered again. While that one fails, both are tried in turn.
         """
         for broker in self.state.brokers.values():
             is_new = broker.epoch > self.machine.history_end
-            if is_new or broker.broker_id not in self._named:
-                self.transport.set_peer(broker.broker_id, (broker.host, broker.port))
+            named, registered = self._named.get(broker.broker_id), (broker.host, broker.port)
+            if is_new or named is None:
+                self.transport.set_peer(broker.broker_id, registered)
+            elif broker.broker_id in self.transport.problems:
+                failing = self.transport.address_of(broker.broker_id)
+                self.transport.set_peer(broker.broker_id, registered if failing == named else named)
         for removed in votes.gone(self.state, self.membership):
             self.transport.forget_peer(removed)
 

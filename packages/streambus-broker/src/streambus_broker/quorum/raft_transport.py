@@ -103,6 +103,10 @@ class RaftTransport:
         if self._receiver is not None:
             self._dial(node_id)
 
+    def address_of(self, node_id: int) -> tuple[str, int] | None:
+        """The address at which a node is sought; None for an unknown node."""
+        return self._addresses.get(node_id)
+
     def forget_peer(self, node_id: int) -> None:
         """Stop connecting to a node."""
         self._addresses.pop(node_id, None)

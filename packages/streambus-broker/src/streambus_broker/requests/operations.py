@@ -100,7 +100,7 @@ class OperationsApi:
         if action in ("maintenance_on", "maintenance_off"):
             await quorum.propose(c.SetMaintenance(broker_id, action == "maintenance_on"))
             return
-        if action not in ("add", "promote", "demote", "remove", "transfer", "restart"):
+        if action not in ("add", "moved", "promote", "demote", "remove", "transfer", "restart"):
             raise RefusedError(ErrorCode.INVALID_REQUEST, f"action {action[:40]!r} is unknown")
         if not quorum.is_controller:
             raise RefusedError(
