@@ -24,12 +24,14 @@ from streambus_broker.telemetry.logs import LogSink
 from streambus_client import Admin, Producer
 from streambus_client.errors import BrokerError, NotAllowedError
 from streambus_protocol import (
+    AUDIT_START,
     AuditReader,
     DescribeClusterRequest,
     ErrorCode,
     ProducePartition,
     ProduceRequest,
     ReadAuditRequest,
+    seal_entry,
 )
 from streambus_protocol.kafka.messages.delete_groups import DeleteGroupsRequest
 from streambus_storage.testing import SimulatedFileSystem
@@ -178,7 +180,7 @@ def test_verify_finds_what_was_done_to_the_files(audited: Audited, tmp_path: Pat
 
     async def note() -> None:
         await audit.sync()
-        await note_head(audit, running.quorum)
+        await note_head(audit, running.node, running.quorum)
 
     asyncio.run_coroutine_threadsafe(note(), running.node.loop).result(20)
     [check] = audited.admin.verify_audit()
@@ -197,6 +199,48 @@ def test_verify_finds_what_was_done_to_the_files(audited: Audited, tmp_path: Pat
         assert any(found in each for each in check.problems), (found, check)
     file.write_bytes(b"".join(lines))
     assert audited.admin.verify_audit()[0].problems == ()
+
+
+def tell_the_cluster(embedded: EmbeddedBroker) -> None:
+    """Have the newest entry noted now, as a job does every ten seconds."""
+    running = embedded.broker
+    assert running is not None
+
+    async def note() -> None:
+        audit = running.node.server.audit
+        assert audit is not None
+        await audit.sync()
+        await note_head(audit, running.node, running.quorum)
+
+    asyncio.run_coroutine_threadsafe(note(), running.node.loop).result(20)
+
+
+@pytest.mark.parametrize("kept", [0, 2, None], ids=["emptied", "cut", "untouched"])
+def test_a_restart_does_not_hide_that_the_log_was_cut(
+    certificates: Certificates, tmp_path: Path, kept: int | None
+) -> None:
+    config = config_for(tmp_path / "data", security=certificates.broker(1))
+    root = certificates.user("admin")
+    with EmbeddedBroker(config) as broker, Admin(broker.address, security=root) as admin:
+        admin.alter_grants("accomplice", add=["admin"])
+        tell_the_cluster(broker)
+    [file] = (tmp_path / "data" / "audit").iterdir()
+    file.write_bytes(b"".join(file.read_bytes().splitlines(keepends=True)[:kept]))
+    with EmbeddedBroker(config) as broker, Admin(broker.address, security=root) as admin:
+        tell_the_cluster(broker)
+        [check] = admin.verify_audit()
+        assert len(check.problems) == (kept is not None)
+        assert all("was cut or replaced" in each for each in check.problems)
+
+
+def test_the_log_of_a_lost_disk_is_named_and_no_problem() -> None:
+    line, _ = seal_entry(
+        {"number": 1, "event": "missing", "follows": AUDIT_START, "new_directory": True},
+        AUDIT_START,
+    )
+    reader = AuditReader()
+    assert [each["event"] for each in reader.read(line)] == ["missing"]
+    assert reader.finish() == []
 
 
 def test_the_commands_list_and_verify(

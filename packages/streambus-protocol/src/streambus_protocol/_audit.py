@@ -89,6 +89,11 @@ class AuditReader:
             self._first = number
         if entry.get("event") == FORGOTTEN:
             self._kept_from = max(self._kept_from, int(entry.get("kept_from", 1)))
+        if entry.get("event") == "missing" and not entry.get("new_directory"):
+            self.problems.append(
+                f"the log was cut or replaced before entry {number}: the cluster knew another"
+                f" entry {entry.get('known')}"
+            )
         if number in self._heads:
             self._seals[number] = found
         self.number, self.seal = number, found

@@ -18,13 +18,23 @@ NOTE_S = 10.0
 _BYTES_MAX = 4 * 1024 * 1024
 
 
-async def note_head(audit: AuditLog, quorum: MetadataQuorum) -> None:
-    """Record the audit log's newest entry in the metadata, if it has changed."""
-    if audit.synced[0] and quorum.state.audited.get(quorum.node_id) != audit.synced:
-        try:
+async def note_head(audit: AuditLog, node: Node, quorum: MetadataQuorum) -> None:
+    """Record the audit log's newest entry in the metadata, if it has changed.
+
+    The entry that the cluster knew is looked up first: afterwards nothing else remembers it.
+
+    Raises:
+        OSError: The log cannot be read.
+    """
+    if not node.knows_latest:
+        return
+    try:
+        if known := quorum.state.audited.get(quorum.node_id):
+            await audit.look_for(*known, is_new_directory=not quorum.machine.history_end)
+        if audit.synced[0] and known != audit.synced:
             await quorum.propose(NoteAudit(quorum.node_id, *audit.synced))
-        except (RefusedError, UncertainError):  # without a controller; the next time will do
-            return
+    except (RefusedError, UncertainError):  # no controller, or no room; the next time will do
+        return
 
 
 class AuditApi:

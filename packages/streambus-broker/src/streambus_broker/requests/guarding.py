@@ -42,7 +42,7 @@ def begin_upkeep(jobs: Jobs, node: Node, quorum: MetadataQuorum, logger: Logger)
         jobs.every(RENEW_S, "renew_certificate", renewal.look)
     if audit is not None:
         jobs.every(TEND_S, "audit", audit.tend)
-        jobs.every(NOTE_S, "audit_head", lambda: note_head(audit, quorum))
+        jobs.every(NOTE_S, "audit_head", lambda: note_head(audit, node, quorum))
 
 
 def problems(node: Node) -> tuple[str, ...]:

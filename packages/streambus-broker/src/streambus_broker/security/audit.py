@@ -83,6 +83,7 @@ class AuditLog:
         self._tally = Tally()
         self._file: AppendFile | None = None
         self._syncing = asyncio.Lock()
+        self._was_compared = False
         self._places: dict[int, tuple[int, int]] = {}
         files.make_directory(folder)
         self._find_end()
@@ -134,6 +135,26 @@ class AuditLog:
             after: The state of the change's subject after the change.
         """
         self._try("outcome", {"of": number, "result": _short(result), "after": _short(after)})
+
+    async def look_for(self, number: int, seal: str, *, is_new_directory: bool) -> None:
+        """Write down if the log lacks an entry that the cluster knows; once after each start.
+
+        Args:
+            number: The entry's number.
+            seal: Its hash.
+            is_new_directory: Whether the broker began with an empty data directory.
+
+        Raises:
+            RefusedError: The finding cannot be written down; call again.
+            OSError: A file cannot be read.
+        """
+        if not self._was_compared and number >= min(self._numbers(), default=0):
+            line, _ = await self.read(number, 1)
+            facts = {"known": number, "new_directory": is_new_directory}
+            if f',"hash":"{seal}"}}'.encode() not in line and not self._try("missing", facts):
+                raise RefusedError(ErrorCode.STORAGE_FULL, self.problem)
+        self._was_compared = True
+        await self.sync()
 
     async def sync(self) -> None:
         """Wait until everything that was written is on disk.
