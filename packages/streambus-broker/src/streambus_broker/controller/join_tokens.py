@@ -53,7 +53,10 @@ def add(state: ClusterState, command: AddJoinToken) -> Changes:
     }
     taken = [each for each in command.brokers if each in state.brokers]
     if taken:
-        detail = f"broker {taken[0]} is in the cluster already; choose another number"
+        detail = (
+            f"broker {taken[0]} is in the cluster already; choose another number, or after the loss"
+            f" of its disk run `streambus security issue {taken[0]}@HOST`"
+        )
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     if not command.brokers or min(command.brokers) < 1 or len(tokens) >= _TOKENS_MAX:
         detail = "a token is for brokers with numbers from 1 on; and there may be 1,000 of them"
