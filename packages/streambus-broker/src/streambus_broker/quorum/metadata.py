@@ -332,6 +332,9 @@ class MetadataQuorum:
             if not address[0] or not address[1]:
                 raise RefusedError(ErrorCode.INVALID_REQUEST, "a new member needs HOST:PORT")
             self.transport.set_peer(node_id, address)
+            known = self.state.brokers.get(node_id)
+            if node_id in self.membership.voters and known is not None and known.vote is None:
+                await self.propose(SetVote(node_id, wanted=True))  # it has lost its disk
             await self.server.add_learner(node_id)
         elif action == "moved":
             is_away = node_id in self.transport.problems and node_id in self.state.brokers
