@@ -60,5 +60,9 @@ class AuditApi:
         except OSError as error:
             detail = f"the audit log of broker {broker_id} cannot be read: {error}"
             return ReadAuditResponse(ErrorCode.STORAGE_FAILED, detail, broker_id, b"", 0, ())
-        heads = tuple(AuditHead(each, *head) for each, head in node.state.audited.items())
+        heads = tuple(
+            AuditHead(each, *head)
+            for each, head in node.state.audited.items()
+            if each in node.state.brokers  # the log of a removed broker does not come back
+        )
         return ReadAuditResponse(0, None, broker_id, lines, after, heads)
