@@ -350,6 +350,7 @@ class Broker:
         jobs.every(EXPIRE_S, "expire_groups", self.coordinators.expire)
         jobs.every(ASK_S, "group_lag", self.ends.ask)
         jobs.every(LOOK_S, "watch_storage", storage.look)
+        jobs.every(LOOK_S, "stamp_directory", self.registration.stamps.look)
         outage = Outage(self._cluster_problem, node.cluster_logger, node.steady_s)
         jobs.every(OUTAGE_LOOK_S, "watch_outage", outage.look)
         jobs.every(CHECKPOINT_S, "checkpoints", upkeep.checkpoint)

@@ -201,8 +201,8 @@ class Conductor:
     def _see_leaders(self) -> set[int]:
         """Take in the present metadata; give the brokers that lead partitions."""
         state = self._node.state
-        if state.index != self._index:
-            self._index, self._state = state.index, state.encode()
+        if state.changed_index != self._index:
+            self._index, self._state = state.changed_index, state.encode()
             self._leaders = {
                 record.partition_id: Leader(record.leader, record.leader_epoch)
                 for topic in state.topics.values()

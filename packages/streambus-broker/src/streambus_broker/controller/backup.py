@@ -133,6 +133,7 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
     )
     saved.index, saved.brokers, saved.removed = state.index, state.brokers, state.removed
     saved.audited, saved.join_tokens, saved.backup = state.audited, state.join_tokens, state.backup
+    saved.stamps = state.stamps
     saved.links = {}  # a link would write into logs that the restore still fills
     saved.next_producer_id = max(saved.next_producer_id + PRODUCERS_AHEAD, state.next_producer_id)
     saved.schemas.next_id += SCHEMAS_AHEAD

@@ -37,6 +37,7 @@ class Changes(NamedTuple):
         revoked: For each owner, the time before which its certificates are revoked; None where
             unchanged.
         audited: The newest known entry of each broker's audit log; None where unchanged.
+        stamps: The newest stamp of each broker's data directory; None where unchanged.
         users: Everybody with a password; None where unchanged.
         join_tokens: The tokens with which new brokers may join; None where unchanged.
         schemas: The change of the schemas; None if there is none.
@@ -58,6 +59,7 @@ class Changes(NamedTuple):
     quotas: dict[str, Mapping[str, int]] | None = None
     revoked: dict[str, int] | None = None
     audited: dict[int, tuple[int, str]] | None = None
+    stamps: dict[int, int] | None = None
     users: Users | None = None
     join_tokens: dict[str, JoinToken] | None = None
     schemas: ChangeSchemas | None = None

@@ -52,6 +52,7 @@ class RegisterBroker:
         alone: Whether it is the only metadata voter; then the duplicate check is skipped.
         kafka_host: Where Kafka's clients reach it.
         kafka_port: The port for Kafka's clients; 0 where it does not listen for them.
+        is_older_copy: Whether its data directory lacks the noted stamp (`NoteStamp`).
     """
 
     broker_id: int
@@ -65,6 +66,16 @@ class RegisterBroker:
     alone: bool = False
     kafka_host: str = ""
     kafka_port: int = 0
+    is_older_copy: bool = field(default=False, metadata={"level": 2})
+
+
+@_kind(26, level=2)
+class NoteStamp:
+    """Remember a stamp that is durable in a broker's data directory; older copies lack it."""
+
+    broker_id: int
+    epoch: int
+    stamp: int
 
 
 @_kind(3)
@@ -438,6 +449,7 @@ Command = (
     | AlterGrants
     | AlterQuota
     | NoteAudit
+    | NoteStamp
     | SetPassword
     | RemoveUser
     | AddJoinToken

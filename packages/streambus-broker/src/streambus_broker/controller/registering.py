@@ -39,6 +39,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
     _check_levels(state, command)
     levels.check_broker(state, command)
     lost_disk = known is not None and known.storage_id != command.storage_id
+    lost_records = lost_disk or (known is not None and command.is_older_copy)
     broker = BrokerRecord(
         command.broker_id,
         index,
@@ -62,7 +63,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
         record = placed.record
         if broker.broker_id not in record.replicas:
             return record
-        if lost_disk:
+        if lost_records:
             stay = [each for each in record.in_sync if each != broker.broker_id]
             record = election.with_in_sync(record, stay)
         if record.leader == broker.broker_id:
@@ -72,9 +73,23 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
 
     topics = state.each_partition(change)
     warnings: tuple[str, ...] = ()
-    if lost_disk:
-        warnings = (f"broker {broker.broker_id} came back with another data directory",)
-    return Changes(topics, brokers=(broker,), answer=index, warnings=warnings)
+    if lost_records:
+        what = "another" if lost_disk else "an older copy of its"
+        warnings = (f"broker {broker.broker_id} came back with {what} data directory",)
+    stamps = None
+    if lost_records or known is None:
+        stamps = {each: stamp for each, stamp in state.stamps.items() if each != broker.broker_id}
+    return Changes(topics, brokers=(broker,), stamps=stamps, answer=index, warnings=warnings)
+
+
+def note_stamp(state: ClusterState, command: c.NoteStamp) -> Changes:
+    """Remember the stamp of a broker's data directory.
+
+    Raises:
+        RefusedError: Its registration is over.
+    """
+    broker = state.registered_broker(command.broker_id, command.epoch)
+    return Changes(stamps=state.stamps | {broker.broker_id: command.stamp})
 
 
 def _check_single(known: BrokerRecord, command: c.RegisterBroker) -> None:

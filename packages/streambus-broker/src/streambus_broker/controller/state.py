@@ -77,10 +77,12 @@ class ClusterState:
         revoked: Owner → second since 1970; certificates that were made before are refused.
         audited: For each broker, the number and hash of the newest audit entry that it has
             reported.
+        stamps: For each broker, the newest stamp that is durable in its data directory.
         schemas: The contents of the schema registry.
         backup: Where the cluster is backed up to; None for nowhere.
         links: The links by which this cluster copies topics of others, by name.
         index: Position in the log of the last command.
+        changed_index: As ``index``, but stamps and refused commands do not count.
     """
 
     cluster: ClusterRecord = field(default_factory=ClusterRecord)
@@ -93,12 +95,14 @@ class ClusterState:
     quotas: dict[str, Mapping[str, int]] = field(default_factory=dict)
     revoked: dict[str, int] = field(default_factory=dict)
     audited: dict[int, tuple[int, str]] = field(default_factory=dict)
+    stamps: dict[int, int] = field(default_factory=dict)
     users: Users = field(default_factory=Users)
     join_tokens: dict[str, JoinToken] = field(default_factory=dict)
     schemas: Schemas = field(default_factory=Schemas)
     backup: BackupRecord | None = None
     links: dict[str, LinkRecord] = field(default_factory=dict)
     index: int = 0
+    changed_index: int = field(default=0, compare=False)
 
     # --- questions -----------------------------------------------------------------------------
 
@@ -264,6 +268,8 @@ class ClusterState:
             self.revoked = changes.revoked
         if changes.audited is not None:
             self.audited = changes.audited
+        if changes.stamps is not None:
+            self.stamps = changes.stamps
         if changes.users is not None:
             self.users = changes.users
         if changes.join_tokens is not None:
@@ -415,6 +421,7 @@ class ClusterState:
                 self.schemas.row(),
                 self.backup,
                 self.links,
+                self.stamps,
             ]
         )
         return packed
@@ -452,9 +459,10 @@ class ClusterState:
             self.backup = None if saved_to is None else BackupRecord._make(saved_to)
             linked = row[16] if len(row) > 16 else {}
             self.links = {name: LinkRecord.from_row(each) for name, each in linked.items()}
+            self.stamps = dict(row[17]) if len(row) > 17 else {}
         except (TypeError, ValueError, IndexError, msgpack.UnpackException) as exc:
             raise ValueError(f"not a snapshot of the metadata: {exc}") from exc
-        self.index, self.next_producer_id = index, next_producer_id
+        self.index, self.changed_index, self.next_producer_id = index, index, next_producer_id
         self.settings, self.removed = dict(settings), dict(removed)
         self.brokers = {record.broker_id: record for record in records}
         self.topics = {topic.name: topic for topic in decoded}
@@ -466,6 +474,7 @@ _JUDGES: dict[type, Callable[..., Changes]] = {
     c.LeaveBroker: registering.leave,
     c.SetMaintenance: registering.maintain,
     c.SetReadOnly: registering.set_read_only,
+    c.NoteStamp: registering.note_stamp,
     c.RemoveBroker: registering.remove,
     c.AlterInSync: in_sync.alter,
     c.AlterInSyncs: in_sync.alter_many,

@@ -17,6 +17,7 @@ from streambus_broker.controller.lease import Lease
 from streambus_broker.errors import BrokerError, RefusedError, UncertainError
 from streambus_broker.jobs import set_or_later
 from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
+from streambus_broker.liveness.stamps import Stamps
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
     AlterMemberRequest,
@@ -82,12 +83,14 @@ class Registration:
 
     Attributes:
         lease: How long this broker may lead.
+        stamps: Tells whether its data directory is an older copy.
     """
 
     def __init__(
         self, node: Node, quorum: MetadataQuorum, control: Control, storage_id: bytes
     ) -> None:
         self.lease = Lease()
+        self.stamps = Stamps(node, quorum)
         self._node = node
         self._quorum = quorum
         self._control = control
@@ -238,6 +241,7 @@ class Registration:
 
     async def _register(self) -> None:
         node, quorum = self._node, self._quorum
+        is_older_copy = await self.stamps.is_older_copy()
         forming: list[c.Command] = []
         if not node.state.cluster.cluster_id:
             forming.append(_founding(node.random))
@@ -254,6 +258,7 @@ class Registration:
             c.LEVEL_MAX,
             quorum.is_alone,
             *node.kafka_advertised,
+            is_older_copy,
         )
         # Proposed together, they share one write to the disk.
         *_, epoch = await asyncio.gather(*map(quorum.propose, [*forming, command]))

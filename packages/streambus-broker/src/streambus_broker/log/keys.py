@@ -9,6 +9,7 @@ Keys, all big-endian, so that order in the tree is order in the log::
     u64 0             u64 partition_id | 3 << 61   what is known of its compaction
     u64 0             u64 partition_id | 4 << 61   u64: clients see no record before this offset
     u64 0             u64 0                what a write is tried with; deleted at once
+    u64 0             u64 2**64 - 2        u64: the stamp by which an older copy is recognised
 
 A batch's value is 16 bytes of running totals and the batch as it travels::
 
@@ -58,6 +59,7 @@ class StartMark(NamedTuple):
 NO_START_MARK = StartMark(0, 0, 0, -1)
 TRIAL_KEY = KEY.pack(0, 0)
 """Bytes of no meaning, by which a storage that refused writes is tried."""
+STAMP_KEY = KEY.pack(0, 2**64 - 2)
 
 
 def batch_key(partition_id: int, base_offset: int) -> bytes:

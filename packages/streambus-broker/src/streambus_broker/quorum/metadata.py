@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.controller import votes
 from streambus_broker.controller.commands import (
     FormCluster,
+    NoteStamp,
     RegisterBroker,
     RemoveBroker,
     SetLevel,
@@ -106,7 +107,9 @@ class MetadataMachine:
         state.adopt(changes)
         for warning in changes.warnings if index > self.history_end else ():
             self._logger.error("metadata", warning, category="cluster", index=index)
-        self.changed(changes, deleted)
+        if not isinstance(command, NoteStamp):
+            state.changed_index = index
+            self.changed(changes, deleted)
         return [0, None, changes.answer, list(changes.warnings)]
 
     def query(self, query: Any) -> Any:

@@ -13,8 +13,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.liveness.stamps import next_stamp
 from streambus_broker.log.keys import (
     KEY,
+    STAMP_KEY,
     TOTALS,
     TOTALS_BYTES,
     StartMark,
@@ -155,6 +157,7 @@ class Mender:
         batch.delete_range(start, stop)
         found = []
         marks = dict([mark_of(node.state.brokers[node.config.node_id].storage_id)])
+        marks[STAMP_KEY] = next_stamp(node).to_bytes(8)
         for replica in node.replicas.values():
             stored, number = replica.stored, replica.partition_id
             log = stored.log

@@ -1,0 +1,100 @@
+"""Recognises an older copy of this broker's data directory, such as a restored image of its disk.
+
+Such a copy has the identity of the original, and lacks records that the original acknowledged. If
+it counted as in sync it might lead, and the other replicas would truncate those records.
+
+So the broker writes a rising stamp behind its records, syncs it, and then notes it in the metadata.
+A directory with a lower stamp than the noted one is an older copy. Its broker registers as one that
+has lost records, and leaves every in-sync set.
+
+A copy goes unnoticed only if no stamp was noted after it was made. A broker stamps after its start,
+and then every `STAMP_S` while it writes.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.command_kinds import LEVEL_OF
+from streambus_broker.controller.commands import NoteStamp
+from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
+from streambus_broker.log.keys import STAMP_KEY
+from streambus_protocol import ErrorCode
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.metadata import MetadataQuorum
+
+STAMP_S = 10.0
+
+
+def next_stamp(node: Node) -> int:
+    """A stamp above the noted one: the time in milliseconds, unless the clock went back."""
+    return max(node.clock_ms(), node.state.stamps.get(node.config.node_id, 0) + 1)
+
+
+class Stamps:
+    """Stamps this broker's data directory, and compares it with the metadata.
+
+    Args:
+        node: This broker.
+        quorum: The metadata quorum.
+
+    Raises:
+        StorageError: The stored stamp cannot be read.
+    """
+
+    def __init__(self, node: Node, quorum: MetadataQuorum) -> None:
+        self._node = node
+        self._quorum = quorum
+        self._stamp = int.from_bytes(node.store.tree.get(STAMP_KEY) or b"")
+        self._stamped: int | None = None  # the sequence number of the last noted stamp
+        self._due_s = 0.0
+
+    async def is_older_copy(self) -> bool:
+        """Whether the cluster knows a later stamp than the directory has.
+
+        Raises:
+            RefusedError: The present metadata cannot be learnt now; a retry may succeed.
+        """
+        node, quorum = self._node, self._quorum
+        if quorum.is_alone or not quorum.machine.history_end:
+            return False  # nobody else could know more; or the directory is new
+        if not await quorum.catch_up(REQUEST_TIMEOUT_S):
+            raise RefusedError(ErrorCode.NO_QUORUM, quorum.why_no_quorum())
+        return self._stamp < node.state.stamps.get(node.config.node_id, 0)
+
+    async def look(self) -> float:
+        """Stamp the directory if that is due; return the seconds until it may be due again."""
+        node, tree, me = self._node, self._node.store.tree, self._node.me
+        left_s = self._due_s - node.steady_s()
+        if left_s > 0:
+            return left_s
+        has_witnesses = (
+            not self._quorum.is_alone and node.state.cluster.level >= LEVEL_OF[NoteStamp]
+        )
+        if me is None or not has_witnesses or tree.last_sequence == self._stamped:
+            return STAMP_S
+        self._due_s = node.steady_s() + STAMP_S
+        stamp = self._stamp = max(self._stamp + 1, next_stamp(node))
+        try:
+            sequence = tree.put(STAMP_KEY, stamp.to_bytes(8))
+            if await self._is_durable(sequence):
+                await self._quorum.propose(NoteStamp(me.broker_id, me.epoch, stamp))
+                self._stamped = sequence
+        except (StorageError, RefusedError, UncertainError):
+            pass  # the next stamp will do; appends report a failing storage
+        return STAMP_S
+
+    async def _is_durable(self, sequence: int) -> bool:
+        """Wait for the sync of a write; return whether it succeeded."""
+        synced = self._node.loop.create_future()
+
+        def ended(error: Exception | None) -> None:
+            if not synced.cancelled():
+                synced.set_result(error)
+
+        self._node.durability.when_durable(sequence, ended)
+        return await synced is None
