@@ -122,6 +122,7 @@ class AsyncHeartbeats:
         while True:
             client._check_open()
             await self._follow()
+            group.membership.asks(clock())  # a program that waits here is not stalled
             group.begin_known()
             if client._options.prefetch_bytes_max and client._core.fetcher.readers:
                 await client._send_due()

@@ -204,6 +204,7 @@ class MemberClient(FetchingClient):
             self._follow(member)
             now = clock()
             with self._lock:
+                group.membership.asks(now)  # a program that waits here is not stalled
                 taken = take(now)
                 group.begin_known()
             if taken:
