@@ -311,6 +311,10 @@ class Membership:
         claim = self.claims.get(where)
         return claim if claim is not None and claim.stage is Stage.READ else None
 
+    def owns(self, claim: Claim) -> bool:
+        """Whether this member may still commit for a claim, also for one that is asked back."""
+        return self.claims.get(claim.where) is claim
+
     def gained(self) -> list[Claim]:
         """Partitions to begin with; the program has them once their stage is ``READ``."""
         return [claim for claim in self.claims.values() if claim.stage is Stage.GAINED]

@@ -247,7 +247,7 @@ class AsyncDeadLetters(AsyncSendingClient):
         """
         consumer, headers = self._consumer, dead_letter_headers(task, error)
         async with self._one_by_one:
-            while self._group.may_begin(task.claim):
+            while self._group.membership.owns(task.claim):
                 try:
                     async with self._transaction(consumer, partial(Burial, task=task)) as letter:
                         value, key = task.record.value, task.record.key

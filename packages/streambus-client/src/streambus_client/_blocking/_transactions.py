@@ -315,7 +315,7 @@ class DeadLetters(SendingClient):
         with self._one_by_one:
             while True:
                 with member.lock:
-                    if not member.group.may_begin(task.claim):
+                    if not member.group.membership.owns(task.claim):
                         return
                 try:
                     with self._transaction(consumer, partial(Burial, task=task)) as letter:

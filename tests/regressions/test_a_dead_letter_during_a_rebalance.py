@@ -1,0 +1,56 @@
+"""A handler failed for good while its partition was asked back.
+
+Its record was committed as done, but was not stored as a dead letter.
+"""
+
+from __future__ import annotations
+
+import threading
+from typing import Any
+
+from streambus_client import Consumer, TopicPartition
+from tests.client.both import ready
+from tests.client.stage import PATIENCE_S, Stage, both, until
+from tests.support.waiting import wait_until
+
+
+@both
+def test_the_record_is_stored_before_its_partition_goes(shell: str) -> None:
+    with Stage(partitions=2, records=1) as stage:
+        stage.admin.create_topic("dead")
+        begun: list[int] = []
+        joining = threading.Lock()
+
+        async def scenario(consumer: Any) -> None:
+            def begin(record: Any) -> None:
+                with joining:
+                    begun.append(record.partition)
+                    if len(begun) == 2:
+                        stage.rival()
+
+            def is_asked_back() -> bool:
+                return len(begun) == 2 and len(consumer.health().partitions) == 1
+
+            def fail(record: Any) -> None:
+                if TopicPartition("t", record.partition) not in consumer.health().partitions:
+                    consumer.stop()
+                raise ValueError
+
+            def blocking(record: Any) -> None:
+                begin(record)
+                wait_until(is_asked_back, timeout_s=PATIENCE_S)
+                fail(record)
+
+            async def awaiting(record: Any) -> None:
+                begin(record)
+                await until(is_asked_back)
+                fail(record)
+
+            handler = blocking if shell == "blocking" else awaiting
+            await ready(consumer.run(handler, workers=2, dead_letters="dead"))
+
+        stage.play(shell, scenario)
+        assert stage.committed() == {0: 1, 1: 1}
+        with Consumer(stage.address, "dead", start="earliest") as reader:
+            letters = reader.poll(1, timeout=10) + reader.poll(1, timeout=10)
+        assert len(letters) == 2
