@@ -287,10 +287,10 @@ class GroupCore:
             )
 
     def sought(self, where: TopicPartition) -> None:
-        """The program has sought another place in a partition."""
-        claim = self.membership.reads(where)
+        """The program has sought another place in a partition, which may be asked back."""
+        claim = self.membership.claims.get(where)
         reader = self._core.fetcher.readers.get(where)
-        if claim is not None and reader is not None:
+        if claim is not None and claim.stage is not Stage.GAINED and reader is not None:
             self._in_hand = [span for span in self._in_hand if span.claim is not claim]
             claim.working = 0
             claim.progress.begin(UNKNOWN if reader.start is not None else reader.position)

@@ -1,0 +1,31 @@
+"""A program sought back to repeat a record while the partition was asked back.
+
+The seek was ignored. The next poll finished the records in hand, and the next owner skipped them.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tests.client.both import ready
+from tests.client.stage import Stage, both, until
+
+
+@both
+def test_the_next_owner_begins_where_the_program_sought(shell: str) -> None:
+    with Stage(partitions=2) as stage:
+
+        async def scenario(consumer: Any) -> None:
+            records: list[Any] = []
+            while len(records) < 20:  # until one poll has the records of both partitions
+                for where in consumer.assignment():
+                    await ready(consumer.seek(*where, 0))
+                records = await ready(consumer.poll())
+            stage.rival()
+            await until(lambda: len(consumer.health().partitions) == 1)
+            for partition in (0, 1):
+                await ready(consumer.seek("t", partition, 5))
+            await ready(consumer.poll(timeout=0))
+
+        stage.play(shell, scenario)
+        assert stage.committed() == {0: 5, 1: 5}
