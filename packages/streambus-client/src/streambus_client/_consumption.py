@@ -66,6 +66,8 @@ class Consumption:
         """
         group = self._group
         membership = group.membership
+        if group.delivers:  # the block has caught the exception of an interrupted call
+            group.recover(group.session.clock())
         self.take()
         spans: dict[Claim, list[tuple[int, int]]] = {}
         for claim, start, stop in self._spans:

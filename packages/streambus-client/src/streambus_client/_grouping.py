@@ -11,13 +11,11 @@ is in hand.
 from __future__ import annotations
 
 import contextlib
-import math
 from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_client._backoff import FAILOVER_S
 from streambus_client._group_operations import LEAVE_S, beat, commit, cut_below, leave
-from streambus_client._group_options import ConsumerHealth
 from streambus_client._membership import Membership, Stage
 from streambus_client._progress import UNKNOWN
 from streambus_client._types import Record, RecordColumns, TopicPartition
@@ -39,9 +37,6 @@ if TYPE_CHECKING:
     from streambus_client._group_options import GroupOptions
     from streambus_client._membership import Claim
     from streambus_client._operations import Operation
-
-STALLED_S = 60.0
-"""From then on a program that is at one record is shown as stalled."""
 
 
 class Span(NamedTuple):
@@ -321,10 +316,18 @@ class GroupCore:
 
     def recover(self, now: float) -> None:
         """Redeliver the records that an interrupted call had taken."""
+        for claim, offset in self._undelivered().items():
+            claim.progress.take_back(offset)
         if self.delivers:
             for span in self._in_hand:
                 span.claim.ended(now)
             self._in_hand.clear()
+
+    def _undelivered(self) -> dict[Claim, int]:
+        """For each claim the first offset that the present call, or an interrupted one, took."""
+        claims = self.membership.claims
+        taken = reversed(self._core.fetcher.undo)
+        return {claims[reader.where]: offset for reader, offset in taken if reader.where in claims}
 
     def take_one(self, now: float) -> Record | None:
         """The next record for the program; None if there is none at the moment."""
@@ -455,8 +458,12 @@ class GroupCore:
         claim.moved_s = now
         claim.progress.done(record.offset, record.offset + 1)
 
-    def commit_all(self, deadline: float) -> Operation[None]:
+    def commit_all(self, deadline: float, *, amid_call: bool = False) -> Operation[None]:
         """Everything that was handed out is done; store it.
+
+        Args:
+            deadline: seconds.
+            amid_call: another call has not returned, or was interrupted: its records are left out.
 
         Raises:
             PartitionLostError: some of it belongs to others by now; the rest is stored.
@@ -471,46 +478,16 @@ class GroupCore:
         if self.membership.parallel:
             unsaved = []  # records that wait for a worker were never the caller's
         else:
+            stops = self._undelivered() if amid_call or self.delivers else {}
             for claim in claims.values():
-                claim.progress.done_all()
+                progress = claim.progress
+                stop = min(stops.get(claim, progress.handed_to), progress.handed_to)
+                progress.done(progress.done_to, stop)
         yield from commit(self.session, self.membership, deadline)
         if unsaved:
             raise PartitionLostError(
                 ErrorCode.CLAIM_LOST, str(unsaved[0]), "another member reads it by now"
             )
-
-    # --- Health -----------------------------------------------------------------------------------
-
-    def health(self, now: float) -> ConsumerHealth:
-        """How this member is."""
-        membership = self.membership
-        busy_s = membership.busy_s(now)
-        partitions = [where for where in membership.claims if membership.reads(where)]
-        state, reason = "reading", ""
-        if not membership.topics:
-            state, reason = "joining", "it has no topics yet: call subscribe()"
-        elif membership.problem is not None:
-            state = "cut off" if membership.joined else "joining"
-            reason = membership.problem
-        elif busy_s >= STALLED_S:
-            state = "stalled"
-            reason = f"the program has been at one record for {busy_s:.0f} s"
-        elif not partitions and membership.unmatched:
-            state, reason = "waiting", f"no topic matches {', '.join(membership.unmatched)}"
-        elif not partitions:
-            state, reason = "waiting", "the other members have all partitions"
-        return ConsumerHealth(state, reason, tuple(partitions), busy_s)
-
-
-def lone_health(core: ConsumerCore, unreachable: ClientError | None) -> ConsumerHealth:
-    """How a consumer without a group is."""
-    partitions = tuple(core.fetcher.readers)
-    if unreachable is not None:
-        return ConsumerHealth("cut off", str(unreachable), partitions, 0.0)
-    waits = core.fetcher.topics_without_leader(math.inf)
-    if waits:
-        return ConsumerHealth("cut off", f"no leader of {', '.join(waits)}", partitions, 0.0)
-    return ConsumerHealth("reading", "", partitions, 0.0)
 
 
 def _note(partitions: list[TopicPartition], more: Iterable[TopicPartition]) -> None:

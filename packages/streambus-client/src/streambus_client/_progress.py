@@ -67,6 +67,10 @@ class Progress:
             self.done(self.handed_to, start)
         self.handed_to = max(self.handed_to, stop)
 
+    def take_back(self, offset: int) -> None:
+        """The records from this offset on were taken, but never reached the program."""
+        self.handed_to = max(min(self.handed_to, offset), self.done_to)
+
     def after(self, spans: Iterable[tuple[int, int]]) -> Committable:
         """The commit that finishing these records would allow; changes nothing."""
         ahead = Progress(self.done_to, tuple(self._finished))
@@ -78,10 +82,6 @@ class Progress:
         """Rewind to the first unfinished record, and return its offset."""
         self.handed_to = self.done_to
         return self.done_to
-
-    def done_all(self) -> None:
-        """Everything that was handed out is finished."""
-        self.done(self.done_to, self.handed_to)
 
     def is_finished(self, offset: int) -> bool:
         """Whether a record that comes next was finished before, by this member or another."""

@@ -13,9 +13,9 @@ import anyio
 
 from streambus_client._aio._fetching import AsyncFetchingClient
 from streambus_client._aio._heartbeats import AsyncHeartbeats
+from streambus_client._consumer_health import lone_health, member_health
 from streambus_client._consuming import names_of
 from streambus_client._group_admin import committed_offsets
-from streambus_client._grouping import lone_health
 from streambus_client._types import TopicPartition
 from streambus_client.errors import ClientClosedError, InvalidArgumentError, OtherProcessError
 
@@ -155,4 +155,4 @@ class AsyncMemberClient(AsyncFetchingClient):
     def _health(self) -> ConsumerHealth:
         if self._member is None:
             return lone_health(self._core, self._unreachable)
-        return self._member.group.health(self._session.clock())
+        return member_health(self._member.group.membership, self._session.clock())

@@ -17,9 +17,9 @@ from streambus_client._arguments import check_function
 from streambus_client._blocking._fetching import FetchingClient
 from streambus_client._blocking._heartbeats import Heartbeats
 from streambus_client._blocking._running import WorkerThreads
+from streambus_client._consumer_health import lone_health, member_health
 from streambus_client._consuming import names_of
 from streambus_client._group_admin import committed_offsets
-from streambus_client._grouping import lone_health
 from streambus_client._types import TopicPartition
 from streambus_client._workers import Workers, busy_running, check_start
 from streambus_client.errors import ClientClosedError, InvalidArgumentError
@@ -175,11 +175,13 @@ class MemberClient(FetchingClient):
         while True:
             member = self._of_group()
             group, lock, clock = member.group, self._lock, time.monotonic
+            fetcher = self._core.fetcher
             record = self._whole(partial(self._next, member, group.take_one, None))
             while record is not None:
                 yield record
                 if self._closed or self._member is not member:  # a forked child is another member
                     break
+                fetcher.undo.clear()  # the program has the last record
                 self._inside = True
                 now = clock()
                 with lock:
@@ -268,7 +270,8 @@ class MemberClient(FetchingClient):
         return self._member
 
     def _commit(self, timeout: float | None) -> None:
-        self._run(self._of_group().group.commit_all(self._deadline(timeout)))
+        group = self._of_group().group
+        self._run(group.commit_all(self._deadline(timeout), amid_call=self._inside))
 
     def _done(self, record: Record) -> None:
         group = self._of_group().group
@@ -337,4 +340,4 @@ class MemberClient(FetchingClient):
         if member is None:
             return lone_health(self._core, self._unreachable)
         with self._lock:
-            return member.group.health(time.monotonic())
+            return member_health(member.group.membership, time.monotonic())
