@@ -214,8 +214,11 @@ class AsyncHeartbeats:
                         tasks.start_soon(self._worker, crew)
                     try:
                         while crew.failure is None and not self._stopped:
+                            if not workers.room:  # `next` does not wait while records are there
+                                await anyio.sleep(WORK_LOOK_S)
                             taken = await self.next(
-                                lambda now: group.take_for_workers(workers.room, now), WORK_LOOK_S
+                                lambda now: group.take_for_workers(workers.room, now),
+                                WORK_LOOK_S if workers.room else 0.0,
                             )
                             crew.put([*workers.add(taken or ()), *workers.due(crew.clock())])
                     except Exception as error:  # noqa: BLE001 - raised below, not in an exception group
