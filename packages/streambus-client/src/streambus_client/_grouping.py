@@ -79,6 +79,7 @@ class GroupCore:
         self._in_hand: list[Span] = []
         self.delivers = False
         self._unsaved: list[TopicPartition] = []  # lost with records that nobody called done
+        self._announced: list[Claim] = []  # asked back, and listed in `revoked`
         self._seen_changes = -1
         self._told_unmatched: tuple[str, ...] = ()
         self._failures = 0
@@ -125,6 +126,8 @@ class GroupCore:
     def give_back(self) -> Operation[None]:
         """Commit and release the revoked partitions that have no record in hand."""
         asked = self.membership.asked_back()
+        if self.options.on_revoked is not None:  # the others wait for its next call
+            asked = [claim for claim in self._announced if self.membership.owns(claim)]
         if not asked:
             return
         with contextlib.suppress(ClientError):  # it goes without, rather than hold the group up
@@ -182,7 +185,8 @@ class GroupCore:
         gained = membership.gained()
         unsaved = [each.where for each in lost if each.progress.done_to < each.progress.handed_to]
         _note(self._unsaved, unsaved)
-        _note(self.revoked, [claim.where for claim in (*lost, *membership.asked_back())])
+        self._announced = membership.asked_back()
+        _note(self.revoked, [claim.where for claim in (*lost, *self._announced)])
         reads = [
             where
             for where, claim in membership.claims.items()
