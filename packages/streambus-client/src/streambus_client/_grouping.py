@@ -205,7 +205,7 @@ class GroupCore:
             elif claim.begins == OFFSET_EXPIRED and core.options.out_of_range != "error":
                 reader.begin_at(core.options.out_of_range)
             elif claim.begins == OFFSET_EXPIRED:
-                reader.paused = True  # until the program chooses a position
+                reader.paused = claim.awaits_seek = True
                 self.failure = _expired(self.options.group, claim.where)
             _note(self.assigned, [claim.where])
             _note(self.unchecked, [claim.where])
@@ -245,7 +245,7 @@ class GroupCore:
                 reader.begin(end)
                 claim.progress.begin(end)
                 continue
-            reader.paused = True
+            reader.paused = claim.awaits_seek = True
             self.failure = OffsetOutOfRangeError(
                 ErrorCode.OFFSET_OUT_OF_RANGE,
                 str(claim.where),
@@ -267,7 +267,7 @@ class GroupCore:
             if claim.stage is not Stage.READ or reader is None or reader.start is not None:
                 continue
             if claim.progress.done_to == UNKNOWN:
-                if not reader.paused:
+                if not (reader.paused and claim.awaits_seek):
                     claim.progress.begin(reader.position)
             elif reader.position > claim.progress.handed_to:
                 claim.progress.hand(reader.position, reader.position)
@@ -293,7 +293,8 @@ class GroupCore:
             self._in_hand = [span for span in self._in_hand if span.claim is not claim]
             claim.working = 0
             claim.progress.begin(UNKNOWN if reader.start is not None else reader.position)
-            reader.paused = False
+            if claim.awaits_seek:
+                reader.paused = claim.awaits_seek = False
 
     # --- Records ----------------------------------------------------------------------------------
 

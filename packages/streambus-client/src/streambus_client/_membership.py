@@ -65,6 +65,7 @@ class Claim:
         begins: The offset as the coordinator said it; below 0 for none.
         leader_epoch: The leader epoch of the commit; -1 for unknown.
         stage: How far it is.
+        awaits_seek: Whether the member has paused it, because the log lacks the group's offset.
         progress: The partition's finished records.
         working: How many of its records, or runs of them, the program is at.
         moved_s: When the first of these was begun, or one was finished, last.
@@ -73,6 +74,7 @@ class Claim:
     """
 
     __slots__ = (
+        "awaits_seek",
         "begins",
         "epoch",
         "leader_epoch",
@@ -91,6 +93,7 @@ class Claim:
         self.begins = told.offset
         self.leader_epoch = told.leader_epoch
         self.stage = Stage.GAINED
+        self.awaits_seek = False
         finished = tuple((start, stop) for start, stop in told.finished)
         self.progress = Progress(max(told.offset, UNKNOWN), finished)
         self.working = 0
