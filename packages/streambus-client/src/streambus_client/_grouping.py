@@ -84,6 +84,7 @@ class GroupCore:
         self._told_unmatched: tuple[str, ...] = ()
         self._failures = 0
         self.failure: ClientError | None = None
+        self._out_of_range: dict[Claim, ClientError] = {}  # not yet reported to the program
         self.consumption: Consumption | None = None
         self.revoked: list[TopicPartition] = []
         self.assigned: list[TopicPartition] = []
@@ -148,7 +149,8 @@ class GroupCore:
         keeps = self.consumption is not None
         return (
             self.failure is not None
-            or bool(self.revoked or self.assigned or self._core.fetcher.set_back)
+            or bool(self.revoked or self.assigned or self._out_of_range)
+            or bool(self._core.fetcher.set_back)
             or self.membership.changes != self._seen_changes
             or any(
                 claim.stage is Stage.ASKED_BACK and not (keeps and claim.working)
@@ -160,11 +162,15 @@ class GroupCore:
         """Raise the pending error, once.
 
         Raises:
-            ClientError: the coordinator refuses this member, or a topic does not exist.
+            ClientError: the coordinator refuses this member, or a topic or an offset is missing.
         """
         failure, self.failure = self.failure, None
         if failure is not None:
             raise failure
+        for claim in list(self._out_of_range):
+            failure = self._out_of_range.pop(claim)
+            if claim.awaits_seek and self.membership.owns(claim):
+                raise failure
         unmatched = self.membership.unmatched
         if unmatched != self._told_unmatched:
             self._told_unmatched = unmatched
@@ -206,7 +212,7 @@ class GroupCore:
                 reader.begin_at(core.options.out_of_range)
             elif claim.begins == OFFSET_EXPIRED:
                 reader.paused = claim.awaits_seek = True
-                self.failure = _expired(self.options.group, claim.where)
+                self._out_of_range[claim] = _expired(self.options.group, claim.where)
             _note(self.assigned, [claim.where])
             _note(self.unchecked, [claim.where])
             claim.stage = Stage.READ
@@ -246,7 +252,7 @@ class GroupCore:
                 claim.progress.begin(end)
                 continue
             reader.paused = claim.awaits_seek = True
-            self.failure = OffsetOutOfRangeError(
+            self._out_of_range[claim] = OffsetOutOfRangeError(
                 ErrorCode.OFFSET_OUT_OF_RANGE,
                 str(claim.where),
                 f"the group had read to offset {claim.begins}, and the log has lost what came after"
