@@ -298,7 +298,8 @@ class GroupCore:
         if claim is not None and claim.stage is not Stage.GAINED and reader is not None:
             self._in_hand = [span for span in self._in_hand if span.claim is not claim]
             claim.working = 0
-            claim.progress.begin(UNKNOWN if reader.start is not None else reader.position)
+            move = claim.progress.move if self.options.manual else claim.progress.begin
+            move(UNKNOWN if reader.start is not None else reader.position)
             if claim.awaits_seek:
                 reader.paused = claim.awaits_seek = False
 

@@ -58,6 +58,15 @@ class Progress:
         self.done_to = self.handed_to = offset
         self._finished = []
 
+    def move(self, offset: int) -> None:
+        """Go on at another offset; unfinished records before it stay unfinished."""
+        if offset <= self.done_to or self.done_to == self.handed_to:
+            self.begin(offset)
+            return
+        self._finished = [(low, min(high, offset)) for low, high in self._finished if low < offset]
+        self.take_back(offset)
+        self.hand(offset, offset)
+
     def hand(self, start: int, stop: int) -> None:
         """Hand out the records from ``start`` up to, and without, ``stop``.
 

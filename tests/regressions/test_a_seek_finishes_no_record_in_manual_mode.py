@@ -1,0 +1,28 @@
+"""With ``commit="manual"``, a seek committed earlier records that nobody had called done."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.client.both import ready
+from tests.client.stage import Stage, both, take
+
+
+@both
+@pytest.mark.parametrize(("to", "again"), [(5, [1, 3, 4, 5, 6, 7, 8, 9]), (9, [1, 3, 4, 5, 7, 9])])
+def test_unfinished_records_come_again(shell: str, to: int, again: list[int]) -> None:
+    async def first(consumer: Any) -> None:
+        records = await take(consumer, 8)
+        for offset in (0, 2, 6):
+            consumer.done(records[offset])
+        await ready(consumer.seek("t", 0, to))
+        assert [record.offset for record in await take(consumer, 10 - to)] == [*range(to, 10)]
+
+    async def second(consumer: Any) -> None:
+        assert [record.offset for record in await ready(consumer.poll(timeout=20))] == again
+
+    with Stage() as stage:
+        stage.play(shell, first, commit="manual")
+        stage.play(shell, second)
