@@ -36,16 +36,17 @@ class Progress:
     Attributes:
         done_to: Everything below this is finished.
         handed_to: Everything below this was handed out, or does not exist.
-        rewound: Whether the program has gone back behind what it had committed.
+        rewound: Whether the program has gone back behind what it may have committed.
     """
 
-    __slots__ = ("_committed", "_finished", "done_to", "handed_to", "rewound")
+    __slots__ = ("_committed", "_finished", "_reached", "done_to", "handed_to", "rewound")
 
     def __init__(self, offset: int, finished: tuple[tuple[int, int], ...] = ()) -> None:
         self.done_to = self.handed_to = offset
         self.rewound = False
         self._finished = [*finished]
         self._committed = Committable(offset, finished)
+        self._reached = offset  # an unanswered commit may have stored an offset up to this
 
     @property
     def has_ranges(self) -> bool:
@@ -54,7 +55,8 @@ class Progress:
 
     def begin(self, offset: int) -> None:
         """Restart at another offset, which may be `UNKNOWN`; earlier progress is forgotten."""
-        self.rewound = UNKNOWN < offset < self._committed.offset
+        self._reached = max(self._reached, self.done_to)
+        self.rewound = UNKNOWN < offset < self._reached
         self.done_to = self.handed_to = offset
         self._finished = []
 
@@ -127,5 +129,5 @@ class Progress:
 
     def committed(self, stored: Committable) -> None:
         """The coordinator has stored this."""
-        self._committed = stored
+        self._committed, self._reached = stored, stored.offset
         self.rewound = self.rewound and self.done_to < stored.offset

@@ -1,0 +1,28 @@
+"""A program sought back after a commit that was stored, but not answered yet.
+
+The member did not know that it went behind the stored offset. So that offset stayed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from tests.client.stage import Stage, take
+
+
+def test_the_next_commit_goes_back() -> None:
+    with Stage() as stage:
+
+        async def scenario(consumer: Any) -> None:
+            await take(consumer, 1)
+            await consumer.commit()
+            await take(consumer, 9)
+            committing = asyncio.create_task(consumer.commit())
+            await asyncio.sleep(0)
+            await consumer.seek("t", 0, 5)
+            await committing
+            await consumer.commit()
+
+        stage.play("asyncio", scenario, commit="manual")
+        assert stage.committed() == {0: 5}
