@@ -102,15 +102,17 @@ class WorkerThreads:
             if not group.may_begin(claim):
                 return self._workers.finished(task)
             claim.worker_begins(task.record.offset, time.monotonic())
+        done = False
         try:
             done = self._try(task)
         finally:
-            with lock:
+            with lock:  # one step: a partition without a busy worker may go back at once
+                if done:
+                    claim.progress.done(task.record.offset, task.record.offset + 1)
                 claim.worker_ends(task.record.offset, time.monotonic())
         if not done:
             return None
         with lock:
-            claim.progress.done(task.record.offset, task.record.offset + 1)
             return self._workers.finished(task)
 
     def _try(self, task: Task) -> bool:
