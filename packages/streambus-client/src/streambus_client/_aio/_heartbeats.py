@@ -61,6 +61,7 @@ class AsyncHeartbeats:
         self._client: AsyncMemberClient = weakref.proxy(client)  # the tasks must not keep it alive
         self._run, self._session = client._run, client._session
         self._running: set[int] = set()  # the ids of the tasks of `work`
+        self._feeder = 0  # the id of the task that called `work`
         self._turn_at = 0.0
         self._changed = Signal()
         self._started = self._ending = self._stopped = False
@@ -186,6 +187,11 @@ class AsyncHeartbeats:
         if self._running:
             raise busy_running()
 
+    def check_may_seek(self) -> None:
+        """Refuse a seek beside ``work``, except in its callbacks."""
+        if self._running and anyio.get_current_task().id != self._feeder:
+            raise busy_running()
+
     def runs_here(self) -> bool:
         """Whether the calling task is a worker, or the task that called ``work``."""
         return bool(self._running) and anyio.get_current_task().id in self._running
@@ -203,7 +209,8 @@ class AsyncHeartbeats:
         check_start(group.membership.topics, dead_letters, running=bool(self._running))
         group.work(parallel=True)
         try:
-            self._running.add(anyio.get_current_task().id)
+            self._feeder = anyio.get_current_task().id
+            self._running.add(self._feeder)
             async with contextlib.AsyncExitStack() as stack:
                 bury = None
                 if dead_letters is not None:

@@ -87,6 +87,7 @@ class AsyncMemberClient(AsyncFetchingClient):
     async def _seek(self, topic: str, partition: int, to: Start) -> None:
         member, where = self._member, TopicPartition(topic, partition)
         if member is not None:
+            member.check_may_seek()
             member.group.check_seek(where)
         await super()._seek(topic, partition, to)
         if member is not None:

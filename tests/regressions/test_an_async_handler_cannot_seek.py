@@ -1,0 +1,29 @@
+"""An async handler sought back to its own record. It counted as done, and never came again."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from streambus_client.errors import InvalidArgumentError
+from tests.client.both import ready
+from tests.client.stage import Stage, both
+
+
+@both
+def test_a_handler_is_refused_and_a_callback_is_not(shell: str) -> None:
+    members: list[Any] = []
+
+    async def scenario(consumer: Any) -> None:
+        def handle(record: Any) -> object:
+            consumer.stop()
+            return consumer.seek("t", 0, record.offset)
+
+        members.append(consumer)
+        with pytest.raises(InvalidArgumentError, match="run is under way"):
+            await ready(consumer.run(handle, order="partition"))
+
+    with Stage() as stage:
+        stage.play(shell, scenario, on_assigned=lambda _: members[0].seek("t", 0, 3))
+        assert stage.committed() == {0: 3}
