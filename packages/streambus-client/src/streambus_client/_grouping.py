@@ -134,6 +134,9 @@ class GroupCore:
         with contextlib.suppress(ClientError):  # it goes without, rather than hold the group up
             yield from commit(self.session, self.membership, self.session.clock() + LEAVE_S, asked)
         for claim in asked:
+            unfinished = claim.progress.done_to < claim.progress.handed_to
+            if unfinished and not self.membership.parallel:
+                _note(self._unsaved, [claim.where])
             self.membership.gave_back(claim)
 
     def part(self) -> Operation[None]:
