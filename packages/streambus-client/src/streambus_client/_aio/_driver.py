@@ -71,7 +71,13 @@ class AsyncRunner:
     async def run(self, operation: Operation[T], pool: AsyncConnectionPool | None = None) -> T:
         """Carry out an operation in the caller's task: perform what it yields until it returns."""
         self.check_open()
-        pool = pool or self._pool
+        try:
+            return await self._perform(operation, pool or self._pool)
+        except BaseException:  # its traceback keeps the operation alive, which has to clean up now
+            operation.close()
+            raise
+
+    async def _perform(self, operation: Operation[T], pool: AsyncConnectionPool) -> T:
         reply: Any = None
         failure: ClientError | None = None
         while True:

@@ -44,6 +44,14 @@ class Runner:
         Raises:
             ClientClosedError: the client was closed meanwhile, by a handler or another thread.
         """
+        try:
+            return self._perform(operation)
+        except BaseException:  # its traceback keeps the operation alive, which has to clean up now
+            with self.lock:
+                operation.close()
+            raise
+
+    def _perform(self, operation: Operation[T]) -> T:
         reply: Any = None
         failure: ClientError | None = None
         while True:
