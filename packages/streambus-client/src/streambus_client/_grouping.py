@@ -133,10 +133,9 @@ class GroupCore:
             return
         with contextlib.suppress(ClientError):  # it goes without, rather than hold the group up
             yield from commit(self.session, self.membership, self.session.clock() + LEAVE_S, asked)
+        if not self.membership.parallel:
+            _note(self._unsaved, _unfinished(asked))
         for claim in asked:
-            unfinished = claim.progress.done_to < claim.progress.handed_to
-            if unfinished and not self.membership.parallel:
-                _note(self._unsaved, [claim.where])
             self.membership.gave_back(claim)
 
     def part(self) -> Operation[None]:
@@ -192,8 +191,7 @@ class GroupCore:
         self._forget_lost_offsets()
         changes, lost = membership.changes, list(membership.lost)
         gained = membership.gained()
-        unsaved = [each.where for each in lost if each.progress.done_to < each.progress.handed_to]
-        _note(self._unsaved, unsaved)
+        _note(self._unsaved, _unfinished(lost))
         self._announced = membership.asked_back()
         _note(self.revoked, [claim.where for claim in (*lost, *self._announced)])
         reads = [
@@ -205,6 +203,8 @@ class GroupCore:
             again = {claim.where for claim in gained}
             core.assign([where for where in reads if where not in again])
             core.assign(reads)
+        _note(self.assigned, [claim.where for claim in gained])
+        _note(self.unchecked, [claim.where for claim in gained])
         for claim in gained:
             reader = core.fetcher.readers[claim.where]
             if claim.begins >= 0:
@@ -216,8 +216,6 @@ class GroupCore:
             elif claim.begins == OFFSET_EXPIRED:
                 reader.paused = claim.awaits_seek = True
                 self._out_of_range[claim] = _expired(self.options.group, claim.where)
-            _note(self.assigned, [claim.where])
-            _note(self.unchecked, [claim.where])
             claim.stage = Stage.READ
         del membership.lost[: len(lost)]
         self._seen_changes = changes
@@ -242,7 +240,7 @@ class GroupCore:
         The wait for a leaderless partition is short, so that the other partitions are read.
         """
         claims = self.membership.claims
-        gained = [claims[where] for where in self.unchecked if where in claims]
+        gained = dict.fromkeys(claims[where] for where in self.unchecked if where in claims)
         cut: dict[Claim, int] = {}
         with contextlib.suppress(ClientError):
             yield from cut_below(self.session, gained, self.session.clock() + FAILOVER_S, cut)
@@ -507,7 +505,13 @@ class GroupCore:
 
 def _note(partitions: list[TopicPartition], more: Iterable[TopicPartition]) -> None:
     """Add the partitions that are not listed yet."""
-    partitions += [where for where in more if where not in partitions]
+    listed = set(partitions)
+    partitions += [where for where in more if where not in listed]
+
+
+def _unfinished(claims: Iterable[Claim]) -> list[TopicPartition]:
+    """The partitions with records that were handed out and are not done."""
+    return [each.where for each in claims if each.progress.done_to < each.progress.handed_to]
 
 
 def _partition(record: Record) -> tuple[str, int]:
