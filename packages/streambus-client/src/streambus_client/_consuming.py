@@ -59,7 +59,8 @@ class ConsumerCore:
     def subscribe(self, topics: str | Sequence[str]) -> None:
         """Read all partitions of these topics, and of no others; new partitions are noticed."""
         self.topics = names_of(topics)
-        self._known_counts = {}
+        counts = self._known_counts
+        self._known_counts = {topic: counts[topic] for topic in self.topics if topic in counts}
         kept = [where for where in self.fetcher.readers if where.topic in self.topics]
         self.fetcher.assign(kept, self.options.start)
 
