@@ -44,7 +44,9 @@ def batch_of(base_ms: int, delta_ms: int, header_count: int) -> bytes:
 def test_the_rest_stays_readable(
     tmp_path: Path, base_ms: int, delta_ms: int, header_count: int
 ) -> None:
-    config = config_for(tmp_path, kafka_listen="127.0.0.1:0", retention_check_ms=100)
+    config = config_for(  # the check refuses a timestamp beyond 64 bits
+        tmp_path, kafka_listen="127.0.0.1:0", retention_check_ms=100, kafka_check_records=False
+    )
     with EmbeddedBroker(config) as broker, KafkaClient(broker.kafka_address or "") as client:
         client.create("t", 1, {"cleanup.policy": "compact", "max.compaction.lag.ms": "1"})
         first = kafka.encode_record_batch([b"first"], [b"a"], base_timestamp_ms=0)

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from streambus_protocol.errors import CorruptBatchError
-from streambus_protocol.kafka._checking import _is_sound, check_records
+from streambus_protocol.kafka._checking import _walk, check_records
 from streambus_protocol.kafka._records import decode_any, encode_records
 
 
@@ -33,7 +33,7 @@ def test_damaged_records_get_the_same_verdict(seed: int) -> None:
                 dice.choices([0, -1, 70, 1 << 40], k=2), dice.choices(headers, k=2),
             )
         )  # fmt: skip
-        assert _is_sound(bytes(section), 2)  # without the slow decoder
+        assert _walk(bytes(section), 2) is not None  # without the slow decoder
         section[dice.randrange(-3, 14)] = dice.choice([0, 1, 2, 3, 127, 128, 255])
         assert _is_accepted(bytes(section), 2) == _is_good(bytes(section), 2)
 
@@ -46,12 +46,26 @@ def test_damage_within_a_run_of_equal_records_gets_the_same_verdict(seed: int) -
         values = [value for value, length in runs for _ in range(length + 1)]
         count, key, step = len(values), dice.choice([None, b"k"]), dice.choice([0, 1, -1])
         good = encode_records(values, [key] * count, [step * each for each in range(count)])
-        assert _is_sound(good, count)
+        assert _walk(good, count) is not None
         assert not _is_accepted(good, count - 1)
         for _ in range(20):
             section = bytearray(good)
             section[dice.randrange(len(good))] ^= 1 << dice.randrange(8)
             assert _is_accepted(bytes(section), count) == _is_good(bytes(section), count)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_largest_timestamp_delta_is_found(seed: int) -> None:
+    dice = random.Random(seed)
+    for _ in range(100):
+        values: list[bytes | None] = []
+        deltas: list[int] = []
+        for _ in range(dice.randint(1, 3)):
+            count, far = dice.choice([1, 3, 30, 100]), dice.choice([30, 4000, 1 << 40])
+            signs = dice.choice([[1], [-1], [1, -1]])
+            values += [bytes(dice.choice([1, 70, 9000]))] * count
+            deltas += [dice.choice(signs) * dice.randint(far // 4, far) for _ in range(count)]
+        assert _walk(encode_records(values, None, deltas), len(values)) == max(deltas)
 
 
 def test_offsets_that_begin_again_where_their_varint_is_full_are_refused() -> None:

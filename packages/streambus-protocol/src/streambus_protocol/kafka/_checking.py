@@ -19,6 +19,8 @@ _OFFSETS_MAX = 1 << 14
 """Runs are looked for among so many records of a batch."""
 _HIGH_BIT = bytes(byte & 128 for byte in range(256))
 _LOW_BITS = bytes(byte & 127 for byte in range(256))
+_BYTES = bytes(range(256))
+_BELOW_ALL_DELTAS = -(1 << 70)
 _NOWHERE = 1 << 40
 _LENGTHS = [_NOWHERE] * (1 << 15)
 """A varint's first two bytes → how many bytes follow it; _NOWHERE for a longer or negative one."""
@@ -26,42 +28,59 @@ _LENGTHS[: 1 << 14 : 2] = range(1 << 13)
 _LENGTHS[1] = 0  # None
 
 
-def check_records(section: bytes, count: int) -> None:
+def check_records(section: bytes, count: int) -> int:
     """Check that an uncompressed section holds ``count`` records at the offset deltas 0, 1, 2 ...
+
+    Returns:
+        Their largest timestamp delta.
 
     Raises:
         CorruptBatchError: it does not.
     Cost: about half as much as ``decode_records``, and far less for records of one size.
     """
     try:
-        if _is_sound(section, count):
-            return
+        largest = _walk(section, count)
+        if largest is not None:
+            return largest
     except (IndexError, CorruptBatchError):
         pass  # the decoder names the fault
     try:
-        if decode_any(section, count).offset_deltas:
-            raise CorruptBatchError("the offsets of a produced batch have gaps")
+        columns = decode_any(section, count)
     except IndexError:
         raise CorruptBatchError("the records of a batch end too early") from None
+    if columns.offset_deltas:
+        raise CorruptBatchError("the offsets of a produced batch have gaps")
+    return max(columns.timestamp_deltas or (0,))
 
 
-def _is_sound(data: bytes, count: int) -> bool:
-    """Walk over the lengths of records; False or an error leaves the verdict to ``decode_any``."""
+def _walk(data: bytes, count: int) -> int | None:
+    """Walk over the lengths of records; return their largest timestamp delta.
+
+    None or an error leaves the verdict to ``decode_any``.
+    """
     at = done = 0
+    largest, counted = _BELOW_ALL_DELTAS, -1  # counted: the latest delta of one byte, as it is sent
     while count - done >= _RUN_MIN and (run := _run_at(data, at, done, count)):
-        at, done = run
+        at, done, delta = run
+        largest = max(largest, delta)
     for offset in range(2 * done, 2 * count, 2):  # as zigzag numbers
         size = data[at]
         if size > 127:
             if data[at + 1] > 127:
-                at = _behind_long_record(data, at, offset)
+                at, delta = _behind_long_record(data, at, offset)
+                largest = max(largest, delta)
                 continue
             at += 1
             size += data[at] * 128 - 128
         stop = at + _LENGTHS[size]  # the record's last byte
         at += 3
-        if data[at - 1] > 127:
-            at = read_zigzag(data, at - 1)[1]
+        delta = data[at - 1]
+        if delta != counted:
+            if delta > 127:
+                delta, at = read_zigzag(data, at - 1)
+            else:
+                counted, delta = delta, delta >> 1 ^ -(delta & 1)
+            largest = delta if delta > largest else largest  # faster than a call of max
         size = data[at]
         if size > 127:
             at += 1
@@ -70,7 +89,7 @@ def _is_sound(data: bytes, count: int) -> bool:
                 at += 1
                 size += data[at] * 16384 - 16384
         if size != offset:
-            return False
+            return None
         size = data[at + 1]
         if size > 127:
             at += 1
@@ -84,30 +103,35 @@ def _is_sound(data: bytes, count: int) -> bool:
         if data[at]:
             at = read_headers(data, at)[1] - 1
         if at != stop:
-            return False
+            return None
         at += 1
-    return at == len(data)
+    return largest if at == len(data) else None
 
 
-def _behind_long_record(data: bytes, at: int, offset: int) -> int:
-    """Walk over a record of 8 KiB or more; `_NOWHERE` unless it is sound, at this zigzag offset."""
+def _behind_long_record(data: bytes, at: int, offset: int) -> tuple[int, int]:
+    """Walk over a record of 8 KiB or more; return the position behind it, and its timestamp delta.
+
+    The position is `_NOWHERE` unless the record is sound, and has this zigzag offset.
+    """
     size, at = read_zigzag(data, at)
     stop = at + size
-    found, at = read_zigzag(data, read_zigzag(data, at + 1)[1])
+    delta, at = read_zigzag(data, at + 1)
+    found, at = read_zigzag(data, at)
     for _ in ("key", "value"):
         size, at = read_zigzag(data, at)
         if size < -1:
-            return _NOWHERE
+            return _NOWHERE, delta
         at += max(size, 0)
     at = read_headers(data, at)[1]
-    return at if at == stop and 2 * found == offset else _NOWHERE
+    return at if at == stop and 2 * found == offset else _NOWHERE, delta
 
 
-def _run_at(data: bytes, at: int, done: int, count: int) -> tuple[int, int] | None:
+def _run_at(data: bytes, at: int, done: int, count: int) -> tuple[int, int, int] | None:
     """Check the records that are laid out as the one at ``at``, behind ``done`` checked ones.
 
     Returns:
-        The position behind them, and how many are checked then; None where no run begins here.
+        The position behind them, how many are checked then, and their largest timestamp delta.
+        None where no run begins here.
     """
     size, attributes = read_zigzag(data, at)
     stride = attributes + size - at
@@ -137,7 +161,22 @@ def _run_at(data: bytes, at: int, done: int, count: int) -> tuple[int, int] | No
         for digit, place in enumerate(range(offset_at, key_at))
     ):
         return None
-    return stop, done + length
+    return stop, done + length, _largest_delta(data, range(attributes + 1, offset_at), stop, stride)
+
+
+def _largest_delta(data: bytes, first: range, stop: int, stride: int) -> int:
+    """The largest timestamp delta of a run; the first record's delta takes the places ``first``."""
+    if len(first) == 1:
+        column = data[first.start : stop : stride]
+        above_last = column.translate(None, _BYTES[: column[-1] + 1])  # mostly empty
+        varint = bytes([max(above_last, default=column[-1])])
+    else:
+        digits = (data[place:stop:stride] for place in reversed(first))
+        varint = bytes(max(zip(*digits, strict=True)))[::-1]
+    farthest = read_zigzag(varint, 0)[0]
+    if farthest >= 0:
+        return farthest
+    return max(read_zigzag(data, place)[0] for place in range(first.start, stop, stride))
 
 
 @cache

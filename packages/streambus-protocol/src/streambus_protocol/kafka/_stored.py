@@ -75,12 +75,13 @@ def wrap_produced_batch(
 ) -> tuple[RecordBatchHeader, bytes]:
     """Check a producer's batch, as a broker must before consumers see it, and wrap it.
 
-    A largest timestamp below the base timestamp is replaced by the true one. Sarama leaves it at
-    -1, and retention would delete such a batch at once.
+    A wrong largest timestamp is replaced by the records' own, as Kafka's brokers do. Retention and
+    searches by time rely on it, and Sarama, kafka-go and KafkaJS may misstate it.
 
     Args:
         batch: exactly one batch of magic 2; its CRC32C is verified.
-        check_inside: check each record, too.
+        check_inside: check each record, too. That is done in any case where the largest timestamp
+            lies below the base timestamp.
         decompressed_bytes_max: the most memory that its records section may take for that.
 
     Returns:
@@ -88,34 +89,26 @@ def wrap_produced_batch(
 
     Raises:
         BatchError: as for ``wrap_record_batch``; or bytes follow the batch, a record is malformed,
-            the offsets have gaps, or the batch is too large.
+            the offsets have gaps, a timestamp exceeds 64 bits, or the batch is too large.
         ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.
     """
     header = check_record_batch(batch)
     if header.length + LENGTH_FROM != len(batch):
         raise UnsupportedBatchError("a partition takes one batch from each request")
     section = memoryview(batch)[RECORD_BATCH_HEADER_BYTES:]
-    if header.max_timestamp_ms < header.base_timestamp_ms:
-        header = _with_max_timestamp(header, section, decompressed_bytes_max)
     stored = _wrapped(header, section)
-    if check_inside:
-        if header.last_offset_delta != header.record_count - 1:
-            raise CorruptBatchError("the offsets of a produced batch have gaps")
-        records = decompress_records(header.codec, section, decompressed_bytes_max)
-        check_records(records, header.record_count)
-    return header, stored
-
-
-def _with_max_timestamp(
-    header: RecordBatchHeader, section: memoryview, bytes_max: int
-) -> RecordBatchHeader:
-    """Take the largest timestamp from the records, as Kafka's brokers do."""
-    records = decompress_records(header.codec, section, bytes_max)
-    deltas = decode_records(records, header.record_count, header.last_offset_delta).timestamp_deltas
-    largest_ms = header.base_timestamp_ms + max(deltas or (0,))
+    if not check_inside and header.max_timestamp_ms >= header.base_timestamp_ms:
+        return header, stored
+    if header.last_offset_delta != header.record_count - 1:
+        raise CorruptBatchError("the offsets of a produced batch have gaps")
+    records = decompress_records(header.codec, section, decompressed_bytes_max)
+    largest_ms = header.base_timestamp_ms + check_records(records, header.record_count)
+    if largest_ms == header.max_timestamp_ms or header.attributes & APPEND_TIME:
+        return header, stored
     if not -(2**63) <= largest_ms < 2**63:
         raise CorruptBatchError("a record's timestamp does not fit 64 bits")
-    return _resealed(header._replace(max_timestamp_ms=largest_ms), section)
+    header = _resealed(header._replace(max_timestamp_ms=largest_ms), section)
+    return header, _wrapped(header, section)
 
 
 def _resealed(header: RecordBatchHeader, section: memoryview) -> RecordBatchHeader:
