@@ -205,33 +205,28 @@ class OffsetFetch(GroupRequest):
         self._caller: Principal | None = None
 
     def serve(self, call: Any) -> Any:
-        """Answer once the current state is committed."""
+        """Read the offsets now, and answer once they are committed.
+
+        After the wait, the state may hold newer offsets, or the lease may have lapsed.
+        """
         self._caller = call.connection.principal
-        if self.version < _GROUPS_FROM:
-            group = self.groups.of(self.request.group_id)
-            later = Later(call)
-            group.coordinator.when_committed(
-                lambda problem: later.answer(
-                    self.failed(KafkaErrorCode.NOT_COORDINATOR) if problem else self._one()
-                )
-            )
-            return None
-        waiting = {each.group_id: self.groups.of(each.group_id) for each in self.request.groups}
+        waiting = {name: self.groups.of(name) for name in self.native.groups}
+        response = self._one() if self.version < _GROUPS_FROM else self._several()
         later, missing = Later(call), len(waiting)
 
         def told(problem: str | None) -> None:
             nonlocal missing
             missing -= 1
-            if problem:
+            if problem and missing >= 0:
                 missing = -1
                 later.answer(self.failed(KafkaErrorCode.NOT_COORDINATOR))
             elif missing == 0:
-                later.answer(self._several())
+                later.answer(response)
 
         for group in waiting.values():
             group.coordinator.when_committed(told)
         if not waiting:
-            later.answer(self._several())
+            later.answer(response)
         return None
 
     def _one(self) -> offset_fetch.OffsetFetchResponse:
