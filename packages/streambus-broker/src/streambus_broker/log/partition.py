@@ -38,6 +38,8 @@ _COPY_BYTES_MAX = 4096  # to copy so little costs less than a view of it
 _WALL_CLOCK_MS = Doors().clock_ms
 AHEAD_MS_MAX = 60 * 60 * 1000
 """How far ahead of the broker's clock a timestamp is believed, as in Kafka since KIP-937."""
+NO_TIMESTAMP = -1
+"""The timestamp of a Kafka record that has none."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -58,7 +60,7 @@ class PartitionLog:
         start_position: Position of the first batch that is kept, in bytes.
         end_position: Position behind the last batch.
         max_timestamp_ms: Largest timestamp in the log so far; -1 for none. One from the future
-            counts as the time of its arrival.
+            counts as the time of its arrival, and so does a batch with `NO_TIMESTAMP`.
         leads: Whether this broker is the partition's leader, and may serve it.
         producers: The producer state.
         transactions: Which transactions it takes part in.
@@ -67,7 +69,7 @@ class PartitionLog:
             then start again.
         compaction: The compaction state.
         rewrite: The changes that the settings require in a batch before it is appended.
-        clock_ms: The wall clock. It is asked at most once an hour unless timestamps are ahead.
+        clock_ms: The wall clock. It is asked once an hour, unless timestamps are ahead or missing.
         prefix: The key prefix of its batches.
     """
 
@@ -141,7 +143,7 @@ class PartitionLog:
         if base_offset is None:
             base_offset = self.next_offset
         timestamp_ms = header.max_timestamp_ms
-        if timestamp_ms > self._believed_ms:
+        if timestamp_ms > self._believed_ms or timestamp_ms == NO_TIMESTAMP:
             timestamp_ms = self._judge(timestamp_ms)
         if timestamp_ms < self.max_timestamp_ms:
             timestamp_ms = self.max_timestamp_ms
@@ -162,11 +164,12 @@ class PartitionLog:
         return self.prefix + header.base_offset.to_bytes(8, "big"), totals + batch
 
     def _judge(self, timestamp_ms: int) -> int:
-        """Return the timestamp, or the current time if it is over `AHEAD_MS_MAX` ahead."""
-        if timestamp_ms > self._believed_ms:
+        """Return the timestamp, or the current time if it is missing or too far ahead."""
+        is_missing = timestamp_ms == NO_TIMESTAMP
+        if is_missing or timestamp_ms > self._believed_ms:
             self._arrived_ms = self.clock_ms()
             self._believed_ms = self._arrived_ms + AHEAD_MS_MAX
-        return timestamp_ms if timestamp_ms <= self._believed_ms else self._arrived_ms
+        return self._arrived_ms if is_missing or timestamp_ms > self._believed_ms else timestamp_ms
 
     def go_back(self, next_offset: int, end_position: int, max_timestamp_ms: int) -> None:
         """Record that everything from ``next_offset`` on was truncated."""
@@ -199,7 +202,7 @@ class PartitionLog:
         self.next_offset = base_offset + header.last_offset_delta + 1
         self.end_position += header.length
         timestamp_ms = header.max_timestamp_ms
-        if timestamp_ms > self._believed_ms:
+        if timestamp_ms > self._believed_ms or timestamp_ms == NO_TIMESTAMP:
             timestamp_ms = self._arrived_ms
         if timestamp_ms > self.max_timestamp_ms:
             self.max_timestamp_ms = timestamp_ms

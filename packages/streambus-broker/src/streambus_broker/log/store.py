@@ -32,6 +32,7 @@ from streambus_broker.log.keys import (
     start_mark_key,
     state_key,
 )
+from streambus_broker.log.partition import NO_TIMESTAMP
 from streambus_broker.log.producer_marks import learn, learn_producers, load_mark, store_mark
 from streambus_broker.log.tail import TailCache
 from streambus_protocol import (
@@ -282,11 +283,14 @@ class LogStore:
             return None
         # Usually the first; further ones only where a later timestamp was deleted with the head.
         for batch in self._walk(log, found.base_offset):
-            if batch.header.max_timestamp_ms >= timestamp_ms and not is_control(batch.header):
+            header, first = batch.header, max(batch.base_offset, log.earliest_offset)
+            if header.max_timestamp_ms == NO_TIMESTAMP and first < header.next_offset:
+                return FoundRecord(first, batch.max_timestamp_ms, header.leader_epoch)  # by arrival
+            if header.max_timestamp_ms >= timestamp_ms and not is_control(header):
                 columns = decode_columns(memoryview(batch.value)[TOTALS_BYTES:])
                 for offset, stamp in zip(columns.offsets, columns.timestamps_ms, strict=True):
                     if stamp >= timestamp_ms and offset >= log.earliest_offset:
-                        return FoundRecord(offset, stamp, batch.header.leader_epoch)
+                        return FoundRecord(offset, stamp, header.leader_epoch)
         return None
 
     def find_max_timestamp(self, log: PartitionLog) -> FoundRecord | None:

@@ -28,6 +28,7 @@ from streambus_broker.log.keys import (
     partition_prefix,
     start_mark_key,
 )
+from streambus_broker.log.partition import NO_TIMESTAMP
 from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.comparing import comparable_from
 from streambus_broker.quorum.identity import mark_of
@@ -232,6 +233,8 @@ class Mender:
             timestamp_ms_max = self._timestamp_behind(replica, span.stop_key)
             for header, batch in batches:
                 newest_ms = max(timestamp_ms, header.max_timestamp_ms)
+                if header.max_timestamp_ms == NO_TIMESTAMP:  # its time of arrival is lost
+                    newest_ms = timestamp_ms_max
                 timestamp_ms = min(newest_ms, timestamp_ms_max)
                 key = batch_key(replica.partition_id, header.base_offset)
                 write.put(key, TOTALS.pack(position, timestamp_ms) + batch)
