@@ -179,6 +179,8 @@ def encode_batch(
         check_columns(count, keys, columns, verify=verify)
         if timestamp_deltas is not None:
             max_timestamp_ms += max(timestamp_deltas)
+            if not -(2**63) <= max_timestamp_ms < 2**63:
+                raise InvalidRecordError("a record's timestamp does not fit 64 bits")
     try:
         plain = pack_value(columns)
     except (TypeError, ValueError, OverflowError) as error:
