@@ -37,6 +37,9 @@ _BATCH_FROM = 4
 _GROUPS_FROM = 8
 _METADATA_CHARACTERS_MAX = 4096
 _NO_GENERATION = -1
+_EARLIEST = -2
+"""KafkaJS commits this offset for "earliest". As a claim's offset it would mean "expired", so the
+claim has no offset, and keeps this value as its leader epoch."""
 
 
 class FindCoordinator(Translation):
@@ -126,13 +129,14 @@ class OffsetCommit(GroupRequest):
                     codes.append(KafkaErrorCode.STALE_MEMBER_EPOCH)
                     continue
                 codes.append(0)
+                is_earliest = one.committed_offset == _EARLIEST
                 kept.append(
                     Kept(
                         partition_id,
                         topic.name,
                         one.partition_index,
                         max(-1, one.committed_offset),
-                        one.committed_leader_epoch,
+                        _EARLIEST if is_earliest else max(-1, one.committed_leader_epoch),
                         metadata,
                     )
                 )
@@ -298,6 +302,8 @@ class OffsetFetch(GroupRequest):
                 if claim is not None and claim.offset >= 0:
                     row = (partition, claim.offset, claim.leader_epoch, claim.metadata, 0)
                     rows.append(row)
+                elif claim is not None and claim.leader_epoch == _EARLIEST:
+                    rows.append((partition, _EARLIEST, -1, claim.metadata, 0))
                 elif topics is not None:
                     error = 0 if topic else KafkaErrorCode.UNKNOWN_TOPIC_ID
                     rows.append((partition, -1, -1, "", error))
