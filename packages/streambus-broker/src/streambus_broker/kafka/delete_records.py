@@ -23,6 +23,7 @@ from streambus_protocol.kafka.messages import delete_records
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:
+    from streambus_broker.log.partition import PartitionLog
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_protocol import ErrorCode
@@ -70,8 +71,11 @@ class DeleteRecords(GroupRequest):
     ) -> delete_records.DeleteRecordsPartitionResult:
         partition = wanted.partition_index
         try:
-            replica = self._cut(topic, partition, wanted.offset)
-            if replica is None:
+            replica = self._led(topic, partition)
+            if "delete" not in replica.stored.log.settings.cleanup_policy:
+                code = KafkaErrorCode.POLICY_VIOLATION
+                return delete_records.DeleteRecordsPartitionResult(partition, -1, code)
+            if not self._cut(replica.stored.log, wanted.offset):
                 code = KafkaErrorCode.OFFSET_OUT_OF_RANGE
                 return delete_records.DeleteRecordsPartitionResult(partition, -1, code)
             start = replica.stored.log.earliest_offset
@@ -81,11 +85,11 @@ class DeleteRecords(GroupRequest):
             return delete_records.DeleteRecordsPartitionResult(partition, -1, code)
         return delete_records.DeleteRecordsPartitionResult(partition, start)
 
-    def _cut(self, topic: str, partition: int, offset: int) -> Replica | None:
-        """Delete here, and give the partition; None where it never reached the offset.
+    def _led(self, topic: str, partition: int) -> Replica:
+        """The partition, if clients may change it here.
 
         Raises:
-            RefusedError: Another broker leads it, it belongs to the brokers, or the disk fails.
+            RefusedError: Another broker leads it, or it belongs to the brokers.
         """
         refuse_clients(topic)
         node = self.node
@@ -94,14 +98,23 @@ class DeleteRecords(GroupRequest):
         replica = None if log is None else node.replicas.get(log.partition_id)
         if log is None or replica is None or replica.leading is None or node.lapsed():
             raise RefusedError(*node.why_not(topic, partition))
+        return replica
+
+    def _cut(self, log: PartitionLog, offset: int) -> bool:
+        """Delete here; False where the partition never reached the offset.
+
+        Raises:
+            RefusedError: The disk fails.
+        """
+        node = self.node
         wanted = log.high_watermark if offset == _TO_THE_END else offset
         if not 0 <= wanted <= log.high_watermark:
-            return None
+            return False
         try:
             shorten(node, log, wanted)
         except StorageError as error:
             raise RefusedError(*node.storage.failed("delete_records", error)) from error
-        return replica
+        return True
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
         """Refuse every partition."""
