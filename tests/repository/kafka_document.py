@@ -116,6 +116,7 @@ later parts fail too, because they use settings of brokers or groups.
   when they are in memory.
 - Topics are created on first use only where `auto_create_topics` is set.
 - `min.insync.replicas` is a majority unless it is set.
+- The records of a batch may take four times `max.message.bytes` when they are decompressed.
 - A broker accepts 256 connections from one address (`connections_per_address_max`).
 - `__consumer_offsets` is a read-only view of [`__coordination`](formats/coordination.md), and needs
   the grant `read __coordination`. It shows the committed offsets of all groups, and their
