@@ -186,7 +186,7 @@ def test_offsets_of_a_group_survive_its_coordinator(kafka_cluster: Cluster) -> N
     with Admin(cluster.bootstrap) as admin:
         admin.create_topic("t", partitions=1, replication_factor=3)
 
-    row = offset_commit.OffsetCommitRequestPartition(0, 42, 0, "note")
+    row = offset_commit.OffsetCommitRequestPartition(0, 42, 7, "note")
     topics = (offset_commit.OffsetCommitRequestTopic("t", partitions=(row,)),)
 
     def is_committed() -> bool:
@@ -206,6 +206,6 @@ def test_offsets_of_a_group_survive_its_coordinator(kafka_cluster: Cluster) -> N
         if response.error_code:
             assert Code(response.error_code).retriable
             return False
-        return bool(response.topics[0].partitions[0] == (0, 42, 0, "note", 0))
+        return bool(response.topics[0].partitions[0] == (0, 42, 7, "note", 0))
 
     wait_until(is_there, "the offset at its new coordinator")

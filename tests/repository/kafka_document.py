@@ -123,6 +123,7 @@ later parts fail too, because they use settings of brokers or groups.
   deletions. The offsets of a deleted topic get no tombstones. It has no records of a group's
   members, and a group's partition is not the one that Kafka would choose.
 - There is no `__transaction_state`.
+- Leader epochs begin above 0. An offset committed with the epoch 0 comes back without an epoch.
 - A batch without timestamps (-1) counts as written when it arrived, for retention and for searches
   by time. Kafka's retention uses the time of the segment's file, and its searches skip them.
 - The broker leaves aborted records out for `read_committed`. Clients see markers as control

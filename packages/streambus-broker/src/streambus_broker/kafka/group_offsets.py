@@ -129,14 +129,13 @@ class OffsetCommit(GroupRequest):
                     codes.append(KafkaErrorCode.STALE_MEMBER_EPOCH)
                     continue
                 codes.append(0)
-                is_earliest = one.committed_offset == _EARLIEST
                 kept.append(
                     Kept(
                         partition_id,
                         topic.name,
                         one.partition_index,
                         max(-1, one.committed_offset),
-                        _EARLIEST if is_earliest else max(-1, one.committed_leader_epoch),
+                        _kept_epoch(one.committed_offset, one.committed_leader_epoch),
                         metadata,
                     )
                 )
@@ -197,6 +196,17 @@ class OffsetCommit(GroupRequest):
         """Build the response that says an error of every partition."""
         count = sum(len(topic.partitions) for topic in self.request.topics)
         return self._response([code] * count)
+
+
+def _kept_epoch(offset: int, leader_epoch: int) -> int:
+    """The leader epoch to store with a committed offset.
+
+    No partition has the epoch 0: Sarama and kafka-go send it where they know none. A consumer that
+    validated its position with it (KIP-320) would return to the start of the log.
+    """
+    if offset == _EARLIEST:
+        return _EARLIEST
+    return leader_epoch if leader_epoch > 0 else -1
 
 
 class OffsetFetch(GroupRequest):
