@@ -128,6 +128,8 @@ later parts fail too, because they use settings of brokers or groups.
   by time. Kafka's retention uses the time of the segment's file, and its searches skip them.
 - The broker leaves aborted records out for `read_committed`. Clients see markers as control
   records of an unknown type.
+- Compaction appends such control records, too. The `Reader` of segmentio's kafka-go 0.4 skips no
+  control record: on a compacted topic, ignore its messages with the key `00 00 ff ff`.
 - Settings of brokers and groups cannot be changed through Kafka's APIs. Quotas apply to Kafka's
   clients, but only `streambus quota` shows and changes them.
 - Share groups (KIP-932), streams groups (KIP-1071), two-phase commit (KIP-939), client telemetry

@@ -41,7 +41,7 @@ _BYTES_OR_NONE = frozenset({bytes, type(None)})
 _MARKER_KEY = struct.Struct(">hh")
 _MARKER_VALUE = struct.Struct(">hi")
 UNKNOWN_MARKER_KEY = _MARKER_KEY.pack(0, -1)
-"""The key of a control record of an unknown kind, which all clients skip."""
+"""The key of a control record of an unknown kind, which clients other than kafka-go skip."""
 
 
 def encode_record_batch(
