@@ -44,8 +44,8 @@ class TopicSettings:
 
     retention_ms: int = setting(
         7 * DAY_MS,
-        "age in ms after which records may be deleted, by their timestamps; one from the future"
-        " counts as the time of its arrival",
+        "age in ms after which records may be deleted, by their timestamps; one from the future,"
+        " or a missing one, counts as the time of its arrival",
         minimum=0,
         maximum=INT64_MAX,
         unlimited=True,
