@@ -27,16 +27,11 @@ EARLIEST, LATEST = -2, -1
 _UNCOMMITTED, _COMMITTED = 0, 1
 _TOPIC, _SET_FOR_TOPIC = 2, 1
 _ATTEMPTS, _PAUSE_S = 10, 0.3
-_DEFAULTS = {
-    "retention.ms": "604800000",
-    "retention.bytes": "-1",
-    "cleanup.policy": "delete",
-    "delete.retention.ms": "86400000",
-    "min.compaction.lag.ms": "0",
-    "max.message.bytes": "1048588",
-    "message.timestamp.type": "CreateTime",
-}
-"""Kafka's defaults for the settings that decide which records a topic takes and keeps."""
+_DECIDING = {
+    "retention.ms", "retention.bytes", "cleanup.policy", "delete.retention.ms",
+    "min.compaction.lag.ms", "max.message.bytes", "message.timestamp.type",
+}  # fmt: skip
+"""The settings that decide which records a topic takes and keeps."""
 
 
 async def offsets_at(
@@ -113,7 +108,7 @@ async def settings_of(source: KafkaCluster, topics: Iterable[str]) -> dict[str, 
     """Return each topic's explicitly set settings, under Kafka's names.
 
     A value that a topic inherits from its brokers counts, too, if it decides about records.
-    Otherwise a cluster that keeps records for ever would lose them a week after its cutover.
+    Otherwise the target's defaults would apply after the cutover, and might delete records.
 
     Raises:
         SourceError: No broker answers, or the caller may not see the settings.
@@ -130,8 +125,7 @@ async def settings_of(source: KafkaCluster, topics: Iterable[str]) -> dict[str, 
         found[one.resource_name] = {
             each.name: each.value or ""
             for each in one.configs
-            if each.config_source == _SET_FOR_TOPIC
-            or each.value != _DEFAULTS.get(each.name, each.value)
+            if each.config_source == _SET_FOR_TOPIC or each.name in _DECIDING
         }
     return found
 

@@ -1,0 +1,37 @@
+"""After its cutover a topic keeps and takes the records that Kafka kept and took."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin
+from tests.broker.conftest import config_for
+from tests.migrate.cluster import Move
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+pytest.importorskip("crc32c", reason="the extra 'kafka' is not installed")
+
+
+def test_the_defaults_of_the_target_do_not_replace_those_of_kafka(
+    source: EmbeddedBroker, tmp_path: Path
+) -> None:
+    others = {
+        "retention_ms": 1000, "retention_bytes": 1000, "cleanup_policy": "compact",
+        "delete_retention_ms": 1000, "min_compaction_lag_ms": 1000, "max_message_bytes": 2000,
+        "message_timestamp_type": "append_time",
+    }  # fmt: skip
+    config = config_for(tmp_path, **{f"default_{name}": each for name, each in others.items()})
+    with (
+        EmbeddedBroker(config) as target,
+        Admin(source.address) as there,
+        Admin(target.address) as here,
+    ):
+        there.create_topic("t", partitions=1)
+        Move(tmp_path, source.kafka_address or "", target.address).move()
+        kept, given = here.describe_topic("t").config, there.describe_topic("t").config
+    assert {name: kept[name] for name in others} == {name: given[name] for name in others}
