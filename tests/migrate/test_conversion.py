@@ -152,6 +152,7 @@ def test_consumer_settings(text: str, settings: dict[str, object]) -> None:
         ("topic", "cleanup.policy=delete, compact", Fate.CONVERTED),
         ("topic", "min.cleanable.dirty.ratio=0.5", Fate.NOT_NEEDED),
         ("topic", "cleanup.policy=shred", Fate.INVALID),
+        ("topic", "cleanup.policy=", Fate.NOT_SUPPORTED),
         ("topic", "max.message.bytes=99999999", Fate.NOT_SUPPORTED),
         ("topic", "unclean.leader.election.enable=FALSE", Fate.NOT_NEEDED),
         ("topic", "unclean.leader.election.enable=true", Fate.NOT_SUPPORTED),

@@ -8,6 +8,7 @@ import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin
+from streambus_migrate.planning import planned_settings
 from tests.broker.conftest import config_for
 from tests.migrate.cluster import Move
 
@@ -35,3 +36,23 @@ def test_the_defaults_of_the_target_do_not_replace_those_of_kafka(
         Move(tmp_path, source.kafka_address or "", target.address).move()
         kept, given = here.describe_topic("t").config, there.describe_topic("t").config
     assert {name: kept[name] for name in others} == {name: given[name] for name in others}
+
+
+@pytest.mark.parametrize(
+    ("given", "planned", "remark_count"),
+    [
+        (
+            {"cleanup.policy": "", "retention.ms": "604800000", "retention.bytes": "1000"},
+            {"cleanup_policy": "delete", "retention_ms": -1, "retention_bytes": -1},
+            0,
+        ),
+        ({"retention.bytes": "-2"}, {"retention_bytes": -1}, 0),
+        ({"max.message.bytes": "20000000"}, {"max_message_bytes": 15 * 1024 * 1024}, 1),
+    ],
+    ids=["no cleanup", "negative size", "large batches"],
+)
+def test_a_value_without_a_counterpart_does_not_become_a_stricter_default(
+    given: dict[str, str], planned: dict[str, object], remark_count: int
+) -> None:
+    settings, remarks = planned_settings("t", given)
+    assert (settings, len(remarks)) == (planned, remark_count)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from streambus_migrate.config.conversion import convert
 from streambus_migrate.config.properties import Entry, Section
-from streambus_migrate.config.topic_keys import TOPIC
+from streambus_migrate.config.topic_keys import MESSAGE_BYTES_MAX, TOPIC
 from streambus_migrate.errors import SourceRefusalError, SourceTooOldError
 from streambus_migrate.plan import Plan, PlannedTopic
 from streambus_migrate.source.groups import list_groups
@@ -97,8 +97,19 @@ async def _rates(
 
 
 def planned_settings(name: str, given: dict[str, str]) -> tuple[dict[str, Value], list[str]]:
-    """Convert a topic's explicit settings; list those without a counterpart. Pure."""
+    """Convert a topic's explicit settings; list those without a counterpart. Pure.
+
+    A dropped setting would mean the target's default. So a value that keeps or takes more records
+    than StreamBus can express becomes the nearest one.
+    """
+    if given.get("cleanup.policy") == "":  # Kafka neither deletes nor compacts such a topic
+        given = given | {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
+    if given.get("retention.bytes", "").startswith("-"):
+        given = given | {"retention.bytes": "-1"}
     entries = tuple(Entry(0, key, value) for key, value in sorted(given.items()))
     conversion = convert(Section(name, "topic", entries), TOPIC)
     lost = [f"{each.key}: {each.reason}" for each in conversion.findings if each.fate.lost]
-    return dict(conversion.settings), lost
+    settings = dict(conversion.settings)
+    if int(given.get("max.message.bytes") or 0) > MESSAGE_BYTES_MAX:
+        settings["max_message_bytes"] = MESSAGE_BYTES_MAX
+    return settings, lost

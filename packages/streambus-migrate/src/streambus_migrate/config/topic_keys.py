@@ -14,7 +14,7 @@ from streambus_migrate.config.rules import (
     not_supported,
     table,
 )
-from streambus_migrate.config.values import InvalidValueError, integer, items
+from streambus_migrate.config.values import InvalidValueError, NoCounterpartError, integer, items
 
 CODECS = ("none", "zstd", "lz4", "snappy", "gzip")
 INT64_MAX = 2**63 - 1
@@ -58,7 +58,9 @@ def stored_codec(value: str) -> str:
 def cleanup_policy(value: str) -> str:
     """Convert ``cleanup.policy``, a list in any order."""
     policies = {item.lower() for item in items(value)}
-    if not policies or not {"delete", "compact"} >= policies:
+    if not policies:
+        raise NoCounterpartError("to keep every record, set retention_ms and retention_bytes to -1")
+    if not {"delete", "compact"} >= policies:
         raise InvalidValueError("is no cleanup policy")
     return ",".join(sorted(policies))
 
