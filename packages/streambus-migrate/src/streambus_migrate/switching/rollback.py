@@ -90,12 +90,15 @@ class Rollback:
         if state in {State.COPYING, State.MISSING}:
             return []
         ways = await open_ways(self._clusters, topic)
+        admin, origin = self._clusters.admin, self._plan.provenance(topic)
         if not self._accept_loss:
+            policy = (await admin.describe_topic(topic.name)).config["cleanup_policy"]
             for way in ways:
                 way.check_complete()
+                if state is State.SWITCHED and "compact" in policy:
+                    await way.check_deletions()
         if self._dry_run:
             return [_row(way) | {"to bring back": await way.count_left()} for way in ways]
-        admin, origin = self._clusters.admin, self._plan.provenance(topic)
         config = {"importing": True, "imported_from": rolled_back(origin)}
         await admin.alter_topic(topic.name, config=config)
         rows = [await self._bring_back(way) for way in ways]

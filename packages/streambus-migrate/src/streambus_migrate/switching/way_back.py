@@ -16,6 +16,7 @@ from xxhash import xxh3_128_hexdigest
 from streambus_migrate.checking.comparison import Record, records_of
 from streambus_migrate.errors import SourceRefusalError, StoppedError
 from streambus_migrate.source.fetching import fetch_committed
+from streambus_migrate.source.inventory import EARLIEST, offsets_at
 from streambus_migrate.source.producing import new_producer_id, produce
 from streambus_migrate.switching.checkpoints import Checkpoint
 from streambus_migrate.target import read_batches
@@ -96,6 +97,41 @@ class WayBack:
                 self.where.topic,
                 f"partition {self.where.partition}: the target has deleted offsets {lost[0]} to"
                 f" {lost[-1]}, which Kafka lacks; `rollback --accept-loss` brings back the rest",
+            )
+
+    async def check_deletions(self) -> None:
+        """Check that a compacted partition still has a record of each key that Kafka has.
+
+        Otherwise compaction has removed the key's tombstone, and Kafka would keep its old value.
+        Cost: reads both logs, and holds the keys of Kafka's partition in memory.
+
+        Raises:
+            StoppedError: Deleted keys would come back.
+            SourceError, ClientError: One of the clusters does not answer.
+        """
+        if self.log.next_offset == self.checkpoint.cut:  # a compaction would have left its mark
+            return
+        source, where, stop = self._clusters.source, self.where, self.checkpoint.source_end
+        # Kafka's offsets are never the larger ones, so retention explains no key from here on.
+        start = max(self.log.log_start_offset, (await offsets_at(source, [where], EARLIEST))[where])
+        living: dict[bytes | None, int] = {}
+        while start < stop:
+            found = await fetch_committed(source, where, start, stop)
+            start = found.next_offset
+            for batch in found.batches:
+                for record in records_of(kafka.decode_record_batch(batch)):
+                    living.pop(record.key, None)
+                    if record.key is not None and record.value is not None:
+                        living[record.key] = record.offset
+        async for records, _, _ in self._read(0):
+            for record in records:
+                living.pop(record.key, None)
+        for key, offset in living.items():
+            raise StoppedError(
+                where.topic,
+                f"partition {where.partition}: Kafka still has {len(living):,} keys that were"
+                f" deleted on the target, first {key!r:.80} at offset {offset}; their tombstones"
+                " are gone, so `rollback --accept-loss` leaves their old values in Kafka",
             )
 
     async def count_left(self) -> int:

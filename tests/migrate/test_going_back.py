@@ -1,0 +1,62 @@
+"""Kafka does not always keep, or take, the records of a rollback as the target has them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin, Producer
+from tests.broker.conftest import config_for
+from tests.migrate.real.programs import read_all
+from tests.support.waiting import wait_until
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from tests.migrate.cluster import Move
+
+pytest.importorskip("crc32c", reason="the extra 'kafka' is not installed")
+
+
+@pytest.fixture
+def target(tmp_path: Path) -> Iterator[EmbeddedBroker]:
+    config = config_for(tmp_path / "target", kafka_listen="127.0.0.1:0", retention_check_ms=100)
+    with EmbeddedBroker(config) as broker:
+        yield broker
+
+
+def cut_over(source: EmbeddedBroker, move: Move, *topics: str, **settings: str) -> None:
+    """Move topics that have the keys ``a`` and ``b``."""
+    with Admin(source.address) as admin, Producer(source.address) as producer:
+        for topic in topics:
+            admin.create_topic(topic, partitions=1, config=settings)
+            for key in (b"a", b"b"):
+                producer.send(topic, b"old", key=key)
+    move.move()
+    move.run("cutover", "--quiet", "0")
+
+
+def records_of(broker: EmbeddedBroker, topic: str = "t") -> list[tuple[bytes | None, bytes | None]]:
+    return [(each.key, each.value) for each in read_all(broker.kafka_address or "", topic)]
+
+
+@pytest.mark.parametrize("value", [None, b"new"], ids=["deleted", "replaced"])
+def test_a_key_whose_tombstone_is_gone_does_not_come_back_unnoticed(
+    source: EmbeddedBroker, target: EmbeddedBroker, move: Move, value: bytes | None
+) -> None:
+    cut_over(source, move, "t", cleanup_policy="compact")
+    with Admin(target.address) as admin, Producer(target.address) as producer:
+        producer.send("t", value, key=b"a")
+        admin.alter_topic("t", config={"delete_retention_ms": 1, "max_compaction_lag_ms": 1})
+        left = [(b"b", b"old"), (b"a", value)] if value else [(b"b", b"old")]
+        wait_until(lambda: records_of(target) == left, "compaction")
+        if value is None:
+            for options in ((), ("--dry-run",)):
+                said = move.run("rollback", *options, code=7)
+                assert "Kafka still has 1 keys that were deleted on the target" in said
+                assert "b'a' at offset 0" in said
+    move.run("rollback", *(() if value else ("--accept-loss",)))
+    assert dict(records_of(source)) == {b"a": value or b"old", b"b": b"old"}
