@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING
 
 import pytest
@@ -60,3 +61,18 @@ def test_a_key_whose_tombstone_is_gone_does_not_come_back_unnoticed(
                 assert "b'a' at offset 0" in said
     move.run("rollback", *(() if value else ("--accept-loss",)))
     assert dict(records_of(source)) == {b"a": value or b"old", b"b": b"old"}
+
+
+def test_a_topic_whose_times_kafka_has_replaced_is_no_copy_again(
+    source: EmbeddedBroker, target: EmbeddedBroker, move: Move
+) -> None:
+    cut_over(source, move, "t", "idle", message_timestamp_type="append_time")
+    with Producer(target.address) as producer:
+        producer.send("t", b"new")
+    written_ms = read_all(target.kafka_address or "", "t")[-1].timestamp[1]
+    wait_until(lambda: time.time() * 1000 > written_ms + 1)
+    move.run("rollback")
+    assert records_of(source) == records_of(target)
+    said = move.run("copy", "--until-caught-up", code=7)
+    assert "t is stopped: a rollback has left other offsets or timestamps" in said
+    assert "idle" not in said

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_client import TopicPartition
 from streambus_client.errors import BrokerError
 from streambus_migrate.checking.groups import target_offsets
+from streambus_migrate.checking.verifier import verify_tail
 from streambus_migrate.errors import StoppedError
 from streambus_migrate.source.groups import commit_offsets, committed_offsets
 from streambus_migrate.source.inventory import high_watermarks
@@ -102,9 +103,19 @@ class Rollback:
         config = {"importing": True, "imported_from": rolled_back(origin)}
         await admin.alter_topic(topic.name, config=config)
         rows = [await self._bring_back(way) for way in ways]
-        if not any(way.checkpoint.shift for way in ways):  # the logs are equal: it is a copy again
+        if await self._are_equal(topic, ways):  # it is a copy again
             await admin.alter_topic(topic.name, config={"imported_from": origin})
         return rows
+
+    async def _are_equal(self, topic: PlannedTopic, ways: list[WayBack]) -> bool:
+        """Report whether Kafka has kept the offsets, and the times that LogAppendTime replaces."""
+        if any(way.checkpoint.shift for way in ways):
+            return False
+        for way in ways:
+            proof = await verify_tail(self._clusters, topic, way.where.partition, "tail")
+            if proof.difference_count:
+                return False
+        return True
 
     async def _bring_back(self, way: WayBack) -> dict[str, Any]:
         await self._fence(way.where)
