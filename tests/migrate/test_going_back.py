@@ -76,3 +76,19 @@ def test_a_topic_whose_times_kafka_has_replaced_is_no_copy_again(
     said = move.run("copy", "--until-caught-up", code=7)
     assert "t is stopped: a rollback has left other offsets or timestamps" in said
     assert "idle" not in said
+
+
+def test_a_record_that_kafka_refuses_is_named_and_stops_only_its_topic(
+    source: EmbeddedBroker, target: EmbeddedBroker, move: Move
+) -> None:
+    cut_over(source, move, "t", "u")
+    with Admin(source.address) as admin, Producer(target.address) as producer:
+        admin.alter_topic("t", config={"cleanup_policy": "compact"})
+        for topic in ("t", "u"):
+            for key in (b"c", None, b"d"):
+                producer.send(topic, b"new", key=key)
+        assert "t: partition 0: offset 3 is invalid" in move.run("rollback", code=7)
+        assert records_of(source, "u") == records_of(target, "u")
+        admin.alter_topic("t", config={"cleanup_policy": "delete"})
+    move.run("rollback")
+    assert records_of(source) == records_of(target)

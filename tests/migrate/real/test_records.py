@@ -161,3 +161,17 @@ def test_a_rollback_that_is_killed_brings_each_record_back_once(
     move.run("rollback")
     assert read_all(move.source, topic) == read_all(target.kafka_address or "", topic)
     assert move.verify()["records"] == len(values)
+
+
+def test_a_rollback_names_a_timestamp_that_kafka_refuses(
+    move: Move, target: EmbeddedBroker, topic: str
+) -> None:
+    create(move.source, topic, message_timestamp_after_max_ms=3_600_000)  # Kafka 4's default
+    move.move()
+    move.run("cutover", "--quiet", "0")
+    producer = producer_of(target.kafka_address or "")
+    for time_ms in (1_700_000_000_000, 7_000_000_000_000):
+        producer.produce(topic, b"v", timestamp=time_ms)
+    producer.flush()
+    assert "offset 1 has a timestamp that Kafka refuses" in move.run("rollback", code=7)
+    assert len(read_all(move.source, topic)) == 1

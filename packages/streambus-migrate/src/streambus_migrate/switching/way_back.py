@@ -31,7 +31,17 @@ if TYPE_CHECKING:
 _READ_BYTES = 512 * 1024
 _BATCH_RECORDS_MAX = 10_000
 _SEQUENCES = 2**31
-_TOO_LARGE = {kafka.KafkaErrorCode.MESSAGE_TOO_LARGE, kafka.KafkaErrorCode.RECORD_LIST_TOO_LARGE}
+_TOO_LARGE = "is too large: raise max.message.bytes in Kafka"
+_REFUSALS: dict[int, str] = {
+    kafka.KafkaErrorCode.MESSAGE_TOO_LARGE: _TOO_LARGE,
+    kafka.KafkaErrorCode.RECORD_LIST_TOO_LARGE: _TOO_LARGE,
+    kafka.KafkaErrorCode.INVALID_TIMESTAMP: (
+        "has a timestamp that Kafka refuses: raise message.timestamp.after.max.ms or"
+        " message.timestamp.before.max.ms there"
+    ),
+    kafka.KafkaErrorCode.INVALID_RECORD: "is invalid in Kafka, whose compacted topics need keys",
+}
+"""Errors that a single record can cause, each with its explanation."""
 
 
 class WayBack:
@@ -145,7 +155,7 @@ class WayBack:
             accept_loss: Skip offsets that the target has deleted, instead of stopping.
 
         Raises:
-            StoppedError: Another producer writes to Kafka, or a record is deleted or too large.
+            StoppedError: Another producer writes to Kafka, or a record is deleted or refused.
             SourceError, ClientError: One of the clusters does not answer; `open` finds the place.
         """
         self.log = await self._clusters.importer.position(self.where)
@@ -191,7 +201,7 @@ class WayBack:
             yield records, max((header.codec for header, _ in batches), default=0), reached
 
     async def _send(self, records: list[Record], codec: int) -> None:
-        """Announce one batch and append it; halve it if Kafka finds it too large."""
+        """Announce one batch and append it; halve it if Kafka refuses its size or a record."""
         source, before = self._clusters.source, self.checkpoint
         producer_id = before.producer_id
         if producer_id < 0:
@@ -208,11 +218,11 @@ class WayBack:
         try:
             offset = await produce(source, self.where, _encode(records, codec, stamp))
         except SourceRefusalError as error:
-            if error.code not in _TOO_LARGE:
+            if error.code not in _REFUSALS:
                 raise
             if len(records) == 1:
-                problem = f"offset {records[0].offset} is too large: raise max.message.bytes"
-                raise await self._stopped(f"{problem} in Kafka") from error
+                problem = f"offset {records[0].offset} {_REFUSALS[error.code]}"
+                raise await self._stopped(problem) from error
             half = len(records) // 2
             await self._send(records[:half], codec)
             await self._send(records[half:], codec)
