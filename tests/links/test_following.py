@@ -12,6 +12,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.links.planning import check_patterns, matches
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
 from streambus_client.errors import BrokerError, LinkNotFoundError
+from streambus_protocol import encode_batch
 from tests.links.sites import COMPACTED, LINK, TOPIC, Site, linked, two_sites
 
 
@@ -176,6 +177,18 @@ async def test_retention_follows_and_a_gap_stops_the_copy(east: Site, west: Site
     await west.admin.delete_topic(TOPIC)
     await west.caught_up()
     assert await west.admin.offsets(TOPIC) == await east.admin.offsets(TOPIC)
+
+
+@two_sites()
+async def test_an_import_that_begins_behind_offset_0_is_no_gap(east: Site, west: Site) -> None:
+    """A migration creates its topics first, and fills them from Kafka's log start on."""
+    await linked(east, west, importing=True)
+    await east.disconnect(west)
+    batch = encode_batch([b"first"], base_timestamp_ms=1, base_offset=100)
+    await east.importer.append(TopicPartition(TOPIC, 0), batch, start=0, end=101, log_start=100)
+    east.heal()
+    await west.caught_up()
+    assert await west.records() == await east.records() != {}
 
 
 @two_sites()

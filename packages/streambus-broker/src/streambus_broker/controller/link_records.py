@@ -105,6 +105,7 @@ class CopyRecord(NamedTuple):
         cuts: How a reversal has truncated partitions, by their numbers.
         cleaned: Up to where the source had compacted partitions when their copying began.
             A partition that was empty then has 0: its copy must not miss the first records.
+            An empty partition that waits for an import has no entry.
     """
 
     link: str

@@ -195,7 +195,8 @@ class Puller:
             return False
         if data.error:
             raise RefusedError(ErrorCode.NOT_LEADER, f"the source says: {data.detail}")
-        if not offset and cleaned_to is None and (data.cleaned_to or not data.high_watermark):
+        begins_at_0 = not (data.high_watermark or data.closed)  # an import may begin anywhere
+        if not offset and cleaned_to is None and (data.cleaned_to or begins_at_0):
             await node.propose(link.change(topic, FOLLOWING, cleaned=((number, data.cleaned_to),)))
             return False
         if max(offset, data.cleaned_to) < (cleaned_to or 0):
