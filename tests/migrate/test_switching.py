@@ -114,3 +114,17 @@ def test_a_plan_takes_the_groups_of_streams_and_leaves_those_of_connect(
         wait_until(lambda: not client.ask(request, 3).error_code)  # noqa: B023 - called in this round
     move.make_plan()
     assert read_plan(str(move.plan)).groups == ("readers", "streams")
+
+
+def test_a_group_with_members_is_not_called_further_while_the_copy_is_behind(
+    source: EmbeddedBroker, target: EmbeddedBroker, client: KafkaClient, move: Move
+) -> None:
+    with Admin(source.address) as admin:
+        admin.create_topic("t", partitions=1)
+        fill(client, "t", 0, b"0")
+        move.move()
+        fill(client, "t", 0, b"1")
+        admin.reset_group("readers", {TopicPartition("t", 0): 2})
+    with Consumer(target.address, "t", start="earliest", group="readers") as consumer:
+        wait_until(lambda: consumer.poll(timeout=1))
+        assert "was further in the source" in move.run("groups", "--group", "readers", code=7)

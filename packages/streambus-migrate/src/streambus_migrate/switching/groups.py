@@ -74,7 +74,8 @@ async def move_group(clusters: Clusters, group: str, topics: Collection[str]) ->
     }
     wanted, waiting = offsets_to_set(theirs, ours, ends)
     if has_members:
-        return {"group": group, "outcome": BEHIND if wanted else ACTIVE, "partitions": 0}
+        outcome = BEHIND if wanted or waiting else ACTIVE
+        return {"group": group, "outcome": outcome, "partitions": 0}
     if wanted:
         try:
             await clusters.admin.reset_group(group, dict(wanted))
