@@ -235,3 +235,13 @@ def test_compaction_excuses_only_superseded_records(
     comparison.drain()
     comparison.check_compacted()
     assert comparison.difference_count == differences
+
+
+def test_a_copy_with_a_stopped_topic_does_not_say_that_everything_is_there(
+    source: EmbeddedBroker, copied: Move
+) -> None:
+    with Admin(source.address) as admin:
+        admin.alter_topic("t", partitions=2)
+    said = copied.run("copy", "--until-caught-up", code=7)
+    assert "1 topics are stopped" in said
+    assert "everything is there" not in said

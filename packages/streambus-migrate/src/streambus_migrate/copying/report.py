@@ -33,16 +33,23 @@ def bytes_of(text: str) -> int:
 
 
 def progress_line(
-    copied_bytes: int, records: int, lag: int | None, bytes_per_s: float, left_s: float
+    copied_bytes: int,
+    records: int,
+    lag: int | None,
+    bytes_per_s: float,
+    left_s: float,
+    stopped_count: int,
 ) -> str:
     """Say in one line how far a copy is; a lag of None is unknown. Pure."""
     done = (
         f"{copied_bytes / 1e6:,.0f} MB copied, {records:,} records, {bytes_per_s / 1e6:,.1f} MB/s"
     )
+    if stopped_count:
+        done += f"; {stopped_count:,} topics are stopped"
     if lag is None:
         return f"{done}; the source does not answer"
     if not lag:
-        return f"{done}; everything is there"
+        return done if stopped_count else f"{done}; everything is there"
     left = f", about {left_s:,.0f} s left" if left_s else ""
     return f"{done}; {lag:,} offsets behind{left}"
 
@@ -90,6 +97,5 @@ class Reporter:
         left_s = lag / rate if rate else 0.0
         self._seen = now_s, copied, records
         known = lag if copier.reaches_source else None
-        self._tell(
-            progress_line(copied, records, known, (copied - before_bytes) / passed_s, left_s)
-        )
+        bytes_per_s = (copied - before_bytes) / passed_s
+        self._tell(progress_line(copied, records, known, bytes_per_s, left_s, len(copier.stopped)))
