@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 _MAGIC, _MAGIC_AT, _LENGTH_FROM = 2, 16, 12
+_OLD_ATTRIBUTES_AT, _OLD_CODEC_BITS, _OLD_APPEND_TIME = 17, 7, 8
 _CONTROL, _TRANSACTIONAL = int(BatchFlags.CONTROL), int(BatchFlags.TRANSACTIONAL)
 
 
@@ -101,7 +102,11 @@ def _reencoded(batch: bytes | memoryview, offset: int) -> bytes:
     rows = [place for place, each in enumerate(columns.offsets) if each >= offset]
     if not rows:
         return b""
-    first, flags = rows[0], header.flags & BatchFlags.LOG_APPEND_TIME
+    first, flags, codec = rows[0], header.flags & BatchFlags.LOG_APPEND_TIME, header.codec
+    if batch[_MAGIC_AT] < _MAGIC:  # the decoded header of old messages lacks flags and codec
+        attributes = batch[_OLD_ATTRIBUTES_AT]
+        codec = attributes & _OLD_CODEC_BITS
+        flags = BatchFlags.LOG_APPEND_TIME if attributes & _OLD_APPEND_TIME else BatchFlags(0)
     offsets = columns.offsets[first:]
     return kafka.encode_record_batch(
         columns.values[first:],
@@ -110,7 +115,7 @@ def _reencoded(batch: bytes | memoryview, offset: int) -> bytes:
         timestamp_deltas=columns.timestamp_deltas and columns.timestamp_deltas[first:],
         flat_headers=columns.flat_headers and columns.flat_headers[first:],
         offset_deltas=[each - offsets[0] for each in offsets],
-        codec=header.codec,
+        codec=codec,
         flags=flags,
         base_offset=offsets[0],
         leader_epoch=header.leader_epoch,
