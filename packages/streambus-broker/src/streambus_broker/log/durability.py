@@ -82,10 +82,12 @@ class DurabilityQueue:
         self.sync_ns_total += self.sync_ns_last
         self.syncs += 1
         waiting, covered = self._waiting, self._asked_sequence
-        while waiting and (waiting[0][0] <= covered or error is not None):
-            waiting.popleft()[1](error)
-        if waiting:
-            self._ask()
-        else:
-            self._idle = True
-        self._told()
+        try:
+            while waiting and (waiting[0][0] <= covered or error is not None):
+                waiting.popleft()[1](error)
+        finally:  # a waiter's fault must not end all syncs
+            if waiting:
+                self._ask()
+            else:
+                self._idle = True
+            self._told()
