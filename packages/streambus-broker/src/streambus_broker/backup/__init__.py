@@ -16,6 +16,7 @@ Rules:
        enters a manifest once everything before these ends is stored.
     4. Only committed and synced records are saved. A leader that takes over continues where the
        last manifest ends, so it needs no state of its own.
+    5. A copy of the cluster, as from a copied data directory, cannot continue as well (`writing`).
 
 Start here: `Ledger` is a controller's view of a backup. ``docs/formats/backup.md`` describes the
 objects for other languages.

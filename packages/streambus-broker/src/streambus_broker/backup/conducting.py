@@ -21,6 +21,7 @@ from streambus_broker.backup.place import opener
 from streambus_broker.backup.rehearsing import LOOK_S, Rehearsals, clear
 from streambus_broker.backup.saving import Saving
 from streambus_broker.backup.tidying import fold, let_go
+from streambus_broker.backup.writing import Writer
 from streambus_broker.errors import BackupError
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
@@ -97,6 +98,7 @@ class Conductor:
         self._quorum = quorum
         self.open_place = opener(node.config.backup_key, open_store)
         self.saving = Saving(node, commits, self.open_place)
+        self._writer = Writer(node, quorum)
         self._place: Place | None = None
         self._tokens: dict[int, int] = {}
         self._leaders: dict[int, Leader] = {}
@@ -133,6 +135,7 @@ class Conductor:
             return False
         if self._url != backup.url:
             self._forget()
+            self._problem = None
             self._url, self._unchecked, self._failed, self._unreadable = backup.url, [], {}, None
             self.last_ms = self.exact_ms = self.verified_ms = -1
             self._rehearsals = Rehearsals(self._node, backup.url)
@@ -302,8 +305,10 @@ class Conductor:
         if self.ledger is None:
             self._place = self.open_place(backup.url)
             await self._place.check_owner(self._node.state.cluster.cluster_id)
-            self.ledger = await read_ledger(self._place)
-            self._keep_times(self.ledger)
+            found = await read_ledger(self._place)
+            await self._writer.check(backup.url, found)
+            self.ledger = found
+            self._keep_times(found)
             return False  # the next run knows where partitions end
         ledger, place = self.ledger, self._place
         assert place is not None
@@ -326,6 +331,7 @@ class Conductor:
         objects = tuple(saved for answer in answers if answer for saved in answer.objects)
         manifest = ledger.draft(objects)
         if manifest is not None:
+            manifest = manifest._replace(writer=await self._writer.id_for(backup.url, ledger))
             try:
                 digest = await place.create_manifest(manifest)
             except FileExistsError:  # written by another controller, or by an unanswered attempt

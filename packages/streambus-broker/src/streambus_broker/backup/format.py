@@ -205,6 +205,7 @@ class Manifest(NamedTuple):
         objects: The objects that hold the new batches.
         moments: The moments that this manifest completes, in order.
         standing: The sum of all earlier manifests; present in every `STANDING_EVERY`-th one.
+        writer: The id under which the controller wrote it (`writing`); empty for none.
     """
 
     number: int
@@ -213,6 +214,7 @@ class Manifest(NamedTuple):
     objects: tuple[SavedObject, ...]
     moments: tuple[Moment, ...]
     standing: Standing | None
+    writer: bytes = b""
 
 
 class PackedObjects:
@@ -313,9 +315,9 @@ def _row(manifest: Manifest) -> list[Any]:
         (time_ms, ends if is_exact else {**ends, _NOT_EXACT: End(0, 0, 0)}, state)
         for time_ms, ends, state, is_exact in manifest.moments
     ]
-    number, before, anew, objects, _, standing = manifest
+    number, before, anew, objects, _, standing, writer = manifest
     stored = None if standing is None else _standing_row(standing)
-    return [FORMAT_VERSION, number, before, anew, objects, moments, stored]
+    return [FORMAT_VERSION, number, before, anew, objects, moments, stored, writer]
 
 
 def _standing_row(standing: Standing) -> list[Any]:
@@ -334,7 +336,7 @@ def _manifest(name: str, row: list[Any]) -> Manifest:
     version, *fields = row
     if version != FORMAT_VERSION:
         raise DamagedObjectError(name, f"has format {version}: a later release reads it")
-    number, before, anew, objects, moments, standing = fields
+    number, before, anew, objects, moments, standing, *writer = fields
     return Manifest(
         number,
         before,
@@ -342,6 +344,7 @@ def _manifest(name: str, row: list[Any]) -> Manifest:
         tuple(_saved_object(*each) for each in objects),
         tuple(_moment(*each) for each in moments),
         None if standing is None else _standing(*standing),
+        *writer,
     )
 
 

@@ -45,6 +45,7 @@ class Ledger:
     Attributes:
         number: The number of the next manifest.
         digest: The digest of the last manifest.
+        writer: The writer id of the last manifest; empty for none.
         saved: The saved offsets of each partition.
         ends: Each online partition's end, as its leader last reported it.
         first_ms: The first moment that can be restored; -1 for none.
@@ -54,7 +55,7 @@ class Ledger:
 
     def __init__(self) -> None:
         self.number = 0
-        self.digest = b""
+        self.digest = self.writer = b""
         self.saved: dict[int, Saved] = {}
         self.ends: dict[int, End] = {}
         self.first_ms = self.last_ms = self.exact_ms = -1
@@ -283,7 +284,7 @@ class Ledger:
 
     def created(self, manifest: Manifest, digest: bytes) -> None:
         """The manifest that `draft` made is stored: its moments can be restored."""
-        self.number, self.digest = manifest.number + 1, digest
+        self.number, self.digest, self.writer = manifest.number + 1, digest, manifest.writer
         for moment in manifest.moments:
             if moment.is_exact:
                 self.exact_ms = moment.time_ms

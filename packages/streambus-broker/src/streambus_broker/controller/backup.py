@@ -30,6 +30,8 @@ SCHEMAS_AHEAD = 100_000
 """Schema ids that it can have given out since then; serializers that still run have cached them."""
 
 _SOURCE = "backup "
+_WRITERS_MAX = 8
+"""Recent writer ids that are kept for a place: their manifests may still be on their way."""
 
 
 class BackupRecord(NamedTuple):
@@ -54,6 +56,14 @@ def set_backup(state: ClusterState, command: c.SetBackup) -> Changes:
     return Changes(
         backup=(BackupRecord(command.url, command.keep_ms, command.throttle_bytes_per_s),)
     )
+
+
+def add_writer(state: ClusterState, command: c.AddBackupWriter) -> Changes:
+    """Note a writer id. The id of the last manifest stays, however many later ids write nothing."""
+    recent = state.backup_writers.get(command.url, ())[-_WRITERS_MAX:]
+    kept = (command.follows,) if command.follows and command.follows not in recent else ()
+    writers = {command.url: (*kept, *recent, command.writer)}
+    return Changes(backup_writers=state.backup_writers | writers)
 
 
 def source_of(time_ms: int, topic: str = "") -> str:
@@ -134,6 +144,7 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
     saved.index, saved.brokers, saved.removed = state.index, state.brokers, state.removed
     saved.audited, saved.join_tokens, saved.backup = state.audited, state.join_tokens, state.backup
     saved.stamps = state.stamps
+    saved.backup_writers = state.backup_writers
     saved.links = {}  # a link would write into logs that the restore still fills
     saved.next_producer_id = max(saved.next_producer_id + PRODUCERS_AHEAD, state.next_producer_id)
     saved.schemas.next_id += SCHEMAS_AHEAD

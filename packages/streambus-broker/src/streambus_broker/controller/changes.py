@@ -43,6 +43,7 @@ class Changes(NamedTuple):
         schemas: The change of the schemas; None if there is none.
         restored: The whole new state after a restore. The other attributes say which parts changed.
         backup: The backup of the cluster, or nothing where it has none; None where unchanged.
+        backup_writers: The writer ids of each backup's place; None where unchanged.
         links: The links to other clusters, by name; None where unchanged.
         answer: The result for the proposer; any value that msgpack can encode.
         warnings: Sentences that an operator must see.
@@ -64,6 +65,7 @@ class Changes(NamedTuple):
     join_tokens: dict[str, JoinToken] | None = None
     schemas: ChangeSchemas | None = None
     backup: tuple[BackupRecord, ...] | None = None
+    backup_writers: dict[str, tuple[bytes, ...]] | None = None
     links: dict[str, LinkRecord] | None = None
     restored: ClusterState | None = None
     answer: Any = None

@@ -427,6 +427,21 @@ class Restore:
     topics: tuple[str, ...] = ()
 
 
+@_kind(72, level=2)
+class AddBackupWriter:
+    """Note an id that manifests of the backup will carry (`streambus_broker.backup.writing`).
+
+    Attributes:
+        url: The backup's folder or bucket.
+        writer: The new writer id.
+        follows: The writer id of the backup's last manifest; empty for none.
+    """
+
+    url: str
+    writer: bytes
+    follows: bytes
+
+
 Command = (
     FormCluster
     | RegisterBroker
@@ -460,6 +475,7 @@ Command = (
     | AlterTopic
     | DeleteTopic
     | SetBackup
+    | AddBackupWriter
     | Restore
     | LinkCommand
 )

@@ -80,6 +80,7 @@ class ClusterState:
         stamps: For each broker, the newest stamp that is durable in its data directory.
         schemas: The contents of the schema registry.
         backup: Where the cluster is backed up to; None for nowhere.
+        backup_writers: For each place of a backup, the recent ids under which this cluster wrote.
         links: The links by which this cluster copies topics of others, by name.
         index: Position in the log of the last command.
         changed_index: As ``index``, but stamps and refused commands do not count.
@@ -100,6 +101,7 @@ class ClusterState:
     join_tokens: dict[str, JoinToken] = field(default_factory=dict)
     schemas: Schemas = field(default_factory=Schemas)
     backup: BackupRecord | None = None
+    backup_writers: dict[str, tuple[bytes, ...]] = field(default_factory=dict)
     links: dict[str, LinkRecord] = field(default_factory=dict)
     index: int = 0
     changed_index: int = field(default=0, compare=False)
@@ -278,6 +280,8 @@ class ClusterState:
             self.schemas.adopt(changes.schemas)
         if changes.backup is not None:
             self.backup = changes.backup[0] if changes.backup else None
+        if changes.backup_writers is not None:
+            self.backup_writers = changes.backup_writers
         if changes.links is not None:
             self.links = changes.links
         if changes.next_producer_id is not None:
@@ -422,6 +426,7 @@ class ClusterState:
                 self.backup,
                 self.links,
                 self.stamps,
+                self.backup_writers,
             ]
         )
         return packed
@@ -460,6 +465,8 @@ class ClusterState:
             linked = row[16] if len(row) > 16 else {}
             self.links = {name: LinkRecord.from_row(each) for name, each in linked.items()}
             self.stamps = dict(row[17]) if len(row) > 17 else {}
+            writers = row[18] if len(row) > 18 else {}
+            self.backup_writers = {url: tuple(each) for url, each in writers.items()}
         except (TypeError, ValueError, IndexError, msgpack.UnpackException) as exc:
             raise ValueError(f"not a snapshot of the metadata: {exc}") from exc
         self.index, self.changed_index, self.next_producer_id = index, index, next_producer_id
@@ -500,6 +507,7 @@ _JUDGES: dict[type, Callable[..., Changes]] = {
     c.AlterTopic: links.alter_topic,
     c.DeleteTopic: topics.delete,
     c.SetBackup: backup.set_backup,
+    c.AddBackupWriter: backup.add_writer,
     c.Restore: backup.restore,
     link_commands.SetLink: links.set_link,
     link_commands.CopyTopic: links.copy_topic,

@@ -1,0 +1,86 @@
+"""Keeps the copies of a cluster out of each other's backup.
+
+A copied data directory has the id of its cluster. Original and copy then give the same leader
+epochs and partition ids to different records, so the ledger cannot tell their logs apart.
+
+Rules:
+    1. Each manifest carries a random *writer id*. The controller commits that id to the metadata
+       first. So a copy lacks all ids that were drawn after it was made.
+    2. A controller continues a backup only if its metadata has the id of the last manifest. So of
+       two copies only the first one to write continues.
+    3. The controller draws another id before it saves a new partition or leader epoch. So a copy
+       that has an id also knows all epochs that were saved under it, and will not reuse them.
+    4. It also draws another id for each volume. So an image of a running broker soon lacks the id.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.backup.format import STANDING_EVERY
+from streambus_broker.controller.commands import AddBackupWriter
+from streambus_broker.errors import BackupError, RefusedError, UncertainError
+
+if TYPE_CHECKING:
+    from streambus_broker.backup.ledger import Ledger
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.metadata import MetadataQuorum
+
+_ID_BYTES = 8
+_CATCH_UP_S = 5.0
+_RESUMES = "the backup resumes by itself"
+
+
+class Writer:
+    """This broker as the writer of manifests.
+
+    Args:
+        node: This broker.
+        quorum: Commits writer ids.
+    """
+
+    def __init__(self, node: Node, quorum: MetadataQuorum) -> None:
+        self._node = node
+        self._quorum = quorum
+        self._id = b""
+        self._drawn_for: tuple[int, dict[int, int]] = (-1, {})  # a volume, and leader epochs
+
+    async def check(self, url: str, ledger: Ledger) -> None:
+        """Check that the last manifest comes from this cluster's own past.
+
+        Raises:
+            BackupError: Another copy of the cluster has written it, or this broker cannot tell now.
+        """
+        if not ledger.writer or self._knows(ledger.writer):
+            return
+        if not await self._quorum.catch_up(_CATCH_UP_S):  # a new or deposed controller may lag
+            raise BackupError(url, "has to wait for the metadata quorum", _RESUMES)
+        if not self._knows(ledger.writer):
+            problem = (
+                "was continued by another copy of this cluster, as from a copied or older data"
+                " directory; this one saves nothing, and the newest moments there are the other's"
+            )
+            remedy = "`streambus backup start` at another place, or `streambus backup stop`"
+            raise BackupError(url, problem, remedy)
+
+    def _knows(self, writer: bytes) -> bool:
+        """Whether this cluster drew an id, for any place: an operator may have moved the backup."""
+        return any(writer in each for each in self._node.state.backup_writers.values())
+
+    async def id_for(self, url: str, ledger: Ledger) -> bytes:
+        """Return the committed writer id for the manifest that the ledger has just drafted.
+
+        Raises:
+            BackupError: A new id cannot be committed now.
+        """
+        epochs = {partition_id: end.leader_epoch for partition_id, end in ledger.ends.items()}
+        wanted = (ledger.number // STANDING_EVERY, epochs)
+        is_newest = self._node.state.backup_writers.get(url, ())[-1:] == (self._id,)
+        if not is_newest or wanted != self._drawn_for:
+            drawn = self._node.random.randbytes(_ID_BYTES)
+            try:
+                await self._quorum.propose(AddBackupWriter(url, drawn, ledger.writer))
+            except (RefusedError, UncertainError) as error:
+                raise BackupError(url, f"has to wait: {error}", _RESUMES) from error
+            self._id, self._drawn_for = drawn, wanted
+        return self._id
