@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 import time
@@ -11,6 +12,7 @@ import pytest
 
 from streambus_broker.backup import ledger
 from streambus_broker.backup.format import OWNER, Sealing
+from streambus_broker.backup.place import opener
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Consumer, Importer, Producer, TopicPartition
 from tests.broker.conftest import config_for
@@ -216,3 +218,12 @@ def test_the_guide_does_what_it_says(tmp_path: Path) -> None:
         saved(old)
         for line in lines:
             run_line(line, (new if line in whole else old).address)
+
+
+def test_a_backup_without_a_moment_does_not_verify(tmp_path: Path) -> None:
+    """It was once called "as written", with exit code 0."""
+    asyncio.run(opener("", None)(str(tmp_path)).claim("a cluster"))
+    done = streambus("backup", "verify", str(tmp_path), address="127.0.0.1:1")
+    assert done.returncode == 8
+    assert b"no moment" in done.stderr
+    assert not done.stdout

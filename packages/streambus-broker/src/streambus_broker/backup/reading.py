@@ -140,7 +140,7 @@ class Verified(NamedTuple):
     Attributes:
         objects: The number of objects read.
         size_bytes: Their total size.
-        problems: One sentence for each that is damaged or missing.
+        problems: One sentence for each that is damaged or missing, and one if there is no moment.
     """
 
     objects: int
@@ -182,7 +182,9 @@ async def verify(
                     left_out = None
                 else:
                     left_out = each
-        if has_moment and not problems:
+        if not has_moment:
+            problems.append(f"{place.url} has no moment that can be restored; see `backup status`")
+        elif not problems:
             problems += _unplannable(planner)
     except (DamagedObjectError, OSError) as error:
         problems.append(str(error))
