@@ -114,7 +114,8 @@ class Registration:
             # This broker elects itself in a moment. An earlier proposal would wait for a tick.
             await set_or_later(self._due, _PAUSE_S)
         while True:
-            if node.state.removed.get(node.config.node_id) == self._storage_id:
+            is_removed = node.state.removed.get(node.config.node_id) == self._storage_id
+            if is_removed or self._quorum.transport.was_removed:
                 raise RemovedBrokerError(node.config.node_id)
             if self._quorum.is_controller:
                 # Even without a registration of its own: other brokers lead by its grants.

@@ -16,6 +16,7 @@ from streambus_broker.controller.commands import (
     NoteStamp,
     RegisterBroker,
     RemoveBroker,
+    RevokeCertificates,
     SetLevel,
     SetVote,
     decode_command,
@@ -30,6 +31,7 @@ from streambus_broker.quorum.identity import note_cluster_id, noted_cluster_id
 from streambus_broker.quorum.patience import Patience
 from streambus_broker.quorum.raft_log import TreeLogStorage
 from streambus_broker.quorum.raft_transport import RaftTransport
+from streambus_broker.security.principal import BROKER
 from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, ErrorCode
 from streambus_raft import Change, ChangeKind, Config, NodeId, RaftServer
 from streambus_raft.errors import ProposalUnknownError, RaftError, TransferError
@@ -175,6 +177,8 @@ class MetadataQuorum:
         self.state = state
         self.machine = MetadataMachine(state, logger)
         self._tree = tree
+        self._is_secured = credentials is not None
+        self._clock_ms: Callable[[], int]
         self._noted_id = noted_cluster_id(tree)
         self.transport = RaftTransport(
             node_id,
@@ -405,6 +409,12 @@ class MetadataQuorum:
         if node_id in self.membership.members():
             await self.server.change_membership([removal])
         self.transport.forget_peer(node_id)
+        await self._revoke(node_id)
+
+    async def _revoke(self, node_id: int) -> None:
+        """Revoke a departing broker's certificates, once the group no longer needs its vote."""
+        if self._is_secured:
+            await self.propose(RevokeCertificates(f"{BROKER} {node_id}", self._clock_ms() // 1000))
 
     async def take_step(self, gone: Collection[int]) -> None:
         """As the controller, take the next membership step (`votes`); ignore a failure.
@@ -418,6 +428,8 @@ class MetadataQuorum:
             if step.changes:
                 await self._change_votes(step.changes)
             elif step.command is not None:
+                if isinstance(step.command, RemoveBroker):  # first: no later step would retry it
+                    await self._revoke(step.command.broker_id)
                 await self.propose(step.command)
             elif step.hand_over_to is not None:
                 await self.server.transfer_leadership(step.hand_over_to)
@@ -448,6 +460,7 @@ class MetadataQuorum:
         """Hand changes to the node, and its commands to the group."""
         self.machine.changed = node.adopt
         self.machine.restored = node.adopt_all
+        self._clock_ms = node.clock_ms
         node.propose = self.propose
         node.voter_count = lambda: len(self.membership.voters)
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import msgpack
 
 from streambus_broker.network.peers import PeerConnection, PeerError, connect
-from streambus_protocol import RaftMessagesRequest
+from streambus_protocol import ErrorCode, RaftMessagesRequest
 from streambus_raft import (
     AppendReply,
     AppendRequest,
@@ -62,6 +62,7 @@ class RaftTransport:
     Attributes:
         metrics: Counters of messages and connections.
         problems: For each unreachable node, the reason.
+        was_removed: Whether a node has refused this one's certificate because it was removed.
         awake: Called when messages of another node have come: a moment at which this process is
             awake anyhow.
     """
@@ -80,6 +81,7 @@ class RaftTransport:
     ) -> None:
         self.metrics = TransportMetrics()
         self.problems: dict[int, str] = {}
+        self.was_removed = False
         self.awake: Callable[[], None] = lambda: None
         self._node_id = node_id
         self._cluster_id = cluster_id
@@ -237,6 +239,7 @@ class RaftTransport:
                 if self.problems.get(node_id) != str(error):
                     self.problems[node_id] = str(error)
                     self._complain(node_id, str(error))
+                self.was_removed |= error.code == ErrorCode.UNKNOWN_BROKER
                 if broke and error.refused:
                     broke = False
                     self._gone.add(node_id)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker._version import __version__
 from streambus_broker.controller.grants import may_also
 from streambus_broker.errors import RefusedError
+from streambus_broker.security.principal import BROKER
 from streambus_protocol import (
     COORDINATION_TOPIC,
     ApiRange,
@@ -68,11 +69,13 @@ class MetadataApi:
         node = self._node
         revoked = node.server.revoked(call.connection)
         if revoked is not None:
-            raise RefusedError(
-                ErrorCode.NOT_AUTHENTICATED,
+            why = (
                 f"the certificate of {revoked} was revoked; `streambus security issue`, where"
-                " ca.key is, issues a valid one",
+                " ca.key is, issues a valid one"
             )
+            if revoked.kind == BROKER and revoked.name in map(str, node.state.removed):
+                raise RefusedError(ErrorCode.UNKNOWN_BROKER, f"{revoked} was removed, so {why}")
+            raise RefusedError(ErrorCode.NOT_AUTHENTICATED, why)
         cluster_id = self._quorum.cluster_id
         error, detail = ErrorCode.NONE, None
         if cluster_id and request.cluster_id not in (None, cluster_id):
