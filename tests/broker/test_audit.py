@@ -153,7 +153,7 @@ def test_a_callers_text_makes_no_lines_of_its_own(audited: Audited, tmp_path: Pa
         assert client.call(request).error == ErrorCode.NOT_ALLOWED
     [refusal] = audited.entries("refusal", "bob")
     assert refusal["what"] == f"produce topic {name}"
-    [file] = (tmp_path / "data" / "audit").iterdir()
+    [file] = (tmp_path / "data" / "audit").glob("*.jsonl")
     assert len(file.read_bytes().splitlines()) == audited.log().number
 
 
@@ -186,7 +186,7 @@ def test_verify_finds_what_was_done_to_the_files(audited: Audited, tmp_path: Pat
     [check] = audited.admin.verify_audit()
     assert check.entries >= 11
     assert not check.problems
-    [file] = (tmp_path / "data" / "audit").iterdir()
+    [file] = (tmp_path / "data" / "audit").glob("*.jsonl")
     lines = file.read_bytes().splitlines(keepends=True)
     for damaged, found in (
         (lines[:4] + lines[5:], "entries 5 to 5 are missing"),
@@ -224,7 +224,7 @@ def test_a_restart_does_not_hide_that_the_log_was_cut(
     with EmbeddedBroker(config) as broker, Admin(broker.address, security=root) as admin:
         admin.alter_grants("accomplice", add=["admin"])
         tell_the_cluster(broker)
-    [file] = (tmp_path / "data" / "audit").iterdir()
+    [file] = (tmp_path / "data" / "audit").glob("*.jsonl")
     file.write_bytes(b"".join(file.read_bytes().splitlines(keepends=True)[:kept]))
     with EmbeddedBroker(config) as broker, Admin(broker.address, security=root) as admin:
         tell_the_cluster(broker)
@@ -251,7 +251,7 @@ def test_the_commands_list_and_verify(
     listed = streambus("audit", "list", "--who", "admin", address=audited.address)
     assert b"create_topics" in listed.stdout
     assert streambus("audit", "verify", address=audited.address).returncode == 0
-    [file] = (tmp_path / "data" / "audit").iterdir()
+    [file] = (tmp_path / "data" / "audit").glob("*.jsonl")
     copy = tmp_path / "copy.jsonl"
     copy.write_bytes(file.read_bytes())
     assert streambus("audit", "verify", str(copy), address=audited.address).returncode == 0
@@ -267,7 +267,7 @@ def test_the_chain_goes_on_after_a_restart_that_tore_a_line(
     config = config_for(tmp_path / "data", security=certificates.broker(1))
     with EmbeddedBroker(config):
         pass
-    [file] = (tmp_path / "data" / "audit").iterdir()
+    [file] = (tmp_path / "data" / "audit").glob("*.jsonl")
     file.write_bytes(file.read_bytes() + b'{"number":3,"half a li')
     with (
         EmbeddedBroker(config) as broker,
@@ -306,6 +306,34 @@ def test_a_full_disk_refuses_changes_and_counts_the_rest() -> None:
         assert not audit.problem
 
     asyncio.run(fill())
+
+
+@pytest.mark.parametrize("restarted", [False, True], ids=["running", "restarted"])
+def test_a_topic_is_deleted_on_a_full_disk(audited: Audited, restarted: bool) -> None:
+    """The deletion makes room, but its entry comes first, and found none."""
+    assert audited.embedded.broker is not None
+    node = audited.embedded.broker.node
+    working, disk = node.server.audit, SimulatedFileSystem()
+
+    def on_loop(work: Any) -> None:
+        asyncio.run_coroutine_threadsafe(work, node.loop).result(20)
+
+    async def open_log() -> None:
+        node.server.audit = on_disk(disk)
+
+    on_loop(open_log())
+    with Admin(audited.address, security=audited.root, request_timeout_ms=2000) as admin:
+        for _ in range(2):  # the room is set aside again
+            disk.capacity_bytes = None
+            on_loop(audited.log().tend())
+            admin.create_topic("t")
+            disk.capacity_bytes = disk.used_bytes
+            if restarted:
+                on_loop(open_log())
+            admin.delete_topic("t")
+            change, outcome = admin.audit_log(2)
+            assert (change["what"], outcome["result"]) == ("delete_topics", "ok")
+    node.server.audit = working
 
 
 def test_records_flow_while_the_audit_log_cannot_be_written(audited: Audited) -> None:

@@ -84,7 +84,7 @@ def test_a_visitor_has_the_callers_rights_and_leaves_its_traces(
                 await nobody.ask(FETCH, FetchResponse)
 
     asyncio.run(visit())
-    logs = sorted((tmp_path / "data" / "audit").iterdir())
+    logs = sorted((tmp_path / "data" / "audit").glob("*.jsonl"))
     text = "".join(each.read_text() for each in logs)
     entries = [json.loads(line) for line in text.splitlines()]
     assert any("create_topics" in json.dumps(each) for each in entries)

@@ -207,7 +207,7 @@ def test_a_change_needs_the_callers_right_and_stands_in_the_audit_log(tmp_path: 
         assert alice.send("delete-topic", **deletion).status == 400  # it is not there for her
         assert admin.send("write", name="mine", value="x", sure="1").status == 303
     lines = (
-        line for file in sorted((tmp_path / "data" / "audit").iterdir())
+        line for file in sorted((tmp_path / "data" / "audit").glob("*.jsonl"))
         for line in file.read_text().splitlines()
     )  # fmt: skip
     told = [

@@ -4,6 +4,7 @@ Rules:
 
 - A change is written down before it is made, and its outcome afterwards. Where that cannot be
   written, nothing is changed; records flow on.
+- Deleting a topic makes room on a full disk. So some room is set aside for its entries.
 - Logins and refusals that repeat are counted (`streambus_broker.security.tally`). Events that could
   not be written are counted, too, and the next entry says how many there were.
 - Callers choose names, so an entry holds only the beginning of a long one. Otherwise a few requests
@@ -17,6 +18,7 @@ Format: `streambus_protocol.AuditReader`.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
@@ -35,6 +37,9 @@ if TYPE_CHECKING:
 TEND_S = 1.0
 _FILES = 16
 _SUFFIX = ".jsonl"
+_RESERVE = "RESERVE"
+"""An empty file that holds the room for deletions."""
+_RESERVE_BYTES_MAX = 256 * 1024
 _PIECE_BYTES = 4 * 1024 * 1024
 _CHARACTERS_MAX = 1_000
 _ABSENT_MAX = 100
@@ -85,10 +90,14 @@ class AuditLog:
         self._syncing = asyncio.Lock()
         self._was_compared = False
         self._places: dict[int, tuple[int, int]] = {}
+        self._reserve = f"{folder}/{_RESERVE}"
+        self._reserve_bytes = min(_RESERVE_BYTES_MAX, bytes_max // _FILES)
+        self._has_reserve = False
         files.make_directory(folder)
         self._find_end()
         self.synced = (self.number, self.seal)
         self._try("start", {"version": __version__})
+        self._take_reserve()
 
     # --- what happens --------------------------------------------------------------------------
 
@@ -121,7 +130,12 @@ class AuditLog:
             RefusedError: It cannot be written down, and must not be made.
         """
         facts = _facts(Happening("change", "" if who is None else str(who), address, what))
-        if not self._try("change", facts | {"before": _short(before)}):
+        facts["before"] = _short(before)
+        is_written = self._try("change", facts)
+        if not is_written and what == "delete_topics" and self._spend_reserve():
+            self.lost -= 1
+            is_written = self._try("change", facts)
+        if not is_written:
             detail = f"nothing is changed while the audit log cannot be written: {self.problem}"
             raise RefusedError(ErrorCode.STORAGE_FULL, detail)
         return self.number
@@ -180,6 +194,7 @@ class AuditLog:
         for happening, times in self._tally.ended(self._loop.time()):
             self._try(happening.event, _facts(happening) | {"times": times})
         await self.sync()
+        self._take_reserve()
         if self._file is not None and self._file.size >= self._bytes_max // _FILES:
             async with self._syncing:
                 self._file.close()
@@ -273,6 +288,30 @@ class AuditLog:
             told = "the audit log cannot be written; nothing is changed until it can"
             self._logger.error("audit", told, category="storage", error=error)
         self.problem = error.strerror or str(error)
+
+    def _take_reserve(self) -> None:
+        """Set the room for deletions aside, if the disk has it. A former run's room is kept."""
+        if self._has_reserve:
+            return
+        files, path = self._files, self._reserve
+        with contextlib.suppress(OSError):
+            file = files.open_append(path) if files.exists(path) else files.create(path)
+            with contextlib.closing(file):
+                file.reserve(self._reserve_bytes)
+            self._has_reserve = True
+
+    def _spend_reserve(self) -> bool:
+        """Move the room to the newest file, where records cannot take it; say if there was any."""
+        self._has_reserve = False
+        try:
+            self._files.unlink(self._reserve)
+        except OSError:
+            return False
+        with contextlib.suppress(OSError):  # the entry may fit all the same
+            if self._file is None:
+                self._file = self._create()
+            self._file.reserve(self._file.size + self._reserve_bytes // 2)
+        return True
 
     def _create(self) -> AppendFile:
         path = self._path(self.number + 1)
