@@ -46,6 +46,8 @@ if TYPE_CHECKING:
 RECEIVE_BYTES_MIN = 16 * 1024
 RECEIVE_BYTES_MAX = 1024 * 1024
 """How much is asked for at once: little, so that little is allocated, until answers are large."""
+IDLE_S = 0.5
+"""A connection that was idle for longer is checked before use; no broker closes one sooner."""
 _SHORT_ANSWER_BYTES = 4096
 _TIMEVAL = struct.Struct("ll")
 _DONT_WAIT = getattr(socket, "MSG_DONTWAIT", 0)
@@ -68,6 +70,7 @@ class BlockingConnection:
         self.core = ConnectionCore(self.name, options.client_id, cluster_id)
         self.closed = False
         self.renew_at = math.inf  # from then on the client should log in on a new connection
+        self.idle_since = math.inf  # when the pool got it back
         self._options = options
         self._timeout_s: float | None = None
         self._receive_bytes = RECEIVE_BYTES_MIN
@@ -160,6 +163,18 @@ class BlockingConnection:
             self.send_bytes(frame)
             message = steps.answered(self._receive_until(correlation_id, deadline))
         self.renew_at = time.monotonic() + steps.lasts_s
+
+    def is_usable(self) -> bool:
+        """Whether an idle connection is still open; it is closed if the broker has ended it.
+
+        Nobody reads an idle connection. A request on an ended one has an unknown outcome, and
+        with ``acks=0`` it is lost unnoticed.
+        """
+        if not self.closed and time.monotonic() - self.idle_since > IDLE_S:
+            with contextlib.suppress(ConnectionLostError):
+                if self.receive_bytes(0.0) is not None:  # no request is waiting for an answer
+                    self.close()
+        return not self.closed
 
     def begin(self, message: tuple[Any, ...], *, answered: bool = True) -> int:
         """Send a request; ``finish`` waits for its answer, unless there will be none.

@@ -106,7 +106,7 @@ class Lanes:
         """Take a connection to the leader, or None where the general path has to find one."""
         try:
             connection = lane.idle.pop()
-            if not connection.closed:
+            if connection.is_usable():
                 return connection
         except IndexError:  # other threads use them
             pass

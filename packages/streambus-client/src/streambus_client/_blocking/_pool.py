@@ -55,7 +55,7 @@ class ConnectionPool:
         self._troubled = session.circuits.troubled
 
     def idle(self, address: Address) -> list[BlockingConnection]:
-        """The connections to an address that nobody uses: ``pop`` takes one, if it is not closed.
+        """The connections to an address that nobody uses: ``pop`` takes one, if it is usable.
 
         The list is the same one for as long as the pool lives.
         """
@@ -65,6 +65,7 @@ class ConnectionPool:
         """Let others use a connection whose last answer was read whole."""
         if self._troubled:
             self._session.circuits.answered(connection.address)
+        connection.idle_since = time.monotonic()
         self._idle[connection.address].append(connection)
         if self._waiting:
             with contextlib.suppress(IndexError):  # another thread was faster
@@ -200,7 +201,7 @@ class ConnectionPool:
                 break
             if time.monotonic() >= connection.renew_at:
                 connection.close()
-            if not connection.closed:
+            if connection.is_usable():
                 return connection
         return None
 
