@@ -129,6 +129,12 @@ class ProducerCore:
         """
         self.sender.sequencer = yield from self.new_sequencer(deadline, attempt_s_min)
 
+    def fresh_until(self, topic: str) -> float:
+        """When a topic's metadata becomes too old, in seconds; infinite where there is none."""
+        route = self.session.cluster.topics.get(topic)
+        age_s_max = self.session.options.metadata_age_s_max
+        return math.inf if route is None else route.fetched_at + age_s_max
+
     def place(
         self, topic: str, key: bytes | None, partition: int | None, count: int
     ) -> TopicPartition:

@@ -88,7 +88,8 @@ class Lanes:
             ClientError: there is no such topic or partition, or no broker was reached in time.
         """
         core, runner = self._core, self._runner
-        if self._lanes and time.monotonic() >= self.expire_at:
+        now = time.monotonic()
+        if (self._lanes and now >= self.expire_at) or now > core.fresh_until(topic):
             self._renew(topic)
         count = runner.run(partition_count(self._session, topic, self._deadline()))
         with runner.lock:
@@ -173,7 +174,8 @@ class Lanes:
         pool.give_back(connection)
         if self.expire_at == 0.0:
             self.expire_at = time.monotonic() + self._session.options.metadata_age_s_max
-        self.expire_at = min(self.expire_at, connection.renew_at)
+        fresh_until = self._core.fresh_until(where.topic)
+        self.expire_at = min(self.expire_at, connection.renew_at, fresh_until)
         topic_id = self._session.cluster.topic_id(where.topic)
         return Lane(where, address, pool.idle(address), template, topic_id)
 

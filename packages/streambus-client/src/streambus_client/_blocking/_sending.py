@@ -373,7 +373,7 @@ class SendingClient(Client):
         Records that come before ``until`` may follow it the short way.
         """
         core, background, pinned = self._core, self._background, partition is not None
-        count = self._session.cluster.partition_count(topic) or self._partition_count(topic)
+        count = self._count_for_batches(topic)
         try:
             while True:
                 with self._lock:
@@ -412,7 +412,7 @@ class SendingClient(Client):
             partition = partition_of(partition)
         values, keys = take_columns(topic, values, keys)
         core, background = self._core, self._background
-        count = self._session.cluster.partition_count(topic) or self._partition_count(topic)
+        count = self._count_for_batches(topic)
         parts: list[tuple[Outcome, int, TopicPartition, int]] = []
         with self._lock:
             runs = core.runs(topic, values, keys, partition, count)
@@ -452,6 +452,14 @@ class SendingClient(Client):
             raise TimeoutError("not all submitted records are acknowledged yet")
         with self._lock:
             self._core.raise_unseen()
+
+    def _count_for_batches(self, topic: str) -> int:
+        """The partition count. The background renews old metadata, so that no outage blocks."""
+        cluster = self._session.cluster
+        if time.monotonic() > self._core.fresh_until(topic):
+            with self._lock:
+                cluster.mark_stale(topic)
+        return cluster.partition_count(topic) or self._partition_count(topic)
 
     def _partition_count(self, topic: str) -> int:
         deadline = self._deadline(self._options.delivery_timeout_s)
