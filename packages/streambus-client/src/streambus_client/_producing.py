@@ -29,6 +29,7 @@ from streambus_client._operations import (
     ask_any,
     at_leader,
     partition_count,
+    refresh,
 )
 from streambus_client._options import REQUEST_OVERHEAD_BYTES, ProducerOptions
 from streambus_client._partitioners import chosen_alone, make_partitioner
@@ -336,6 +337,16 @@ class ProducerCore:
             self._unseen.append(batch)
 
 
+def count_for(
+    session: Session, topic: str, partition: int | None, deadline: float
+) -> Operation[int]:
+    """As ``partition_count``; asks again if the cached metadata lacks the named partition."""
+    known = session.cluster.partition_count(topic)
+    if known is not None and partition is not None and partition >= known:
+        yield from refresh(session, [topic], deadline)
+    return (yield from partition_count(session, topic, deadline))
+
+
 def take_record(
     topic: str, value: bytes | None, key: bytes | None, headers: Headers | None
 ) -> tuple[int, FlatHeaders | None]:
@@ -529,6 +540,7 @@ __all__ = [
     "OneRecord",
     "ProducerCore",
     "Run",
+    "count_for",
     "new_sequencer",
     "partition_count",
     "send_numbered",

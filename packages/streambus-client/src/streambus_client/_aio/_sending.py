@@ -121,7 +121,7 @@ class AsyncSendingClient(AsyncClient):
             partition = partition_of(partition)
         size_bytes, flat = take_record(topic, value, key, headers)
         self._check_open()
-        count = self._known_count(topic) or await self._fresh_count(topic)
+        count = self._known_count(topic, partition) or await self._fresh_count(topic)
         where = self._core.place(topic, key, partition, count)
         self._core.partitioner.batch_closed(topic, where.partition)
         if self._core.accumulator.holds(where):
@@ -202,7 +202,7 @@ class AsyncSendingClient(AsyncClient):
             partition = partition_of(partition)
         size_bytes, flat = take_record(topic, value, key, headers)
         self._check_open()
-        count = self._known_count(topic) or await self._fresh_count(topic)
+        count = self._known_count(topic, partition) or await self._fresh_count(topic)
         where = self._core.place(topic, key, partition, count)
         if partition is not None or self._tracing is not None:
             until = 0.0
@@ -267,7 +267,7 @@ class AsyncSendingClient(AsyncClient):
             partition = partition_of(partition)
         values, keys = take_columns(topic, values, keys)
         self._check_open()
-        count = self._known_count(topic) or await self._fresh_count(topic)
+        count = self._known_count(topic, partition) or await self._fresh_count(topic)
         parts: list[tuple[Outcome, int, TopicPartition, int]] = []
         for part in self._core.runs(topic, values, keys, partition, count):
             await self._wait_for_room(part.size_bytes)
@@ -308,13 +308,14 @@ class AsyncSendingClient(AsyncClient):
         deadline = self._deadline(self._options.delivery_timeout_s)
         return await self._run(partition_count(self._session, topic, deadline))
 
-    def _known_count(self, topic: str) -> int | None:
-        """The partition count, if it need not be asked for."""
+    def _known_count(self, topic: str, partition: int | None) -> int | None:
+        """The partition count, if it need not be asked for: a named partition may be new."""
         session = self._session
         route = session.cluster.topics.get(topic)
         if route is None or session.clock() - route.fetched_at > session.options.metadata_age_s_max:
             return None
-        return len(route.partitions)
+        count = len(route.partitions)
+        return count if (partition or 0) < count else None
 
     async def _fresh_count(self, topic: str) -> int:
         """The partition count, from metadata that is not older than it may be."""

@@ -15,7 +15,7 @@ from streambus_client._operations import (
     look_for,
     refresh,
 )
-from streambus_client._producing import partition_count
+from streambus_client._producing import count_for
 from streambus_client.errors import ConnectionLostError, RequestTimedOutError
 from streambus_protocol import ApiKey
 
@@ -91,7 +91,7 @@ class Lanes:
         now = time.monotonic()
         if (self._lanes and now >= self.expire_at) or now > core.fresh_until(topic):
             self._renew(topic)
-        count = runner.run(partition_count(self._session, topic, self._deadline()))
+        count = runner.run(count_for(self._session, topic, partition, self._deadline()))
         with runner.lock:
             where = core.place(topic, key, partition, count)
             core.partitioner.batch_closed(topic, where.partition)

@@ -23,6 +23,7 @@ from streambus_client._options import EXIT_S, time_of_record
 from streambus_client._producing import (
     OneRecord,
     ProducerCore,
+    count_for,
     new_sequencer,
     partition_count,
     produced_code,
@@ -373,7 +374,7 @@ class SendingClient(Client):
         Records that come before ``until`` may follow it the short way.
         """
         core, background, pinned = self._core, self._background, partition is not None
-        count = self._count_for_batches(topic)
+        count = self._count_for_batches(topic, partition)
         try:
             while True:
                 with self._lock:
@@ -412,7 +413,7 @@ class SendingClient(Client):
             partition = partition_of(partition)
         values, keys = take_columns(topic, values, keys)
         core, background = self._core, self._background
-        count = self._count_for_batches(topic)
+        count = self._count_for_batches(topic, partition)
         parts: list[tuple[Outcome, int, TopicPartition, int]] = []
         with self._lock:
             runs = core.runs(topic, values, keys, partition, count)
@@ -453,13 +454,17 @@ class SendingClient(Client):
         with self._lock:
             self._core.raise_unseen()
 
-    def _count_for_batches(self, topic: str) -> int:
+    def _count_for_batches(self, topic: str, partition: int | None) -> int:
         """The partition count. The background renews old metadata, so that no outage blocks."""
         cluster = self._session.cluster
         if time.monotonic() > self._core.fresh_until(topic):
             with self._lock:
                 cluster.mark_stale(topic)
-        return cluster.partition_count(topic) or self._partition_count(topic)
+        count = cluster.partition_count(topic) or 0
+        if (partition or 0) < count:
+            return count
+        deadline = self._deadline(self._options.delivery_timeout_s)
+        return self._run(count_for(self._session, topic, partition, deadline))
 
     def _partition_count(self, topic: str) -> int:
         deadline = self._deadline(self._options.delivery_timeout_s)
