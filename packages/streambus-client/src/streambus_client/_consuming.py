@@ -330,7 +330,9 @@ def offsets_for(
     late = [where for where, offset in found.items() if offset < 0]
     if late:
         ends = yield from list_offsets(session, dict.fromkeys(late, LATEST), deadline)
-        found.update(ends)
+        # Ask again: a record that is late enough may have been written before that end.
+        again = yield from list_offsets(session, {each: queries[each] for each in late}, deadline)
+        found |= {where: ends[where] if offset < 0 else offset for where, offset in again.items()}
     return found
 
 
