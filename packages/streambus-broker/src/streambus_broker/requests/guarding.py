@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from streambus_broker.quorum.current import check_current
 from streambus_broker.requests.audit import NOTE_S, note_head
@@ -10,9 +11,12 @@ from streambus_broker.requests.certificates import RENEW_S, Renewal
 from streambus_broker.requests.rules import GrantRules
 from streambus_broker.security.audit import TEND_S
 from streambus_broker.security.loading import RELOAD_S
+from streambus_broker.security.principal import BROKER
+from streambus_protocol import AlterMemberRequest
 
 if TYPE_CHECKING:
     from streambus_broker.jobs import Jobs
+    from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.requests.logins import Logins
@@ -28,9 +32,20 @@ def set_rules(node: Node, quorum: MetadataQuorum, pipeline: Pipeline, logins: Lo
     rules = GrantRules(credentials.own.domain, node.state, optional=credentials.optional)
     node.grants_changed = lambda: pipeline.use_rules(rules)
     node.grants_changed()
-    pipeline.check_current = lambda: check_current(node, quorum)
+    pipeline.check_current = partial(_check_change, node, quorum)
     node.users_changed = logins.users_changed
     credentials.when_reloaded = node.server.close_revoked
+
+
+def _check_change(node: Node, quorum: MetadataQuorum, call: Call, message: Any) -> None:
+    """Apply `check_current`, except to a restart that the controller has authorised and forwarded.
+
+    A broker whose disk has failed has no lease, and gets one only by a restart.
+    """
+    caller = call.connection.principal
+    is_restart = isinstance(message, AlterMemberRequest) and message.action == "restart"
+    if not (is_restart and caller is not None and caller.kind == BROKER):
+        check_current(node, quorum)
 
 
 def begin_upkeep(jobs: Jobs, node: Node, quorum: MetadataQuorum, logger: Logger) -> None:

@@ -109,7 +109,7 @@ class Pipeline:
     def __init__(self, server: DataServer, rows: Iterable[Row]) -> None:
         self.rows = tuple(rows)
         self.stats: dict[str, ApiStats] = {}
-        self.check_current: Callable[[], None] = lambda: None
+        self.check_current: Callable[[Call, Any], None] = lambda _call, _message: None
         self._server = server
         self._rules: Rules | None = None
         self._tasks: set[asyncio.Task[None]] = set()
@@ -186,7 +186,7 @@ class Pipeline:
         if self._rules is not None:
             self._judge(self._rules, row, call, message if named is None else named)
         if server.audit is not None and row.changes and row.changes(message) is not None:
-            self.check_current()
+            self.check_current(call, message)
             work = partial(self._handle, row, call, message)
             answer: Any = self._change(server.audit, call, partial(row.changes, message), work)
         else:
@@ -279,7 +279,7 @@ class Pipeline:
         if audit is not None and row.changes is not None:
             tell = tell or partial(row.changes, message)
             if tell() is not None:
-                self.check_current()
+                self.check_current(call, message)
                 return await self._change(audit, call, tell, work)
         return await work()
 
