@@ -63,3 +63,9 @@ def test_it_restarts_for_the_controller_alone(failed: Failed) -> None:
     with Admin(failed.bootstrap, security=failed.root) as admin:
         admin.alter_member(2, "restart")
     assert restarted.is_set()
+
+
+def test_a_client_registers_its_schema_at_another_broker(failed: Failed) -> None:
+    with Admin(failed.bootstrap, security=failed.root) as admin:
+        answer = admin.schema_registry("POST", "/subjects/s/versions", {"schema": '"int"'})
+    assert answer["id"] == 1

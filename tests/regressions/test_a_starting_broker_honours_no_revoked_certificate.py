@@ -50,12 +50,11 @@ def test_a_broker_that_missed_a_revocation_changes_nothing_for_its_owner(tmp_pat
             for request in (
                 RenewCertificateRequest(make_request().certificate),
                 AlterGrantsRequest("accomplice", ("admin",), ()),
+                SchemasRequest("PUT", "/config", b'{"compatibility": "NONE"}'),
             ):
                 answer = thief.call(request)
                 assert answer.error == ErrorCode.NO_QUORUM
                 assert "cannot check the caller's rights" in answer.detail
-            answer = thief.call(SchemasRequest("PUT", "/config", b'{"compatibility": "NONE"}'))
-            assert b"cannot check the caller's rights" in answer.body
 
             cluster.start(2, configs[2])
             cluster.start(3, configs[3])

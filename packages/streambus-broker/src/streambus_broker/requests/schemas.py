@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from streambus_broker.schemas.registry import Registry
     from streambus_protocol import SchemasRequest
 
-_FORBIDDEN = 403
+_FORBIDDEN, _UNAVAILABLE = 403, 503
 
 
 class SchemasApi:
@@ -32,7 +32,7 @@ class SchemasApi:
         """SCHEMAS; the registry judges what the caller may do.
 
         Raises:
-            RefusedError: The caller may not do this.
+            RefusedError: The caller may not do this, or has to ask a broker that has caught up.
         """
         from urllib.parse import parse_qsl, unquote
 
@@ -54,7 +54,10 @@ class SchemasApi:
             connection.address,
             pay,
         )
+        doubt = self._registry.doubt()
         status, body = await answer(self._registry, ask)
         if status == _FORBIDDEN:
             raise RefusedError(ErrorCode.NOT_ALLOWED, body["message"])
+        if status == _UNAVAILABLE and doubt:
+            raise RefusedError(ErrorCode.NO_QUORUM, body["message"])
         return SchemasResponse(0, None, status, json.dumps(body).encode())
