@@ -7,8 +7,9 @@ So the broker writes a rising stamp behind its records, syncs it, and then notes
 A directory with a lower stamp than the noted one is an older copy. Its broker registers as one that
 has lost records, and leaves every in-sync set.
 
-A copy goes unnoticed only if no stamp was noted after it was made. A broker stamps after its start,
-and then every `STAMP_S` while it writes.
+A copy goes unnoticed if no stamp was noted after it was made. A broker stamps after its start, and
+then every `STAMP_S` while it writes. A copy also goes unnoticed if it forms a majority alone, or
+with voters that missed the later stamps.
 """
 
 from __future__ import annotations
