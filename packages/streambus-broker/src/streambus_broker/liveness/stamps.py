@@ -21,6 +21,7 @@ from streambus_broker.controller.commands import NoteStamp
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
 from streambus_broker.log.keys import STAMP_KEY
+from streambus_broker.quorum.identity import next_stamp
 from streambus_protocol import ErrorCode
 from streambus_storage import StorageError
 
@@ -29,11 +30,6 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.metadata import MetadataQuorum
 
 STAMP_S = 10.0
-
-
-def next_stamp(node: Node) -> int:
-    """A stamp above the noted one: the time in milliseconds, unless the clock went back."""
-    return max(node.clock_ms(), node.state.stamps.get(node.config.node_id, 0) + 1)
 
 
 class Stamps:

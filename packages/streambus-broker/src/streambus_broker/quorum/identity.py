@@ -19,6 +19,7 @@ from streambus_storage import StorageError
 if TYPE_CHECKING:
     from random import Random
 
+    from streambus_broker.partitions.node import Node
     from streambus_storage import LSMTree
 
 FORMAT_VERSION = 1
@@ -127,6 +128,11 @@ def read_own(meta: LSMTree) -> dict[bytes, bytes]:
 def mark_of(storage_id: bytes) -> tuple[bytes, bytes]:
     """The key and the value that hold the storage id in the data tree."""
     return _DATA_KEY, storage_id
+
+
+def next_stamp(node: Node) -> int:
+    """A stamp above the noted one: the time in milliseconds, unless the clock went back."""
+    return max(node.clock_ms(), node.state.stamps.get(node.config.node_id, 0) + 1)
 
 
 def note_scrub(meta: LSMTree, time_ms: int) -> None:

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.liveness.stamps import next_stamp
 from streambus_broker.log.keys import (
     KEY,
     STAMP_KEY,
@@ -31,7 +30,7 @@ from streambus_broker.log.keys import (
 from streambus_broker.log.partition import NO_TIMESTAMP
 from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.comparing import comparable_from
-from streambus_broker.quorum.identity import mark_of
+from streambus_broker.quorum.identity import mark_of, next_stamp
 from streambus_protocol import (
     FetchPartition,
     FetchRequest,
