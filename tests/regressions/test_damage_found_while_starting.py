@@ -64,7 +64,7 @@ def test_a_broker_whose_metadata_log_has_lost_its_end_is_rebuilt() -> None:
         cluster.hosts.start(host)
         await cluster.until(lambda: not host.damaged, "the directory is emptied")
         problem = "fail: data directory /broker: is damaged: this node is in quarantine: "
-        assert any(each.startswith(problem) for each in said), said
+        assert any(each.startswith(problem) and "keep a copy" in each for each in said), said
         await cluster.until(lambda: cluster.has_session(host.node_id), "it is back")
 
     cluster.run(script)

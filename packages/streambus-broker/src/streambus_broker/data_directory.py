@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.errors import DataDirectoryError
 from streambus_broker.log.keys import partition_of
 from streambus_broker.security.audit import AuditLog
+from streambus_raft.errors import QuarantinedError
 from streambus_storage import (
     CorruptionError,
     FormatVersionError,
@@ -29,6 +30,10 @@ if TYPE_CHECKING:
 DAMAGE_REMEDY = (
     "where other brokers hold the same partitions, empty it, and they are copied back; else restore"
     " it from a checkpoint, or examine it with `streambus storage verify`"
+)
+_QUARANTINE_REMEDY = (
+    "keep a copy of it: if another broker was started from an older directory, this one may hold"
+    " the only newer records; otherwise empty it, and its partitions are copied back"
 )
 _META_MEMTABLE_BYTES = 1024 * 1024
 _META_CACHE_BYTES = 1024 * 1024
@@ -121,7 +126,8 @@ class DataDirectory:
 
     def damage(self, error: Exception) -> DataDirectoryError:
         """The error for a directory with corrupt data."""
-        return DataDirectoryError(self.path, f"is damaged: {error}", DAMAGE_REMEDY)
+        remedy = _QUARANTINE_REMEDY if isinstance(error, QuarantinedError) else DAMAGE_REMEDY
+        return DataDirectoryError(self.path, f"is damaged: {error}", remedy)
 
     def _open(self, name: str, **options: Any) -> LSMTree:
         if self._doors.file_system is not None:

@@ -62,7 +62,7 @@ def load_identity(
         raise StoredStateError(
             path,
             f"was found damaged: {damage.decode(errors='replace')}",
-            "empty it: the broker is rebuilt from its peers",
+            "keep a copy, and empty it: the broker is rebuilt from its peers",
         )
     if stored is None:
         if mark is not None and not _is_all(data, _DATA_KEY):
