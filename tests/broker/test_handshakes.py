@@ -6,6 +6,7 @@ import asyncio
 import socket
 import struct
 import sys
+import time
 from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING
 
@@ -46,6 +47,18 @@ def test_few_handshakes_are_under_way_and_few_begin_in_a_turn() -> None:
         assert handshakes.under_way == 0
 
     asyncio.run(shake_many())
+
+
+def test_a_place_is_free_at_once_also_if_its_timer_is_overdue() -> None:
+    async def overrun() -> None:
+        handshakes = Handshakes()
+        async with handshakes.place():
+            time.sleep(0.25)  # the loop is late on purpose
+        assert handshakes.under_way == 0
+        await asyncio.sleep(0.01)
+        assert handshakes.under_way == 0
+
+    asyncio.run(overrun())
 
 
 def test_whoever_never_finishes_keeps_nobody_out() -> None:

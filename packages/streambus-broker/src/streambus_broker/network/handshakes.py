@@ -37,7 +37,16 @@ class Handshakes:
         loop = asyncio.get_running_loop()
         await self._places.acquire()
         self.under_way += 1
-        given_back = loop.call_later(_PLACE_S, self._give_back)
+        is_held = True
+
+        def give_back() -> None:
+            nonlocal is_held
+            if is_held:
+                is_held = False
+                self.under_way -= 1
+                self._places.release()
+
+        timer = loop.call_later(_PLACE_S, give_back)
         try:
             while self._begun >= IN_A_TURN_MAX:  # noqa: ASYNC110 - it is the next turn that counts
                 await asyncio.sleep(0)
@@ -46,13 +55,8 @@ class Handshakes:
             self._begun += 1
             yield
         finally:
-            if not given_back.cancelled() and given_back.when() > loop.time():
-                given_back.cancel()
-                self._give_back()
-
-    def _give_back(self) -> None:
-        self.under_way -= 1
-        self._places.release()
+            timer.cancel()
+            give_back()
 
     def _next_turn(self) -> None:
         self._begun = 0
