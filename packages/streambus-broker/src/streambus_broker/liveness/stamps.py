@@ -1,7 +1,7 @@
 """Recognises an older copy of this broker's data directory, such as a restored image of its disk.
 
 Such a copy has the identity of the original, and lacks records that the original acknowledged. If
-it counted as in sync it might lead, and the other replicas would truncate those records.
+the copy counted as in sync it might lead, and the other replicas would truncate those records.
 
 So the broker writes a rising stamp behind its records, syncs it, and then notes it in the metadata.
 A directory with a lower stamp than the noted one is an older copy. Its broker registers as one that
@@ -78,20 +78,9 @@ class Stamps:
         stamp = self._stamp = max(self._stamp + 1, next_stamp(node))
         try:
             sequence = tree.put(STAMP_KEY, stamp.to_bytes(8))
-            if await self._is_durable(sequence):
-                await self._quorum.propose(NoteStamp(me.broker_id, me.epoch, stamp))
-                self._stamped = sequence
+            await node.durability.durable(sequence)
+            await self._quorum.propose(NoteStamp(me.broker_id, me.epoch, stamp))
+            self._stamped = sequence
         except (StorageError, RefusedError, UncertainError):
             pass  # the next stamp will do; appends report a failing storage
         return STAMP_S
-
-    async def _is_durable(self, sequence: int) -> bool:
-        """Wait for the sync of a write; return whether it succeeded."""
-        synced = self._node.loop.create_future()
-
-        def ended(error: Exception | None) -> None:
-            if not synced.cancelled():
-                synced.set_result(error)
-
-        self._node.durability.when_durable(sequence, ended)
-        return await synced is None

@@ -62,6 +62,22 @@ class DurabilityQueue:
         if self._idle:
             self._ask()
 
+    async def durable(self, sequence: int) -> None:
+        """Wait until everything up to ``sequence`` is durable; see `when_durable`.
+
+        Raises:
+            StorageError: It will never be durable.
+        """
+        synced: asyncio.Future[Exception | None] = self._loop.create_future()
+
+        def ended(error: Exception | None) -> None:
+            if not synced.cancelled():
+                synced.set_result(error)
+
+        self.when_durable(sequence, ended)
+        if (error := await synced) is not None:
+            raise error
+
     def _ask(self) -> None:
         self._idle = False
         self._asked_sequence = self._waiting[-1][0]

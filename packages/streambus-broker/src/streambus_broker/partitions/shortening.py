@@ -43,17 +43,10 @@ async def shortened(node: Node, replica: Replica, stop_s: float) -> None:
             be deleted or not.
     """
     leading, log_start = replica.leading, replica.stored.log.earliest_offset
-    durable: asyncio.Future[Exception | None] = node.loop.create_future()
-
-    def told(error: Exception | None) -> None:
-        if not durable.done():
-            durable.set_result(error)
-
-    node.durability.when_durable(node.store.tree.last_sequence, told)
-    error = await durable
-    if error is not None:
-        assert isinstance(error, StorageError)
-        raise RefusedError(*node.storage.failed("shorten", error))
+    try:
+        await node.durability.durable(node.store.tree.last_sequence)
+    except StorageError as error:
+        raise RefusedError(*node.storage.failed("shorten", error)) from error
     node.fetch_sessions.shortened(replica.partition_id)
     while leading is None or not leading.all_begin_at(log_start):
         if leading is None or replica.leading is not leading:
