@@ -169,7 +169,29 @@ JSON: dict[str, tuple[Any, Any, tuple[bool, bool]]] = {
     "a property named description is no description": (
         {"not": has(description=INT)}, {"not": has(description=TEXT)}, NEITHER,
     ),
+    "less is excluded": ({"not": {"enum": [1, 2]}}, {"not": {"enum": [1]}}, BACKWARD),
+    "a condition asks for less": (
+        {"if": INT, "then": {"maximum": 1}, "else": TEXT}, {"if": INT, "then": {"maximum": 2}},
+        BACKWARD,
+    ),
+    "another condition": ({"if": INT, "then": False}, {"if": TEXT, "then": False}, NEITHER),
+    "a dependency asks for less": (
+        {"dependencies": {"a": {"required": ["b", "c"]}, "d": ["e", "f"]}},
+        {"dependencies": {"a": {"required": ["b"]}, "d": ["e"]}}, BACKWARD,
+    ),
+    "longer names": (
+        {"propertyNames": {"maxLength": 8}}, {"propertyNames": {"maxLength": 9}}, BACKWARD,
+    ),
+    "fewer items of a wider kind are asked for": (
+        {"contains": INT, "minContains": 2}, {"contains": {"type": "number"}}, BACKWARD,
+    ),
+    "items of a wider kind are limited": (
+        {"contains": INT, "maxContains": 2}, {"contains": {"type": "number"}, "maxContains": 2},
+        NEITHER,
+    ),
     "true is not 1": ({"not": {"const": True}}, {"not": {"const": 1}}, NEITHER),
+    "false is not 0, within a value": ({"enum": [[False]]}, {"enum": [[0]]}, NEITHER),
+    "1.0 is 1": ({"enum": [1.0, {"a": 2}]}, {"enum": [{"a": 2.0}, 1]}, BOTH),
     "a property more, below a pattern": (
         {"patternProperties": {"^x": has()}}, {"patternProperties": {"^x": has(a=INT)}}, BACKWARD,
     ),
@@ -235,8 +257,9 @@ def _schema(random: Any, depth: int) -> Any:
         "minimum": [0, 1, 2], "exclusiveMinimum": [0, 1], "maximum": [1, 2, 3],
         "multipleOf": [1, 2, 0.5], "minLength": [0, 1], "maxLength": [1, 2], "pattern": ["a", "^b"],
         "minItems": [1], "maxItems": [1, 2], "uniqueItems": [True, False], "maxProperties": [1, 2],
-        "enum": [[1, "a"], [1], ["a", None], [2.0, "b", []]], "const": [1, "a"],
+        "enum": [[1, "a"], [1], ["a", None], [2.0, "b", []]], "const": [1, "a", True],
         "required": [["a"], ["b"], ["a", "b"]], "dependentRequired": [{"a": ["b"]}],
+        "minContains": [0, 2], "maxContains": [1, 2],
     }.items():  # fmt: skip
         if random.random() < 0.08:
             made[key] = random.choice(values)
@@ -244,6 +267,11 @@ def _schema(random: Any, depth: int) -> Any:
         for key in ("additionalProperties", "items", "not"):
             if random.random() < 0.12:
                 made[key] = _schema(random, depth - 1)
+        for keys in (("if", "then", "else"), ("contains",), ("propertyNames",)):
+            if random.random() < 0.08:
+                made |= {key: _schema(random, depth - 1) for key in keys}
+        if random.random() < 0.08:
+            made["dependentSchemas"] = {"a": _schema(random, depth - 1)}
         for key in ("anyOf", "oneOf", "allOf", "prefixItems"):
             if random.random() < 0.08 and key != "oneOf":
                 made[key] = [_schema(random, depth - 1) for _ in range(random.randint(1, 2))]
@@ -258,10 +286,14 @@ def _schema(random: Any, depth: int) -> Any:
 
 
 def _changed(random: Any, schema: Any) -> Any:
-    """The same schema but for a word or two."""
+    """The same schema but for a word or two, of its own or of a part."""
     if not isinstance(schema, dict):
         return schema
     made = json.loads(json.dumps(schema))
+    parts = [key for key, value in made.items() if isinstance(value, dict)]
+    if parts and random.random() < 0.5:
+        key = random.choice(parts)
+        return made | {key: _changed(random, made[key])}
     for key in random.sample(sorted(made), min(2, len(made))):
         if key != "$schema" and random.random() < 0.6:
             del made[key]

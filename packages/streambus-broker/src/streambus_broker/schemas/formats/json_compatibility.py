@@ -13,6 +13,7 @@ import json
 from itertools import chain, takewhile
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.schemas.formats.json_conditions import Conditions
 from streambus_broker.schemas.formats.json_parts import (
     BOUNDS,
     EVALUATED,
@@ -21,16 +22,12 @@ from streambus_broker.schemas.formats.json_parts import (
     Way,
     matches,
     types_of,
+    unlisted,
 )
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-_SAME_ONLY = (
-    "not", "if", "contains", "minContains", "maxContains", "propertyNames", "dependentSchemas",
-    "dependencies", "unevaluatedProperties", "unevaluatedItems",
-)  # fmt: skip
-"""Keywords that a writer has to have just so."""
 _OPEN = (
     "the property is new, and old records may have anything under its name: close the schema with"
     ' "additionalProperties": false before properties are added'
@@ -59,6 +56,7 @@ class _Comparison:
         self._kept: list[object] = []  # so that no other object gets the same id
         self._left = _PAIRS_MAX
         self._is_same = Likeness().is_same
+        self._conditions = Conditions(self._fits, self._is_same)
 
     def check(self, reader: Node, writer: tuple[Node, ...], path: str) -> _Found:
         """Compare a reader's schema with the parts that all constrain the writer's data."""
@@ -144,6 +142,9 @@ class _Comparison:
             self._seen = before
         return found
 
+    def _fits(self, reader: Node, writer: tuple[Node, ...]) -> bool:
+        return not self._try(reader, writer, "")
+
     def _simple(self, reader: Node, way: Way, types: frozenset[str]) -> Iterator[str]:
         """The checks that involve neither properties nor items."""
         wanted, values = reader.contents, way.values()
@@ -152,7 +153,7 @@ class _Comparison:
             yield f"type is {_text(wanted['type'])}, and {gone} was allowed"
         own = Way((reader,))
         for listed in (*own.all("enum"), *([each] for each in own.all("const"))):
-            lost = None if values is None else [each for each in values if each not in listed]
+            lost = None if values is None else unlisted(values, listed)
             if lost is None:
                 yield f"only {_text(listed)} is allowed, and other values were"
             elif lost:
@@ -174,12 +175,8 @@ class _Comparison:
                 yield f"multipleOf is {step}, and was not"
         if "array" in types and wanted.get("uniqueItems") and True not in way.all("uniqueItems"):
             yield "items have to be unique now"
-        for key in _SAME_ONLY:
-            if key in wanted:
-                said = reader.part({k: wanted[k] for k in (key, "then", "else") if k in wanted})
-                theirs = (e.part({k: e.contents.get(k) for k in said.contents}) for e in way.parts)
-                if not any(self._is_same(said, each) for each in theirs):
-                    yield f"{key} is new or has changed, which may exclude old records"
+        for key in self._conditions.broken(reader, way, types):
+            yield f"{key} is new or has changed, which may exclude old records"
         if EVALUATED in wanted:
             lost = sorted({*chain(*way.all(EVALUATED))} - {*wanted[EVALUATED]})
             if lost:

@@ -151,9 +151,9 @@ def _modern(schema: dict[str, Any]) -> dict[str, Any]:
     for bound, exclusive in (("minimum", "exclusiveMinimum"), ("maximum", "exclusiveMaximum")):
         if isinstance(made.get(exclusive), bool) and made.pop(exclusive) and bound in made:
             made[exclusive] = made.pop(bound)
-    needed = made.get("dependencies")
-    if needed and all(isinstance(each, list) for each in needed.values()):
-        made["dependentRequired"] = made.pop("dependencies")
+    for name, needed in made.pop("dependencies", {}).items():
+        key = "dependentRequired" if isinstance(needed, list) else "dependentSchemas"
+        made[key] = {name: needed, **made.get(key, {})}
     return made
 
 
@@ -275,6 +275,20 @@ def types_of(named: Any) -> frozenset[str]:
     """The types that ``type`` names."""
     found = frozenset({named} if isinstance(named, str) else named)
     return found | {"integer"} if "number" in found else found
+
+
+def unlisted(values: list[Any], listed: list[Any]) -> list[Any]:
+    """The values that a list lacks. As in JSON, ``1.0`` equals ``1``, and ``true`` does not."""
+    known = {*map(_comparable, listed)}
+    return [each for each in values if _comparable(each) not in known]
+
+
+def _comparable(value: Any) -> tuple[str, object]:
+    if isinstance(value, list):
+        return "array", tuple(map(_comparable, value))
+    if isinstance(value, dict):
+        return "object", frozenset((name, _comparable(each)) for name, each in value.items())
+    return type_of(value), value
 
 
 def _is(value: Any, kind: str) -> bool:
