@@ -61,6 +61,13 @@ def test_files_that_serializers_take_for_known(rest: Rest, name: str, field: str
     rest.added(name.replace("/", "-"), text, "PROTOBUF")
 
 
+def test_known_files_are_found_from_a_package_of_confluent(rest: Rest) -> None:
+    text = """syntax = "proto3"; package io.confluent.examples;
+        import "confluent/meta.proto"; import "confluent/type/decimal.proto";
+        message M { confluent.type.Decimal a = 1 [(confluent.field_meta).doc = "a sum"]; }"""
+    rest.added("of-confluent", text, "PROTOBUF")
+
+
 def test_a_reference_comes_before_a_known_file(rest: Rest) -> None:
     rest.added("own-date", 'syntax = "proto3"; message OwnDate {}', "PROTOBUF")
     uses = [{"name": "google/type/date.proto", "subject": "own-date", "version": 1}]

@@ -35,12 +35,12 @@ _BASE64 = re.compile(r"[A-Za-z0-9+/\s]+={0,2}\s*")
 _NAME = re.compile(r"[A-Za-z0-9_.-]+(?:/[A-Za-z0-9_.-]+)*\.proto")
 _OWN_NAME = FileDescriptorProto(name=MAIN).SerializeToString()
 """The first field of each compiled descriptor."""
-_ENTRY_OPTION = re.compile(
-    r"""("(?:\\.|[^"\\])*+"?|'(?:\\.|[^'\\])*+'?|//[^\n]*|/\*.*?(?:\*/|\Z))"""
-    r"|\boption\s+map_entry\s*=\s*true\s*;",
-    re.DOTALL,
+_NO_CODE = r"""("(?:\\.|[^"\\])*+"?|'(?:\\.|[^'\\])*+'?|//[^\n]*|/\*.*?(?:\*/|\Z))"""
+"""Strings and comments match as group 1, so that a replacement can leave them unchanged."""
+_ENTRY_OPTION = re.compile(rf"{_NO_CODE}|\boption\s+map_entry\s*=\s*true\s*;", re.DOTALL)
+_CONFLUENT_NAME = re.compile(
+    rf"{_NO_CODE}|(?<![\w.])(?=confluent\.(?:\w+_meta|type\.(?:Decimal|Variant))\b)", re.DOTALL
 )
-"""Matches the option; strings and comments match as group 1, so that they stay unchanged."""
 _ENTRY_MARK = "StreambusMapEntryMark"
 _POOLS_MAX = 32
 _CONFLUENT = {
@@ -163,10 +163,11 @@ def _compile(text: str, others: Iterable[tuple[str, str]]) -> ProtobufSchema:
         if not _NAME.fullmatch(name) or ".." in name:
             raise InvalidSchemaError(f"{name!r:.200} is no name to import: use a/b.proto")
         descriptor = _descriptor(content)
-        imports[os.path.normpath(name)] = content if descriptor is None else to_text(descriptor)
+        written = _rooted(content) if descriptor is None else to_text(descriptor)
+        imports[os.path.normpath(name)] = written
     if "map_entry" in text or any("map_entry" in each for each in imports.values()):
         return _compile_entries(text, imports)
-    files = FileDescriptorSet.FromString(compile_schema(text, imports)).file
+    files = FileDescriptorSet.FromString(compile_schema(_rooted(text), imports)).file
     return ProtobufSchema(files[-1], files[:-1], text)
 
 
@@ -177,7 +178,7 @@ def _compile_entries(text: str, imports: Mapping[str, str]) -> ProtobufSchema:
     is then set in the descriptor.
     """
     marked = {name: _mark_entries(each) for name, each in imports.items()}
-    files = FileDescriptorSet.FromString(compile_schema(_mark_entries(text), marked)).file
+    files = FileDescriptorSet.FromString(compile_schema(_mark_entries(_rooted(text)), marked)).file
     waiting = [message for file in files for message in file.message_type]
     while waiting:
         message = waiting.pop()
@@ -191,6 +192,17 @@ def _compile_entries(text: str, imports: Mapping[str, str]) -> ProtobufSchema:
     except TypeError as error:
         raise InvalidSchemaError(f"map_entry is set on no entry of a map: {error}") from error
     return parsed
+
+
+def _rooted(text: str) -> str:
+    """Put a dot before the names that Confluent's own files define.
+
+    Java's serializer writes them without it. In a package such as ``io.confluent.examples``, the
+    compiler would look for them below ``io``.
+    """
+    if ".confluent" not in text or "confluent/" not in text:
+        return text
+    return _CONFLUENT_NAME.sub(lambda found: found[1] or ".", text)
 
 
 def _mark_entries(text: str) -> str:
