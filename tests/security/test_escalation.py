@@ -183,7 +183,7 @@ def test_the_answer_to_a_change_shows_only_users_that_the_caller_manages(target:
     assert [each.name for each in shown] == ["shop-2"]
 
 
-def test_a_role_is_not_removed_as_a_user(target: Target) -> None:
+def test_a_role_is_neither_removed_nor_listed_as_a_user(target: Target) -> None:
     target.grant("manage user:*")
     target.admin.alter_grants("role:auditors", add=["audit"])
     with (
@@ -191,6 +191,7 @@ def test_a_role_is_not_removed_as_a_user(target: Target) -> None:
         pytest.raises(BrokerError, match="is a role"),
     ):
         bob.remove_user("role:auditors")
+    assert "role:auditors" not in [each.name for each in target.admin.list_users()]
 
 
 # --- backups -----------------------------------------------------------------------------------

@@ -59,6 +59,7 @@ class UsersApi:
                 tuple(map(str, state.grants.get(name, ()))),
             )
             for name in sorted({*state.users.passwords, *state.grants})
+            if not name.startswith(ROLE)
         )
         return AlterUserResponse(0, None, users)
 
