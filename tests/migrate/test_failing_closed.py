@@ -174,6 +174,8 @@ def test_a_new_plan_does_not_continue_the_copy_of_an_older_topic(
         admin.delete_topic("t")
         admin.create_topic("t", partitions=1)
     write(source, b"a", b"b", b"c")
+    (row,) = json.loads(copied.run("status", "-o", "json"))["topics"]
+    assert (row["source end"], row["copy end"], row["behind"]) == (None, 2, None)
     copied.make_plan()
     assert "is no copy of this Kafka topic" in copied.run("copy", "--until-caught-up", code=7)
     assert values_of(target) == [b"0", b"1"]

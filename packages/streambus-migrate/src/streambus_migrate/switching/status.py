@@ -22,6 +22,8 @@ _NEGATIVE_LAG = {
 async def topic_rows(clusters: Clusters, plan: Plan) -> list[dict[str, Any]]:
     """Tell where each topic and its copy end, and how far the following side is behind.
 
+    The source's end and the lag are None for a topic that is no longer the planned one.
+
     Raises:
         SourceError, ClientError: One of the clusters does not answer.
     """
@@ -29,23 +31,24 @@ async def topic_rows(clusters: Clusters, plan: Plan) -> list[dict[str, Any]]:
     found = await source.topics(topic.name for topic in plan.moving)
     for topic in plan.moving:
         state = await state_of(clusters.admin, plan, topic)
-        ours = theirs = [0] * topic.partitions
+        ours = [0] * topic.partitions
         if state not in {State.MISSING, State.FOREIGN}:  # the copy first: it never seems ahead
             ours = [each.latest for each in await clusters.admin.offsets(topic.name)]
         remark = topic.change(found.get(topic.name))
+        source_end = behind = None
         if not remark:
             ends = await offsets_at(source, topic.places, LATEST)
             theirs = [ends[where] for where in topic.places]
-        lags = [there - here for there, here in zip(theirs, ours, strict=False)]
-        if state is State.SWITCHED:
-            lags = [-lag for lag in lags]
-        if min(lags) < 0 and not remark:
-            remark = _NEGATIVE_LAG.get(state, "")
+            lags = [there - here for there, here in zip(theirs, ours, strict=False)]
+            if state is State.SWITCHED:
+                lags = [-lag for lag in lags]
+            if min(lags) < 0:
+                remark = _NEGATIVE_LAG.get(state, "")
+            source_end, behind = sum(theirs), sum(max(0, lag) for lag in lags)
         rows.append(
             {
-                "topic": topic.name, "state": state.value, "source end": sum(theirs),
-                "copy end": sum(ours), "behind": sum(max(0, lag) for lag in lags),
-                "remarks": remark,
+                "topic": topic.name, "state": state.value, "source end": source_end,
+                "copy end": sum(ours), "behind": behind, "remarks": remark,
             }
         )  # fmt: skip
     return rows
