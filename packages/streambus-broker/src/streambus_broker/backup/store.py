@@ -114,12 +114,13 @@ class _Store:
         import obstore
 
         def put() -> None:
-            if self._folder and name != OWNER:
+            if not self._folder:
+                obstore.put(self._store, name, data, mode="create", use_multipart=False)
+                return
+            if name != OWNER:
                 _see_mounted(self._folder)
-            obstore.put(self._store, name, data, mode="create", use_multipart=False)
-            if self._folder:
-                _sync(self._folder, name)
-                _see_mounted(self._folder)  # it may have gone meanwhile
+            _create_file(self._folder, name, data)
+            _see_mounted(self._folder)  # it may have gone meanwhile
 
         await self._answer(name, put)
 
@@ -179,10 +180,35 @@ def _see_mounted(folder: str) -> None:
         raise OSError(f"{folder} has no file {OWNER!r}: the share is not mounted here")
 
 
-def _sync(folder: str, name: str) -> None:
-    """Sync a new file and its parent folders, so that it survives a power cut."""
+def _create_file(folder: str, name: str, data: bytes | memoryview) -> None:
+    """Create a file that a power cut leaves whole or absent: it gets its name after its sync.
+
+    obstore names the file first. An empty manifest would end the backup for good.
+
+    Raises:
+        FileExistsError: There is a file of this name.
+        OSError: The file system fails.
+    """
     path = os.path.join(folder, name)
+    draft = f"{path}#{int.from_bytes(os.urandom(8))}"  # obstore lists no name with this ending
+    with contextlib.suppress(FileExistsError):
+        os.mkdir(os.path.dirname(path))
+    try:
+        with open(draft, "xb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+        os.link(draft, path)
+    finally:
+        with contextlib.suppress(OSError):
+            os.unlink(draft)
+    _sync_parents(folder, path)
+
+
+def _sync_parents(folder: str, path: str) -> None:
+    """Sync the folders above a new file, up to the backup's own."""
     while True:
+        path = os.path.dirname(path)
         number = os.open(path, os.O_RDONLY)
         try:
             os.fsync(number)
@@ -190,7 +216,6 @@ def _sync(folder: str, name: str) -> None:
             os.close(number)
         if os.path.samefile(path, folder):
             return
-        path = os.path.dirname(path)
 
 
 def _first_line(error: Exception) -> str:
