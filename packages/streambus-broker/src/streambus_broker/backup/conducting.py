@@ -15,6 +15,7 @@ from streambus_broker.backup.format import (
     STANDING_EVERY,
     VOLUMES,
     DamagedObjectError,
+    manifest_name,
 )
 from streambus_broker.backup.ledger import Leader, Ledger
 from streambus_broker.backup.place import opener
@@ -110,6 +111,7 @@ class Conductor:
         self._unchecked: list[SavedObject] = []
         self._failed: dict[SavedObject, str] = {}  # checked again until they pass
         self._unreadable: str | None = None
+        self._is_started = False  # an operator has started the backup since the last round
         self._rehearsals = Rehearsals(node, "")
         self._is_real = open_store is None  # no other process can open a simulated store
 
@@ -136,10 +138,19 @@ class Conductor:
         if self._url != backup.url:
             self._forget()
             self._problem = None
-            self._url, self._unchecked, self._failed, self._unreadable = backup.url, [], {}, None
-            self.last_ms = self.exact_ms = self.verified_ms = -1
-            self._rehearsals = Rehearsals(self._node, backup.url)
+            self._url = backup.url
+            self._forget_checks()
         return True
+
+    def _forget_checks(self) -> None:
+        """Drop the times and the findings of a backup that is not continued."""
+        self._unchecked, self._failed, self._unreadable = [], {}, None
+        self.last_ms = self.exact_ms = self.verified_ms = -1
+        self._rehearsals = Rehearsals(self._node, self._url)
+
+    def started(self) -> None:
+        """An operator has started the backup: continue it even if the store has lost its end."""
+        self._is_started = True
 
     def _forget(self) -> None:
         """Drop the backup's state: the next step reloads it from the bucket."""
@@ -302,11 +313,14 @@ class Conductor:
         """Save one object of each leader, at most; say whether more is missing."""
         backup = self._node.state.backup
         assert backup is not None
+        is_started, self._is_started = self._is_started, False
         if self.ledger is None:
             self._place = self.open_place(backup.url)
             await self._place.check_owner(self._node.state.cluster.cluster_id)
             found = await read_ledger(self._place)
             await self._writer.check(backup.url, found)
+            if found.last_ms < self.last_ms:  # the store has lost the objects that were checked
+                self._forget_checks()
             self.ledger = found
             self._keep_times(found)
             return False  # the next run knows where partitions end
@@ -314,6 +328,8 @@ class Conductor:
         assert place is not None
         loop = asyncio.get_running_loop()
         began_s, bytes_max = loop.time(), OBJECT_BYTES_MAX
+        if not await self._can_continue(place, ledger, is_started=is_started):
+            return False
         if backup.throttle_bytes_per_s >= 0:
             bytes_max = min(bytes_max, int(backup.throttle_bytes_per_s * SAVE_S))
         spans: dict[int, list[BackupSpan]] = {}
@@ -348,6 +364,30 @@ class Conductor:
             due_s = max(each.size_bytes for each in objects) / backup.throttle_bytes_per_s
             await asyncio.sleep(began_s + min(due_s, SAVE_S) - loop.time())
         return is_behind
+
+    async def _can_continue(self, place: Place, ledger: Ledger, *, is_started: bool) -> bool:
+        """Whether the store still has the last manifest: no moment behind a gap can be restored.
+
+        Raises:
+            BackupError: The place is empty, or another cluster's.
+            OSError: The store fails.
+        """
+        if not ledger.number:
+            return True
+        name = manifest_name(ledger.number - 1)
+        try:
+            await place.store.read(name)
+        except FileNotFoundError:
+            await place.check_owner(self._node.state.cluster.cluster_id)
+            if is_started:
+                self._forget()
+            else:
+                self._problem = (
+                    f"{place.url} has lost {name}, so nothing is saved; put it back, or continue"
+                    f" from the objects that are left: `streambus backup start {place.url}`"
+                )
+            return False
+        return self.ledger is ledger
 
     def _keep_times(self, ledger: Ledger) -> None:
         """Keep the times that metrics need: a blocked backup has no ledger."""

@@ -77,6 +77,7 @@ class BackupApi:
             raise RefusedError(ErrorCode.INVALID_REQUEST, str(error)) from error
         throttle = max(-1, request.throttle_bytes_per_s)
         await self._quorum.propose(SetBackup(url, request.keep_ms, throttle))
+        self._conductor.started()
 
     def _status(self) -> BackupResponse:
         state, conductor = self._node.state, self._conductor
