@@ -215,7 +215,10 @@ class Serving:
         leading, stored = leading_of(self._node, replica)
         log, store = stored.log, stored.store
         end = LogEnd(asked.offset, asked.source_epoch)
-        if _diverges(stored, end):
+        copy = self._node.state.topic(asked.topic).copy
+        forks = copy.forks if copy is not None and copy.state == PROMOTED else ()
+        is_forked = asked.partition < len(forks)
+        if _diverges(stored, end) or (is_forked and _replaced(stored, end, forks[asked.partition])):
             raise RefusedError(ErrorCode.IMPORT_CONFLICT, "the logs diverge")
         if log.high_watermark < leading.epoch_start and log.high_watermark <= end.offset:
             raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, "its leader has just changed")
@@ -251,3 +254,19 @@ def _diverges(stored: ReplicaLog, copy: LogEnd) -> bool:
     end = stored.epochs.end_of(copy.source_epoch, log.next_offset).end_offset
     disputed = max(0, min(end, copy.offset - 1))
     return any(True for _ in stored.store.headers(log, disputed, copy.offset))
+
+
+def _replaced(stored: ReplicaLog, copy: LogEnd, fork: LogEnd) -> bool:
+    """Whether a promoted log has lost copied records that its former source still has.
+
+    A former source knows no epoch of this log until it has copied a batch. But each batch before
+    the fork was imported, so one without a source epoch has taken the place of a lost batch.
+    """
+    log = stored.log
+    is_before_fork = copy.source_epoch < 0 and log.log_start_offset < copy.offset <= fork.offset
+    if not is_before_fork or fork.source_epoch < 0:
+        return False
+    return all(
+        any(header.source_epoch < 0 for header in stored.store.headers(log, end - 1, end))
+        for end in (fork.offset, copy.offset)
+    )
