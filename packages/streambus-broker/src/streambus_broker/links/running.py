@@ -17,7 +17,7 @@ from streambus_broker.links.conducting import Round, moved_elsewhere, plan_for
 from streambus_broker.links.planning import MISSING, Link
 from streambus_broker.links.pulling import RETRY_S, LedCopy, Puller
 from streambus_broker.links.rewinding import Rewinding
-from streambus_broker.links.source import FAILURES, TIMEOUT_S, Listing, open_source
+from streambus_broker.links.source import FAILURES, TIMEOUT_S, Listing, open_source, profile_stamp
 from streambus_protocol import ApiKey, LinkTopicsRequest, LinkTopicsResponse, ProtocolError
 from streambus_storage import StorageError
 
@@ -150,10 +150,14 @@ class RunningLink:
         self.problem = problem
 
     async def _watch(self, link: Link) -> None:
-        """List the source's topics again and again; the controller acts on each list."""
+        """List the source's topics again and again; the controller acts on each list.
+
+        It ends when the profile is replaced: a user without grants gets empty lists, and no error.
+        """
         request = LinkTopicsRequest(link.record.topics)
+        stamp = profile_stamp(self._node, link.record)
         async with open_source(self._node, link.record) as client:
-            while True:
+            while stamp == profile_stamp(self._node, link.record):
                 listing = Listing(await client.ask(request, LinkTopicsResponse, TIMEOUT_S))
                 self._listing = listing
                 self.conflicts = plan_for(self._node, link, listing).conflicts

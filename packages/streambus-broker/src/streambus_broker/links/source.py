@@ -6,6 +6,7 @@ whenever it opens a client. So no secret enters the metadata, a backup or an ans
 
 from __future__ import annotations
 
+import contextlib
 import os
 from typing import TYPE_CHECKING
 
@@ -35,9 +36,7 @@ def open_source(node: Node, link: LinkRecord) -> AsyncLinkClient:
     """
     security = None
     if link.profile:
-        config = node.config
-        profiles = config.link_profiles or os.path.join(config.data_dir, "link-profiles")
-        folder = os.path.join(profiles, link.profile)
+        config, folder = node.config, _profile_folder(node, link)
         if not os.path.isdir(folder):
             detail = f"broker {config.node_id} lacks the profile: copy its folder to {folder}"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
@@ -45,6 +44,19 @@ def open_source(node: Node, link: LinkRecord) -> AsyncLinkClient:
     return AsyncLinkClient(
         (link.source, *link.brokers), link.cluster_id, security=security, random=node.random
     )
+
+
+def _profile_folder(node: Node, link: LinkRecord) -> str:
+    profiles = node.config.link_profiles or os.path.join(node.config.data_dir, "link-profiles")
+    return os.path.join(profiles, link.profile)
+
+
+def profile_stamp(node: Node, link: LinkRecord) -> dict[str, int]:
+    """When each file of a link's profile was changed last; empty where there is none to read."""
+    if link.profile:
+        with contextlib.suppress(OSError), os.scandir(_profile_folder(node, link)) as files:
+            return {each.name: each.stat().st_ctime_ns for each in files}
+    return {}
 
 
 def address_text(host: str, port: int) -> str:
