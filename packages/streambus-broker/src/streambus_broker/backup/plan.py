@@ -120,7 +120,12 @@ class Planner:
                 self._exact_ms = moment.time_ms
             self._count = len(self._objects)
             self._void_then = dict(self._void_before)
-        return True
+        return self._last_ms < 0 or self._last_ms != self._at_ms
+
+    @property
+    def last_ms(self) -> int:
+        """The newest moment so far that is not too late; -1 for none."""
+        return self._last_ms
 
     def step_back_ms(self) -> int | None:
         """The exact moment shortly before an inexact one; None for none, or for no need.

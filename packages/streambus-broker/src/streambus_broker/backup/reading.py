@@ -18,6 +18,7 @@ from streambus_broker.backup.format import (
 )
 from streambus_broker.backup.plan import NEWEST_MS, MissingRecordsError, Planner
 from streambus_broker.backup.tidying import is_needed
+from streambus_broker.controller.backup import moment_text
 from streambus_protocol import NamedTuple, check_batch, iterate_batches
 from streambus_protocol.errors import ProtocolError
 
@@ -87,10 +88,16 @@ async def read_planner(place: Place, at_ms: int, volumes_max: int = 0) -> Planne
         DamagedObjectError, OSError: As for `history`.
     """
     planner = Planner(at_ms)
-    async with aclosing(history(place, volumes_max)) as found:
-        async for manifest, counts in found:
-            if not planner.take(manifest, counts=counts):
-                break
+    try:
+        async with aclosing(history(place, volumes_max)) as found:
+            async for manifest, counts in found:
+                if not planner.take(manifest, counts=counts):
+                    break
+    except DamagedObjectError as error:
+        if planner.last_ms < 0:
+            raise
+        way_out = f"`restore --at '{moment_text(planner.last_ms)}'` takes the last moment before it"
+        raise DamagedObjectError(error.name, f"{error.problem}; {way_out}") from error
     return planner
 
 

@@ -86,7 +86,12 @@ def other_moment(source: str, wanted: str) -> str | None:
     time_ms, wanted_ms = (each.removeprefix(_SOURCE).partition(" ")[0] for each in (source, wanted))
     if time_ms == wanted_ms or not source.startswith(_SOURCE) or not time_ms.isdecimal():
         return None
-    moment = dt.datetime.fromtimestamp(int(time_ms) / 1000, dt.UTC).replace(tzinfo=None)
+    return moment_text(int(time_ms))
+
+
+def moment_text(time_ms: int) -> str:
+    """Write a moment as `--at` takes it."""
+    moment = dt.datetime.fromtimestamp(time_ms / 1000, dt.UTC).replace(tzinfo=None)
     return moment.isoformat(" ", "milliseconds") + "Z"
 
 
