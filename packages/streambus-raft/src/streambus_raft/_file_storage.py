@@ -338,6 +338,7 @@ class FileLogStorage:
             term = self._index.term(index)
         try:
             with self._snapshot_lock:
+                self._usable()  # it may have been closed meanwhile
                 meta = self._snapshots.save(index, term, membership, chunks)
                 self._snapshots.remove_older(meta.index)
         except OSError as exc:
@@ -375,7 +376,11 @@ class FileLogStorage:
                 file.close()
 
     def close(self) -> None:
-        """Make queued writes durable if possible, and release all resources."""
+        """Make queued writes durable if possible, and release all resources.
+
+        It waits for a snapshot that another thread is writing. The next owner of the directory
+        would remove the unfinished file.
+        """
         if self._closed:
             return
         try:
@@ -388,7 +393,8 @@ class FileLogStorage:
         except OSError as exc:
             raise StorageFailedError(self.directory, exc) from exc
         finally:
-            self._closed = True
+            with self._snapshot_lock:
+                self._closed = True
             self._release()
 
     def _usable(self) -> None:
