@@ -109,12 +109,12 @@ class Replica:
         """Capture the state as it is now; another thread may read the result.
 
         Raises:
-            StateMachineError: the state machine raised.
+            StateMachineError: the state machine raised. Reading the result may raise it, too.
         """
         sessions = self.sessions.dump()
         head = _LENGTH.pack(len(sessions)) + sessions
         chunks = _guarded(self.index, "take a snapshot", self._state_machine.snapshot)
-        return chain((head,), chunks)
+        return chain((head,), _guarded_pieces(self.index, chunks))
 
     def restore(self, index: int, chunks: Iterable[bytes]) -> None:
         """Replace the state by the snapshot at ``index``; blocks while it reads.
@@ -141,6 +141,15 @@ class Replica:
         _guarded(index, "restore", self._state_machine.restore, pieces)
         self.sessions = sessions
         self.index = index
+
+
+def _guarded_pieces(index: int, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Read the program's snapshot. Its mistakes must not pass for failures of the storage."""
+    try:
+        for chunk in chunks:
+            yield chunk if type(chunk) is bytes else bytes(memoryview(chunk))
+    except Exception as exc:
+        raise StateMachineError(index, "take a snapshot", repr(exc)) from exc
 
 
 def _guarded(index: int, doing: str, call: Callable[..., Any], *arguments: Any) -> Any:

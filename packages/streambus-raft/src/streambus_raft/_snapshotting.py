@@ -84,11 +84,11 @@ class Snapshotting:
         membership = driver.core.membership_at(index)
         try:
             chunks = self._replica.capture()
+            driver.applied_bytes = 0
+            meta = await run_blocking(storage.save_snapshot, index, membership, chunks)
         except StateMachineError as exc:
             driver.fail(exc)
             raise
-        driver.applied_bytes = 0
-        meta = await run_blocking(storage.save_snapshot, index, membership, chunks)
         self.saved_count += 1
         keep_from = index - self._keep_entries
         if keep_from >= storage.first_index() and driver.failure is None:
