@@ -103,7 +103,10 @@ class Replica:
 
     def query(self, query: Any) -> Any:
         """Answer a read. Raises whatever the state machine raises."""
-        return self._state_machine.query(query)
+        try:
+            return self._state_machine.query(query)
+        except StopIteration as exc:  # asyncio refuses to put it into a future
+            raise RuntimeError("the query raised StopIteration") from exc
 
     def capture(self) -> Iterator[bytes]:
         """Capture the state as it is now; another thread may read the result.

@@ -80,7 +80,7 @@ class Sessions:
         if request.sequence < session.floor:
             return AnswerForgottenError(request.session, request.sequence)
         packed = session.answers.get(request.sequence)
-        return None if packed is None else (msgpack.unpackb(packed, strict_map_key=False),)
+        return None if packed is None else (_unpack_answer(packed),)
 
     def keep(self, request: SessionRequest, answer: Any) -> None:
         """Keep the answer to a request that was just applied.
@@ -124,6 +124,13 @@ class Sessions:
             session.answers = dict(zip(sequences, answers, strict=True))
         self._sessions = sessions
         self._last_number = last_number
+
+
+def _unpack_answer(packed: bytes) -> Any:
+    try:
+        return msgpack.unpackb(packed, strict_map_key=False)
+    except TypeError:  # a tuple was the key of a dict, which a list cannot be
+        return msgpack.unpackb(packed, strict_map_key=False, use_list=False)
 
 
 def _expired(session: _Session, index: int) -> bool:

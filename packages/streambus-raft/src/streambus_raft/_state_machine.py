@@ -32,7 +32,8 @@ class StateMachine(Protocol):
         Returns:
             As many answers as commands. An answer that is an exception is raised to the
             proposer. An answer to a command of a client session must be a value that msgpack can
-            hold.
+            hold, so no exception: otherwise every node stops. A retry gets that value back from
+            msgpack, which does not tell tuples from lists.
         """
 
     def query(self, query: Any) -> Any:
