@@ -53,7 +53,7 @@ class Follower:
         cluster = Cluster()
         cluster.elect(2)
         self.sent: list[PeerMessage] = []
-        self.proposals = Proposals(1, 100)
+        self.proposals = Proposals(1, 100, 1 << 20)
         core = cluster[1].core
         self.relay = Relay(
             core, self, self.proposals, forward=True, patience_ticks=10, bytes_max=10_000

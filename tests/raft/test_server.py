@@ -433,7 +433,7 @@ def test_two_lives_of_a_node_with_one_seed_use_other_tickets() -> None:
 
 
 def test_an_entry_of_an_earlier_life_answers_nobody_of_this_one() -> None:
-    proposals = Proposals(1, 100)
+    proposals = Proposals(1, 100, 1 << 20)
     proposals.add(b"command", None, Slot(Collector(Nobody(), 1), 0))
     (group,) = proposals.take_groups()
     proposals.appended(group, index=7, term=3)

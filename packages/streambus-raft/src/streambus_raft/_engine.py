@@ -88,7 +88,8 @@ class Engine:
         self.clock = clock or self.loop.time
         self.signal = Signal(self.loop)
         self.replica = Replica(state_machine)
-        self.proposals = Proposals(config.node_id, chance.randrange(1, NUMBER_MAX // 2))
+        first_ticket = chance.randrange(1, NUMBER_MAX // 2)
+        self.proposals = Proposals(config.node_id, first_ticket, config.command_bytes_max)
         self.driver = Driver(
             RaftCore(config, storage, chance),
             storage,

@@ -33,6 +33,10 @@ GROUP_BYTES: Final = 256 * 1024
 """An entry gets no more commands after this size, so that the leader can split appends."""
 GROUP_COMMANDS: Final = 4096
 TURN_BYTES: Final = 4 << 20
+_HEAD_BYTES: Final = 32
+"""Bytes of an envelope without commands, at most."""
+_FRAMING_BYTES: Final = 33
+"""Bytes that an envelope adds to each command, at most: its length and its session request."""
 
 
 @dataclass(slots=True, eq=False)
@@ -71,10 +75,12 @@ class Proposals:
         node_id: This node; the origin of its groups.
         first_ticket: Draw it at random, so that no ticket of an earlier life of this node
             returns.
+        entry_bytes_max: The longest entry that the core accepts.
     """
 
-    def __init__(self, node_id: int, first_ticket: int) -> None:
+    def __init__(self, node_id: int, first_ticket: int, entry_bytes_max: int) -> None:
         self._node_id = node_id
+        self._room_bytes = entry_bytes_max - _HEAD_BYTES
         self._next_ticket = first_ticket
         self._commands: list[bytes] = []
         self._requests: list[SessionRequest | None] = []
@@ -117,8 +123,9 @@ class Proposals:
             return []
         requests = self._requests if self._has_requests else None
         cuts = [(0, len(commands))]
-        if self.pending_bytes > GROUP_BYTES or len(commands) > GROUP_COMMANDS:
-            cuts = list(islice(_cuts(commands), TURN_BYTES // GROUP_BYTES))
+        fits = self.pending_bytes + len(commands) * _FRAMING_BYTES <= self._room_bytes
+        if not fits or self.pending_bytes > GROUP_BYTES or len(commands) > GROUP_COMMANDS:
+            cuts = list(islice(_cuts(commands, self._room_bytes), TURN_BYTES // GROUP_BYTES))
         end = cuts[-1][1]
         self._commands, self._waiters = commands[end:], waiters[end:]
         self._requests = requests[end:] if requests is not None else []
@@ -213,10 +220,13 @@ class Proposals:
         return groups, waiters
 
 
-def _cuts(commands: list[bytes]) -> Iterator[tuple[int, int]]:
+def _cuts(commands: list[bytes], room_bytes: int) -> Iterator[tuple[int, int]]:
     start = size = 0
     for position, command in enumerate(commands):
         size += len(command)
+        if position > start and size + (position + 1 - start) * _FRAMING_BYTES > room_bytes:
+            yield start, position
+            start, size = position, len(command)
         if size > GROUP_BYTES or position - start >= GROUP_COMMANDS - 1:
             yield start, position + 1
             start, size = position + 1, 0
