@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 import anyio
 from anyio.abc import SocketAttribute
-from anyio.streams.tls import TLSListener
+from anyio.streams.tls import TLSStream
 
 from streambus_raft._arguments import check_setting, take_address
 from streambus_raft._codec import Codec
@@ -78,7 +78,8 @@ class TcpOptions:
         message_bytes_max: Longest message that is accepted. It must exceed the core's longest
             one.
         queue_bytes_max: Bytes that may wait for one peer. Further messages are dropped.
-        greeting_seconds_max: How long a new connection may take to identify itself.
+        greeting_seconds_max: How long a new connection may take to identify itself. That
+            includes its TLS handshake.
         send_seconds_max: How long a peer may read nothing before its connection is closed.
         backoff_seconds_min: Pause after the first failed attempt to connect. Each further pause
             is twice as long.
@@ -204,8 +205,6 @@ class TcpTransport:
             local_host=host, local_port=port, reuse_port=False
         )
         self.port = listener.extra(SocketAttribute.local_port)  # noqa: S610 - no Django here
-        if self._server_ssl is not None:
-            listener = TLSListener(listener, self._server_ssl, standard_compatible=False)
         self._receiver = receiver
         async with listener, anyio.create_task_group() as group:
             self._group = group
@@ -365,6 +364,8 @@ class TcpTransport:
         try:
             async with stream:
                 await self._serve(stream)
+        except ssl.SSLError as exc:
+            logger.warning("TLS failed on an accepted connection: %s", exc)
         except _CLOSED as exc:
             logger.debug("an accepted connection broke: %r", exc)
         except MessageError as exc:
@@ -380,6 +381,13 @@ class TcpTransport:
         self._greeting += 1
         try:
             with anyio.fail_after(self.options.greeting_seconds_max):
+                if self._server_ssl is not None:  # here, so that the limits of greetings cover it
+                    stream = await TLSStream.wrap(
+                        stream,
+                        server_side=True,
+                        ssl_context=self._server_ssl,
+                        standard_compatible=False,
+                    )
                 frames: list[tuple[int, bytes]] = []
                 while not frames:
                     frames = reader.feed(await stream.receive(GREETING_BYTES_MAX))
