@@ -217,7 +217,8 @@ class Helper:
         """
         process = self._process
         if process is None:
-            command = [sys.executable, "-c", _BOOTSTRAP, *self._import_path]
+            # -P: the first imports must not find modules in the working directory.
+            command = [sys.executable, "-P", "-c", _BOOTSTRAP, *self._import_path]
             process = self._process = subprocess.Popen(  # noqa: S603 - ourselves
                 command,
                 stdin=subprocess.PIPE,
