@@ -80,7 +80,7 @@ def test_checkpoint_clears_what_a_crash_left_of_another() -> None:
     with open_tree(world) as tree:
         expected = filled(tree)
         world.disk.make_directory(f"{COPY}.tmp")
-        world.disk.create(f"{COPY}.tmp/half").close()
+        world.disk.create(f"{COPY}.tmp/000001.sst").close()
         tree.checkpoint(COPY)
     assert not world.disk.exists(f"{COPY}.tmp")
     with LSMTree.open(COPY, world.options(**SMALL), create=False) as copy:

@@ -16,7 +16,7 @@ from streambus_storage._directories import make_durable_directory
 from streambus_storage._errors_io import translate
 from streambus_storage._manifest import Manifest
 from streambus_storage._manifest_format import ManifestState
-from streambus_storage._names import TEMPORARY, segment_path, table_path
+from streambus_storage._names import CURRENT, LOCK, TEMPORARY, segment_path, sort_names, table_path
 from streambus_storage.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -45,6 +45,8 @@ def write_checkpoint(tree: Flushable, store: Store, directory: str) -> None:
     parent = os.path.dirname(os.path.abspath(directory))
     with translate(directory, "checkpoint"):
         if fs.exists(temporary):
+            if not _is_unfinished_checkpoint(fs.list_directory(temporary)):
+                raise InvalidArgumentError(f"{temporary}: exists, and a checkpoint needs the name")
             _remove(fs, temporary)
         make_durable_directory(fs, parent)
         fs.make_directory(temporary)
@@ -68,6 +70,12 @@ def write_checkpoint(tree: Flushable, store: Store, directory: str) -> None:
             with contextlib.suppress(OSError):
                 _remove(fs, temporary)
             raise
+
+
+def _is_unfinished_checkpoint(names: list[str]) -> bool:
+    """Report whether a crash may have left these files. A tree that was opened has a LOCK."""
+    listing = sort_names([name for name in names if name != CURRENT + TEMPORARY])
+    return not (LOCK in names or listing.foreign or listing.temporary)
 
 
 def _link_or_copy(fs: FileSystem, source: str, target: str) -> None:

@@ -488,7 +488,8 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
 
         Raises:
             InvalidTypeError: It is no path.
-            InvalidArgumentError: The directory exists, or no directory can have this name.
+            InvalidArgumentError: The directory exists, or no directory can have this name. Or
+                other files are in ``<directory>.tmp``, where the checkpoint is built.
             StorageError: It failed; the partial checkpoint is removed.
         """
         from streambus_storage._checkpoint import write_checkpoint
