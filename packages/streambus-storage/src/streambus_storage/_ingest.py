@@ -20,7 +20,12 @@ from streambus_storage._names import TEMPORARY
 from streambus_storage._pacer import Pacer
 from streambus_storage._table_builder import TableBuilder
 from streambus_storage._view import TreeState
-from streambus_storage.errors import InvalidArgumentError, InvalidTypeError
+from streambus_storage.errors import (
+    DiskFullError,
+    InvalidArgumentError,
+    InvalidTypeError,
+    StorageError,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -111,6 +116,8 @@ def _install(
         newest = writer.rotate(force=True)
         if newest is not None:
             flusher.wait(newest)
+        sequence = store.last_sequence + 1
+        may_be_named = False  # by the manifest
         try:
             with translate(store.directory, "ingest"):
                 renamed: list[TableMeta] = []
@@ -120,27 +127,35 @@ def _install(
                     final.append(path)
                     renamed.append(replace(meta, number=number))
                 fs.sync_directory(store.directory)
-            sequence = store.last_sequence + 1
-
-            def edit(version: Version) -> VersionEdit:
-                busy = store.compacting
-                hull = (busy.lower, busy.upper) if busy is not None else None
-                added = [(place(version, m, hull), replace(m, clean=sequence)) for m in renamed]
-                return VersionEdit(added=added, sequence=sequence)
-
-            store.install(edit)
-        except BaseException:
+            may_be_named = True
+            _publish(store, renamed, sequence)
+        except BaseException as exc:
+            if may_be_named and not isinstance(exc, DiskFullError):
+                # Memory may be behind the manifest: a write would reuse the load's sequence number.
+                store.fail(StorageError("a bulk load was interrupted at its last step"))
             if store.failure is None:
                 for path in final:
                     with contextlib.suppress(OSError):
                         fs.unlink(path)
             raise
-        with store.write_lock:
-            store.last_sequence = sequence
-            store.history.forget(sequence)
-            state = store.present()
-            fresh = store.new_memtable(state.active.segment, sequence + 1)
-            store.state = TreeState(fresh, state.frozen, state.tables)
-            store.target = store.target[0], fresh
     store.commit.advance(sequence, lambda: None)
     return sequence
+
+
+def _publish(store: Store, tables: list[TableMeta], sequence: int) -> None:
+    """Put the tables into the manifest, and let later writes continue after ``sequence``."""
+
+    def edit(version: Version) -> VersionEdit:
+        busy = store.compacting
+        hull = (busy.lower, busy.upper) if busy is not None else None
+        added = [(place(version, m, hull), replace(m, clean=sequence)) for m in tables]
+        return VersionEdit(added=added, sequence=sequence)
+
+    store.install(edit)
+    with store.write_lock:
+        store.last_sequence = sequence
+        store.history.forget(sequence)
+        state = store.present()
+        fresh = store.new_memtable(state.active.segment, sequence + 1)
+        store.state = TreeState(fresh, state.frozen, state.tables)
+        store.target = store.target[0], fresh

@@ -4,7 +4,7 @@ Rules:
 
 - Nothing that can be read is left out, and nothing is guessed without saying so.
 - All new files are written first; then one new manifest replaces the old one. A repair that is
-  interrupted leaves the tree as it was.
+  interrupted leaves the tree as it was, or repaired.
 - Damaged files stay, under a name that ends in ``.damaged``.
 """
 
@@ -106,7 +106,7 @@ def repair(path: str | os.PathLike[str], options: Options | None = None) -> Repa
         NotATreeError: The directory has no file of a tree.
         LockedError: It is open for writing.
         FormatVersionError: A file is of a later format.
-        StorageIOError, DiskFullError: The system refused. The tree is as it was.
+        StorageIOError, DiskFullError: The system refused. The tree is as it was, or repaired.
     """
     directory = as_path(path)
     options = options or Options()
@@ -322,9 +322,9 @@ class _Repair:
             next_segment=max([state.next_segment - 1, *listing.segments]) + 1,
         )
         self._fs.sync_directory(self._directory)
+        self._made = []  # the new manifest may be valid after an error; else an open removes them
         manifest = Manifest(self._fs, self._directory, max(listing.manifests, default=0) + 1, fresh)
         manifest.close()
-        self._made = []
         remove_orphans(self._fs, self._directory, listing, fresh, manifest.number, RecoveryReport())
 
     def _keep(self, path: str) -> None:

@@ -274,7 +274,8 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
         """Load many entries, in strictly ascending order of keys, straight into tables.
 
         Atomic: all are there, durable, or none. Newer than everything written before. Writers
-        wait while the memtables are flushed, so this is for bulk loads.
+        wait while the memtables are flushed, so this is for bulk loads. After a KeyboardInterrupt
+        during the last step, the tree refuses writes until it is opened again.
 
         Returns:
             Sequence number of the load.
