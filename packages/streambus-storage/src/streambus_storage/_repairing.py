@@ -6,11 +6,14 @@ Rules:
 - All new files are written first; then one new manifest replaces the old one. A repair that is
   interrupted leaves the tree as it was, or repaired.
 - Damaged files stay, under a name that ends in ``.damaged``.
+- A file that the system refuses to open, for lack of rights for example, is not damaged. It ends
+  the repair.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, NamedTuple
@@ -28,7 +31,14 @@ from streambus_storage._locking import lock_directory
 from streambus_storage._log_salvage import salvage_log
 from streambus_storage._manifest import Manifest, load
 from streambus_storage._manifest_format import ManifestState, Segment
-from streambus_storage._names import DAMAGED, Listing, segment_path, sort_names, table_path
+from streambus_storage._names import (
+    DAMAGED,
+    Listing,
+    manifest_path,
+    segment_path,
+    sort_names,
+    table_path,
+)
 from streambus_storage._open_files import OpenFiles
 from streambus_storage._options import Options
 from streambus_storage._recovery import remove_orphans
@@ -42,6 +52,11 @@ from streambus_storage.errors import CorruptionError, NotATreeError, StorageIOEr
 if TYPE_CHECKING:
     from streambus_storage._data_block import Columns
     from streambus_storage._filesystem import FileSystem
+
+_DAMAGE_ERRNOS = frozenset(
+    (errno.ENOENT, errno.EIO, errno.EBADMSG, errno.ENODATA, getattr(errno, "EUCLEAN", errno.EIO))
+)
+"""The file is gone, its sectors are bad, or the file system found its own structures damaged."""
 
 
 class Loss(NamedTuple):
@@ -157,14 +172,18 @@ class _Repair:
         """Return the manifest's state, or reconstruct it from the files."""
         try:
             return load(self._fs, self._directory)[0]
-        except (CorruptionError, StorageIOError):
+        except (CorruptionError, StorageIOError) as exc:
+            _raise_unless_damage(exc)
             self._report.guessed = True
+        for number in self._listing.manifests:
+            self._keep(manifest_path(self._directory, number))
         found: list[tuple[int, TableMeta]] = []
         for number in self._listing.tables:
             try:
                 found.append((0, self._described(number)))
             except (CorruptionError, StorageIOError) as exc:
                 self._lose(exc, None, None, None)
+                self._keep(table_path(self._directory, number))
         return ManifestState(version=Version().apply(VersionEdit(added=found)))
 
     def _described(self, number: int) -> TableMeta:
@@ -217,7 +236,8 @@ class _Repair:
         for level, meta in sorted(version.tables(), key=lambda row: (row[0], row[1].number)):
             try:
                 verify_table(self._table(meta), VerifyReport())
-            except (CorruptionError, StorageIOError):
+            except (CorruptionError, StorageIOError) as exc:
+                _raise_unless_damage(exc)
                 edit.removed.append(meta.number)
                 edit.added += [(level, table) for table in self._salvage(meta)]
                 renumber = renumber or level == 0
@@ -341,9 +361,16 @@ class _Repair:
         upper: bytes | None,
         entries: int | None,
     ) -> None:
+        _raise_unless_damage(exc)
         offset = exc.offset if isinstance(exc, CorruptionError) else 0
         reason = exc.reason if isinstance(exc, CorruptionError) else str(exc)
         self._report.lost.append(Loss(exc.path, offset, lower, upper, entries, reason))
+
+
+def _raise_unless_damage(error: CorruptionError | StorageIOError) -> None:
+    """Raise an error that says nothing about the file's content: a repair would drop sound data."""
+    if isinstance(error, StorageIOError) and error.errno not in _DAMAGE_ERRNOS:
+        raise error
 
 
 def _no_tick(size: int) -> None:

@@ -1,0 +1,43 @@
+"""A repair removed sound files that it was not allowed to read, and damaged ones without a copy."""
+
+from __future__ import annotations
+
+import errno
+
+import pytest
+
+from streambus_storage import StorageIOError, repair
+from tests.storage.scenarios.disk import PATH, SMALL, contents, manifests, tables
+from tests.storage.test_repair import written
+
+
+@pytest.mark.parametrize("name", [".sst", ".wal", "MANIFEST"])
+@pytest.mark.parametrize("number", [errno.EACCES, errno.EMFILE])
+def test_file_that_cannot_be_opened_is_not_damaged(name: str, number: int) -> None:
+    world, expected, _ = written(1)
+    world.disk.fail("open_read", times=None, error=number, path=name)
+    with pytest.raises(StorageIOError) as raised:
+        repair(PATH, world.options(**SMALL))
+    assert raised.value.errno == number
+    world.disk.heal()
+    assert not [path for path in world.disk.files() if path.endswith(".damaged")]
+    assert contents(world) == expected
+
+
+def test_table_on_bad_sectors_is_given_up() -> None:
+    world, _, _ = written(1)
+    table = tables(world.disk)[0]
+    world.disk.fail("read", times=None, error=errno.EIO, path=table)
+    [loss] = repair(PATH, world.options(**SMALL)).lost
+    assert loss.path == table
+
+
+def test_damaged_files_stay_when_the_manifest_is_one_of_them() -> None:
+    world, _, _ = written(1)
+    damaged = [manifests(world.disk)[0], tables(world.disk)[0]]
+    for path in damaged:
+        world.disk.shorten(path, 10)
+    report = repair(PATH, world.options(**SMALL))
+    assert report.guessed
+    assert [f"{PATH}/{name}" for name in report.damaged] == [f"{p}.damaged" for p in damaged]
+    assert all(world.disk.exists(f"{PATH}/{name}") for name in report.damaged)
