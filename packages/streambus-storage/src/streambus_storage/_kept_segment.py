@@ -126,10 +126,11 @@ class KeptSegment:
         if file is not None:
             return file
         with self._lock:
-            if self._file is None:
-                self._file = self._open()
+            file = self._file  # another thread may call `let_go` at any moment
+            if file is None:
+                file = self._file = self._open()
                 self._open_files.add(self)
-            return self._file
+            return file
 
     def _open(self) -> ReadFile:
         try:

@@ -153,7 +153,8 @@ class Table:
 
     def _open(self) -> ReadFile:
         """Return the file, opened and with a checked footer. Call under the lock."""
-        if self._file is None:
+        file = self._file  # another thread may call `let_go` at any moment
+        if file is None:
             try:
                 with translate(self.path, "open"):
                     file = self._file_system.open_read(self.path)
@@ -179,8 +180,7 @@ class Table:
                 raise
             self._file, self._footer = file, footer
             self._open_files.add(self)
-            return file
-        return self._file
+        return file
 
     def _stored(self, offset: int, length: int) -> bytes:
         """Read one block."""
