@@ -17,10 +17,11 @@ from streambus_storage._jobs import SLICE_KEYS
 from streambus_storage._keys import as_key, as_value
 from streambus_storage._levels import VersionEdit
 from streambus_storage._names import TEMPORARY
-from streambus_storage._pacer import Pacer
+from streambus_storage._pacer import Cancelled, Pacer
 from streambus_storage._table_builder import TableBuilder
 from streambus_storage._view import TreeState
 from streambus_storage.errors import (
+    ClosedError,
     DiskFullError,
     InvalidArgumentError,
     InvalidTypeError,
@@ -92,9 +93,11 @@ def ingest(
         if not built:
             return store.last_sequence
         return _install(store, writer, flusher, built, paths)
-    except BaseException:
+    except BaseException as exc:
         if store.failure is None:
             builder.abandon()
+        if isinstance(exc, Cancelled):
+            raise ClosedError("the tree is being closed") from None
         raise
 
 
