@@ -99,7 +99,11 @@ def test_a_start_that_cannot_be_says_why(
     assert "Traceback" not in errors
 
 
-def test_the_demo_holds(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_demo_holds(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "random.py").write_text("raise SystemExit('imported from the working directory')")
+    monkeypatch.chdir(tmp_path)
     one, two = tmp_path / "one", tmp_path / "two"
     one.write_bytes(b"".join(b"line %d\r\n" % number for number in range(20_000)) + b"\n\n\xff\xfe")
     two.write_bytes(b"\n" * 500 + b"no newline")

@@ -17,7 +17,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
 from streambus_broker.demo.pump import Pump
 from streambus_broker.demo.report import Report
-from streambus_broker.demo.server import ServerProcess
+from streambus_broker.demo.server import RUN_MODULE, ServerProcess
 from streambus_broker.demo.sources import Source, chunks, find_sources
 from streambus_broker.demo.workers import WORKERS, count
 from streambus_client import Admin, Consumer
@@ -47,7 +47,7 @@ class Reader:
 
     def start(self, address: str) -> None:
         """Start it and wait until it is connected, so that it sees the broker die and return."""
-        command = [sys.executable, "-m", "streambus_broker.demo.reader", address, self._topic]
+        command = [*RUN_MODULE, "streambus_broker.demo.reader", address, self._topic]
         self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+RUN_MODULE = (sys.executable, "-P", "-m")
+"""Runs a module. Without ``-P``, a ``random.py`` in the working directory would be imported."""
 _LOG_LINES_SHOWN = 20
 
 
@@ -62,14 +64,7 @@ class ServerProcess:
     def launch(self) -> None:
         """Start the process, without waiting for it."""
         self._asked = False
-        command = [
-            *self._prefix,
-            sys.executable,
-            "-m",
-            "streambus_broker",
-            "--data-dir",
-            self._data_dir,
-        ]
+        command = [*self._prefix, *RUN_MODULE, "streambus_broker", "--data-dir", self._data_dir]
         command += ["--listen", self.address, "--http", "off", *self._flags]
         self.started_s = time.monotonic()
         with open(self._log_path, "a", encoding="utf-8") as log:

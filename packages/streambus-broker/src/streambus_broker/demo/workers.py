@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 import time
 from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
+from streambus_broker.demo.server import RUN_MODULE
 from streambus_client import Admin, Consumer
 from streambus_protocol import NamedTuple
 
@@ -66,7 +66,7 @@ def count(address: str, topic: str, total: int) -> Counts:
     """
     with Admin(address) as admin:
         admin.create_topic(RESULTS, partitions=1)
-    command = [sys.executable, "-m", "streambus_broker.demo.worker", address, topic, RESULTS]
+    command = [*RUN_MODULE, "streambus_broker.demo.worker", address, topic, RESULTS]
     found: list[Counted] = []
     with ExitStack() as stack:
         reader = stack.enter_context(Consumer(address, RESULTS, start="earliest"))
