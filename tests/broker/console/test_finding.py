@@ -185,3 +185,17 @@ def test_pages_that_follow_topics_leave_the_broker_to_its_clients() -> None:
         assert share < 0.16
     assert rest_s(0.001, 30) == 1, "new records of a small topic are shown within a second"
     assert rest_s(100, 30) == 15
+
+
+def test_pages_are_turned_among_records_from_before_1970(tmp_path: Path) -> None:
+    """Kafka's clients may send such times. Writing the link to the next page never ended."""
+
+    async def run() -> None:
+        async with Broker(config_for(tmp_path)) as broker:
+            topic = Topic(broker, partitions=1)
+            await topic.create()
+            topic.count = -5000
+            await topic.write(0, 60)
+            assert await topic.everything() == list(range(-4941, -5001, -1))
+
+    asyncio.run(run())

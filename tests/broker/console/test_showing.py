@@ -121,6 +121,12 @@ def test_a_broken_link_begins_anew(text: str) -> None:
     assert isinstance(read_positions(text), Positions)
 
 
+@pytest.mark.parametrize("text", ["0.-zz.0", "0.0.-zz", "-zz.0.0", f"0.{'z' * 400}.0"])
+def test_a_link_with_numbers_that_no_page_writes_begins_anew(text: str) -> None:
+    """A negative number held the broker in an endless loop; a huge one fits no float."""
+    assert read_positions(text) == Positions()
+
+
 def test_figures_are_short() -> None:
     assert [size(each) for each in (0, 999, 1000, 1234567, 99_960_000, 5e12)] == [
         "0\u00a0B", "999\u00a0B", "1.0\u00a0KB", "1.2\u00a0MB", "100\u00a0MB", "5.0\u00a0TB",

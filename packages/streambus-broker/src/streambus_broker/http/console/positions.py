@@ -8,9 +8,12 @@ with records that are not newer than ``found_ms``: newer ones have come since th
 
 from __future__ import annotations
 
+import re
+
 from streambus_protocol import NamedTuple
 
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
+_NUMBER = re.compile("[0-9a-z]{1,13}")
 _LENGTH_MAX = 30_000
 NAMED_MAX = 500
 """Partitions that the address of a stream may name: proxies refuse longer ones."""
@@ -33,8 +36,8 @@ class Positions(NamedTuple):
 
 
 def write_positions(positions: Positions) -> str:
-    """Write positions for a link."""
-    found_ms = 0 if positions.found_ms is None else positions.found_ms + 1
+    """Write positions for a link; a time before 1970 is written as none."""
+    found_ms = 0 if positions.found_ms is None else max(0, positions.found_ms + 1)
     head = (found_ms, positions.searched_bytes, positions.took_ms)
     parts = [_written(each) for each in head]
     parts += [f"{_written(each)}-{_written(at)}" for each, at in positions.offsets.items()]
@@ -48,16 +51,27 @@ def read_positions(text: str) -> Positions:
         offsets: dict[int, int] = {}
         for each in rest:
             partition, at = each.split("-")
-            offsets[int(partition, 36)] = int(at, 36)
-        return Positions(int(found_ms, 36) - 1 if found_ms != "0" else None,
-                         int(searched, 36), int(took, 36), offsets)  # fmt: skip
+            offsets[_read(partition)] = _read(at)
+        return Positions(_read(found_ms) - 1 if found_ms != "0" else None,
+                         _read(searched), _read(took), offsets)  # fmt: skip
     except ValueError:
         return Positions()
 
 
+def _read(text: str) -> int:
+    """Read a number as `_written` writes it.
+
+    Raises:
+        ValueError: It has a sign, or more digits than 64 bits need.
+    """
+    if not _NUMBER.fullmatch(text):
+        raise ValueError(text)
+    return int(text, 36)
+
+
 def _written(number: int) -> str:
     digits = ""
-    while number:
+    while number > 0:
         number, digit = divmod(number, 36)
         digits = _DIGITS[digit] + digits
     return digits or "0"
