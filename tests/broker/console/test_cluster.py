@@ -63,6 +63,29 @@ def test_partitions_of_other_brokers_are_read_and_missed_when_they_are_away(tmp_
         assert site.get("broker", id=2).status == 200
 
 
+def test_a_late_record_hides_no_others_of_its_partition_on_another_broker(tmp_path: Path) -> None:
+    """The time of a partition's last batch says nothing about the records before it."""
+    with (
+        EmbeddedBroker(config_for(tmp_path / "1", http="127.0.0.1:0")) as first,
+        EmbeddedBroker(config_for(tmp_path / "2", node_id=2, join=first.address)),
+        Admin(first.address) as admin,
+        Producer(first.address) as producer,
+    ):
+        wait_until(lambda: len(admin.cluster().brokers) == 2)
+        admin.create_topic("t", partitions=2, replication_factor=1, config={"retention_ms": -1})
+        there = [each.leader for each in admin.describe_topic("t").partitions].index(2)
+        for number in range(60):
+            producer.submit("t", b"here", partition=1 - there, timestamp_ms=2000 + number)
+        producer.send("t", b"the newest", partition=there, timestamp_ms=3000)
+        producer.send("t", b"a late one", partition=there, timestamp_ms=1000)
+        producer.flush()
+        site = Site(str(first.http_address))
+        newer = site.get("topic", name="t")
+        [link] = [each for each in newer.links if "&from=" in each]
+        places = re.findall(r'data-at="(.*?)"', newer.source + site.get(link).source)
+        assert len(set(places)) == len(places) == 62
+
+
 def test_a_broker_stops_while_somebody_follows_a_topic(tmp_path: Path) -> None:
     with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
         with Admin(broker.address) as admin:

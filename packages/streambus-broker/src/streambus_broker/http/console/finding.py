@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.matching import Subject, is_encoded, may_fit, needles_of, test_of
-from streambus_broker.http.console.positions import Positions
+from streambus_broker.http.console.positions import NAMED_MAX, Positions
 from streambus_broker.http.console.query import All
 from streambus_protocol import ErrorCode, NamedTuple, ProtocolError, decode_columns, iterate_batches
 
@@ -264,7 +264,10 @@ async def find(
     if not heap:
         return Found(records, None, is_stopped=False, problems=problems)
     offsets = dict(start.offsets)
-    offsets |= {each.extent.partition: each.position for each in trails if each.is_touched}
+    # A partition without an offset continues by time, which skips records before a late one.
+    is_few = len(trails) <= NAMED_MAX
+    named = [each for each in trails if each.is_touched or (is_few and not each.extent.problem)]
+    offsets |= {each.extent.partition: each.position for each in named}
     rest = Positions(
         records[-1].timestamp_ms if records else start.found_ms,
         start.searched_bytes + budget.read_bytes,

@@ -16,7 +16,7 @@ _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 _NUMBER = re.compile("[0-9a-z]{1,13}")
 _LENGTH_MAX = 30_000
 NAMED_MAX = 500
-"""Partitions that the address of a stream may name: proxies refuse longer ones."""
+"""Partitions that the address of a stream or a page should name: proxies refuse longer ones."""
 
 
 class Positions(NamedTuple):
