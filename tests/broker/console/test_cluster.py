@@ -86,6 +86,19 @@ def test_a_late_record_hides_no_others_of_its_partition_on_another_broker(tmp_pa
         assert len(set(places)) == len(places) == 62
 
 
+def test_the_marker_of_a_transaction_is_no_record(tmp_path: Path) -> None:
+    with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
+        with Admin(broker.address) as admin, Producer(broker.address) as producer:
+            admin.create_topic("t", partitions=1)
+            with producer.transaction() as transaction:
+                transaction.send("t", b"committed")
+        site = Site(str(broker.http_address))
+        wait_until(lambda: "committed" in site.get("topic", name="t").text)
+        page = site.get("topic", name="t", at="0-1")
+        assert re.findall(r'data-at="(.*?)"', page.source) == ["0-0"]
+        assert "No record has this offset" in page.text
+
+
 def test_a_broker_stops_while_somebody_follows_a_topic(tmp_path: Path) -> None:
     with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
         with Admin(broker.address) as admin:

@@ -19,7 +19,14 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.matching import Subject, is_encoded, may_fit, needles_of, test_of
 from streambus_broker.http.console.positions import NAMED_MAX, Positions
 from streambus_broker.http.console.query import All
-from streambus_protocol import ErrorCode, NamedTuple, ProtocolError, decode_columns, iterate_batches
+from streambus_protocol import (
+    BatchFlags,
+    ErrorCode,
+    NamedTuple,
+    ProtocolError,
+    decode_columns,
+    iterate_batches,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -183,7 +190,11 @@ class _Trail:
             if end >= high or self._step == 1:
                 break
             self._step = max(1, (end - low) * 3 // 4)  # so many fit into one piece
-        wanted = [batch for header, batch in batches if header.base_offset < high]
+        wanted = [
+            batch
+            for header, batch in batches
+            if header.base_offset < high and not header.flags & BatchFlags.CONTROL
+        ]
         budget.read_bytes += sum(map(len, wanted))
         pieces = [decode_columns(batch) for batch in wanted]
         if size_bytes < _PIECE_BYTES // 2:

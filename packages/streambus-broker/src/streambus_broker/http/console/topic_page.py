@@ -20,7 +20,7 @@ from streambus_broker.http.console.positions import (
 from streambus_broker.http.console.query import All, QueryError, parse
 from streambus_broker.http.console.showing import Form, preview, show
 from streambus_broker.http.console.wording import shell_word
-from streambus_protocol import NamedTuple, ProtocolError, decode_columns, iterate_batches
+from streambus_protocol import BatchFlags, NamedTuple, ProtocolError, decode_columns, iterate_batches
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -211,7 +211,10 @@ async def record_of(visit: Visit, topic: TopicRecord, extents: Sequence[Extent])
         return {"at": at, "problem": extent.problem or gone}
     subject = await read_one(visit, topic.name, extent, int(offset))
     if subject is None:
-        problem = "This record is not there any more: compaction has removed it, or it was aborted."
+        problem = (
+            "No record has this offset: compaction has removed it, it was aborted,"
+            " or the offset marks the end of a transaction."
+        )
         return {"at": at, "problem": problem}
     key, value = await visit.reader.decode([subject.key, subject.value])
     wanted = visit.text("as")
@@ -254,9 +257,9 @@ async def read_one(visit: Visit, topic: str, extent: Extent, offset: int) -> Sub
     """
     try:
         fetched = await visit.reader.fetch(topic, extent, offset, 1)
-        for _, batch in iterate_batches(fetched.batches):
+        for header, batch in iterate_batches(fetched.batches):
             columns = decode_columns(batch)
-            if offset in columns.offsets:
+            if offset in columns.offsets and not header.flags & BatchFlags.CONTROL:
                 at = columns.offsets.index(offset)
                 headers = () if columns.flat_headers is None else columns.flat_headers[at] or ()
                 key = None if columns.keys is None else columns.keys[at]
