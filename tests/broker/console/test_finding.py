@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import re
+from itertools import islice
 from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
 
 from streambus_broker import Broker
+from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.http.console.finding import Budget, Found, find
 from streambus_broker.http.console.live import rest_s
 from streambus_broker.http.console.positions import Positions, read_positions, write_positions
 from streambus_broker.http.console.query import parse
 from streambus_broker.http.console.reading import Reader
 from streambus_broker.http.visitor import Visitor
+from streambus_client import Admin, Consumer, Producer
 from streambus_protocol import (
     ACKS_LEADER,
     CreateTopicsRequest,
@@ -26,6 +30,8 @@ from streambus_protocol import (
     encode_batch,
 )
 from tests.broker.conftest import config_for
+from tests.broker.console.conftest import Site
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -199,3 +205,24 @@ def test_pages_are_turned_among_records_from_before_1970(tmp_path: Path) -> None
             assert await topic.everything() == list(range(-4941, -5001, -1))
 
     asyncio.run(run())
+
+
+def test_records_behind_a_large_aborted_transaction_are_listed(tmp_path: Path) -> None:
+    """A fetch may bring nothing but the offset behind the aborted batches that it left out."""
+    with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
+        with Admin(broker.address) as admin, Producer(broker.address) as producer:
+            admin.create_topic("t", partitions=1)
+            with pytest.raises(ZeroDivisionError), producer.transaction() as aborted:
+                for _ in range(4):
+                    aborted.send("t", bytes(300_000))
+                with Consumer(
+                    broker.address, "t", start="earliest", isolation="uncommitted"
+                ) as raw:
+                    assert len(list(islice(raw, 3))) == 3
+                raise ZeroDivisionError
+            offset = producer.send("t", b"it counts").offset
+        site = Site(str(broker.http_address))
+        wait_until(lambda: "it counts" in site.get("topic", name="t", at=f"0-{offset}").text)
+        for search in ("", "counts"):
+            page = site.get("topic", name="t", q=search)
+            assert re.findall(r'data-at="(.*?)"', page.source) == [f"0-{offset}"]

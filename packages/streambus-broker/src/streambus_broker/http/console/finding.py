@@ -186,8 +186,8 @@ class _Trail:
             size_bytes = len(found.batches)
             batches = list(iterate_batches(found.batches))
             await budget.breathe()
-            end = max(found.next_offset, batches[-1][0].next_offset if batches else high)
-            if end >= high or self._step == 1:
+            end = max(found.next_offset, batches[-1][0].next_offset if batches else -1)
+            if not low < end < high or self._step == 1:
                 break
             self._step = max(1, (end - low) * 3 // 4)  # so many fit into one piece
         wanted = [
