@@ -6,6 +6,7 @@ import asyncio
 import re
 from itertools import islice
 from random import Random
+from time import thread_time
 from typing import TYPE_CHECKING
 
 import pytest
@@ -21,6 +22,7 @@ from streambus_broker.http.visitor import Visitor
 from streambus_client import Admin, Consumer, Producer
 from streambus_protocol import (
     ACKS_LEADER,
+    Codec,
     CreateTopicsRequest,
     CreateTopicsResponse,
     NewTopic,
@@ -54,11 +56,11 @@ class Topic:
         answer = await self.visitor.ask(request, CreateTopicsResponse)
         assert not answer.topics[0].error
 
-    async def write(self, partition: int, count: int, size_bytes: int = 10) -> None:
+    async def write(self, partition: int, count: int, size_bytes: int = 10, codec: int = 0) -> None:
         """Write one batch, each record a millisecond after the one before."""
         values = [b"%d " % (self.count + each) + b"x" * size_bytes for each in range(count)]
         batch = encode_batch(
-            values, base_timestamp_ms=self.count, timestamp_deltas=list(range(count))
+            values, base_timestamp_ms=self.count, timestamp_deltas=list(range(count)), codec=codec
         )
         self.count += count
         request = ProduceRequest(ACKS_LEADER, 10_000, (ProducePartition("t", partition, batch),))
@@ -113,7 +115,8 @@ def test_all_pages_together_have_each_record_once_and_in_order(tmp_path: Path, s
             newest_first = list(range(topic.count - 1, -1, -1))
             assert await topic.everything() == newest_first, f"seed {seed}"
             fitting = [each for each in newest_first if "17" in str(each)]
-            for search in ('"17"', "value ~ 17 or value = nothing"):
+            long = "a or b or not (not 17 or c) and not d"
+            for search in ('"17"', "value ~ 17 or value = nothing", long):
                 found = await topic.everything(search, (100_000, 60))
                 assert found == fitting, f"seed {seed}"
 
@@ -226,3 +229,43 @@ def test_records_behind_a_large_aborted_transaction_are_listed(tmp_path: Path) -
         for search in ("", "counts"):
             page = site.get("topic", name="t", q=search)
             assert re.findall(r'data-at="(.*?)"', page.source) == [f"0-{offset}"]
+
+
+def test_a_search_counts_compressed_records_as_large_as_they_are(tmp_path: Path) -> None:
+    """One fetch brings hundreds of such batches; all were opened at once, and cost no budget."""
+
+    async def run() -> None:
+        async with Broker(config_for(tmp_path)) as broker:
+            topic = Topic(broker, partitions=1)
+            await topic.create()
+            for _ in range(40):
+                await topic.write(0, 1, 900_000, Codec.ZSTD)
+            found = await topic.page(Positions(), "nothing", (1_000_000, 60.0))
+            assert found.rest is not None
+            assert found.rest.offsets[0] >= 35
+            assert await topic.everything("", (3_000_000, 60.0)) == list(range(39, -1, -1))
+
+    asyncio.run(run())
+
+
+def test_a_long_search_line_neither_holds_the_broker_nor_outlasts_its_budget(
+    tmp_path: Path,
+) -> None:
+    async def run() -> None:
+        async with Broker(config_for(tmp_path)) as broker:
+            topic = Topic(broker, partitions=1)
+            await topic.create()
+            await topic.write(0, 3, 1_000_000)
+            line = " or ".join(["ü"] * 200)
+            search = asyncio.create_task(topic.page(Positions(), line, (1 << 40, 0.0)))
+            turns_s = []  # of this thread's own work, however busy the machine is
+            while not search.done():
+                began_s = thread_time()
+                await asyncio.sleep(0.001)
+                turns_s.append(thread_time() - began_s)
+            assert max(turns_s) < sum(turns_s) / 2
+            rest = search.result().rest
+            assert rest is not None
+            assert rest.offsets == {0: 2}
+
+    asyncio.run(run())

@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+from itertools import chain
 from time import perf_counter
 from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.matching import Subject, is_encoded, may_fit, needles_of, test_of
 from streambus_broker.http.console.positions import NAMED_MAX, Positions
-from streambus_broker.http.console.query import All
+from streambus_broker.http.console.query import All, Not, Some
 from streambus_protocol import (
     BatchFlags,
     ErrorCode,
@@ -29,17 +30,21 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 
     from streambus_broker.http.console.query import Node
     from streambus_broker.http.console.reading import Extent, Meanings, Reader
     from streambus_protocol import Columns
 
+    _SlowTest = Callable[[Subject], Awaitable[bool]]
+
 _PIECE_BYTES = 512 * 1024
+_OPENED_BYTES = 4 * _PIECE_BYTES
+"""A piece ends with the batch that brings it to this size after decompression."""
 _STEP_FIRST, _STEP_MAX = 50, 1 << 40
 _SLICE_S = 0.003
-_LOOK_EACH = 32
-"""Records between two looks at the clock."""
+_QUICK_CONDITIONS = 4
+"""A search with more conditions also gives the event loop back within one record."""
 _NOT_KNOWN_MS = 1 << 62
 
 
@@ -51,7 +56,7 @@ class Budget:
         time_max_s: Time that it may take.
 
     Attributes:
-        read_bytes: Bytes of the batches decoded so far.
+        read_bytes: Bytes of the batches decoded so far, after decompression.
     """
 
     def __init__(self, bytes_max: int, time_max_s: float) -> None:
@@ -69,6 +74,11 @@ class Budget:
     def took_ms(self) -> int:
         """Time since the beginning."""
         return round((perf_counter() - self._began_s) * 1000)
+
+    @property
+    def is_tired(self) -> bool:
+        """Whether `breathe` would let others run."""
+        return perf_counter() - self._slice_s >= _SLICE_S
 
     async def breathe(self) -> None:
         """Let others run, where this has worked for long enough."""
@@ -99,11 +109,13 @@ class _Search(NamedTuple):
 
     Attributes:
         fits: Tests a record.
+        slowly: Tests a record, with pauses between conditions; None where these are few.
         needles: Texts that a batch has to hold.
         looks_inside: Whether anything is asked about records at all.
     """
 
     fits: Callable[[Subject], bool]
+    slowly: _SlowTest | None
     needles: tuple[bytes, ...]
     looks_inside: bool
 
@@ -162,17 +174,20 @@ class _Trail:
             await self._look(search, budget)
 
     async def _look(self, search: _Search, budget: Budget) -> bool:
-        """Test the loaded records; return whether one matches."""
-        for count, subject in enumerate(self._rows):
-            if not count % _LOOK_EACH:
-                await budget.breathe()
+        """Test the loaded records; return whether a match or the budget has ended that early."""
+        fits, slowly = search.fits, search.slowly
+        for subject in self._rows:
             self.below = subject.offset
             self.bound_ms = subject.timestamp_ms
-            if (self._skip_ms is None or subject.timestamp_ms <= self._skip_ms) and search.fits(
-                subject
+            if (self._skip_ms is None or subject.timestamp_ms <= self._skip_ms) and (
+                fits(subject) if slowly is None else await slowly(subject)
             ):
                 self.head = subject
                 return True
+            if slowly is not None or budget.is_tired:
+                await budget.breathe()
+                if budget.is_over:
+                    return True
         self.below = min(self.below, self._piece_low)
         self.bound_ms = min(self.bound_ms, self._piece_ms)
         return False
@@ -195,9 +210,11 @@ class _Trail:
             for header, batch in batches
             if header.base_offset < high and not header.flags & BatchFlags.CONTROL
         ]
-        budget.read_bytes += sum(map(len, wanted))
-        pieces = [decode_columns(batch) for batch in wanted]
-        if size_bytes < _PIECE_BYTES // 2:
+        pieces, opened_bytes = await _open_last(wanted, budget)
+        if len(pieces) < len(wanted):
+            low = pieces[0].header.base_offset
+            self._step = high - low
+        elif max(size_bytes, opened_bytes // 2) < _PIECE_BYTES // 2:
             self._step = min(_STEP_MAX, self._step * 4)
         self._piece_low = low
         if pieces:
@@ -249,7 +266,8 @@ async def find(
         trails.append(trail)
         if not trail.is_done:
             heapq.heappush(heap, (trail.rank, trail))
-    search = _Search(test_of(node), needles_of(node), node != All(()))
+    slowly = _slow_test(node, budget) if _conditions(node) > _QUICK_CONDITIONS else None
+    search = _Search(test_of(node), slowly, needles_of(node), node != All(()))
     records: list[Subject] = []
     has_moved = False  # or a small budget would end each page at the same place
     while heap and len(records) < count:
@@ -262,6 +280,7 @@ async def find(
             break
         else:
             before = trail.position
+            await budget.breathe()
             try:
                 await trail.advance(reader, topic, search, budget)
             except (RefusedError, ProtocolError) as error:
@@ -286,6 +305,67 @@ async def find(
         offsets,
     )
     return Found(records, rest, len(records) < count, problems)
+
+
+def _conditions(node: Node) -> int:
+    """Count the conditions of a search."""
+    if isinstance(node, All | Some):
+        return sum(map(_conditions, node.parts))
+    return _conditions(node.part) if isinstance(node, Not) else 1
+
+
+def _slow_test(node: Node, budget: Budget) -> _SlowTest:
+    """As `test_of`, with pauses: hundreds of conditions take seconds for one large record."""
+    if isinstance(node, All | Some):
+        tests, decisive = [_slow_test(each, budget) for each in node.parts], isinstance(node, Some)
+
+        async def several(subject: Subject) -> bool:
+            for test in tests:
+                if await test(subject) == decisive:
+                    return decisive
+            return not decisive
+
+        return several
+    if isinstance(node, Not):
+        inner = _slow_test(node.part, budget)
+
+        async def opposite(subject: Subject) -> bool:
+            return not await inner(subject)
+
+        return opposite
+    fits = test_of(node)
+
+    async def single(subject: Subject) -> bool:
+        await budget.breathe()
+        return fits(subject)
+
+    return single
+
+
+async def _open_last(batches: Sequence[memoryview], budget: Budget) -> tuple[list[Columns], int]:
+    """Decode the last batches, up to `_OPENED_BYTES`; return them in order, and their size.
+
+    Raises:
+        ProtocolError: A batch is damaged.
+    """
+    opened: list[Columns] = []
+    size_bytes = 0
+    for batch in reversed(batches):
+        if size_bytes >= _OPENED_BYTES:
+            break
+        await budget.breathe()
+        columns = decode_columns(batch)
+        opened.append(columns)
+        size_bytes += max(len(batch), columns.header.columns_length or _size_of(columns))
+    budget.read_bytes += size_bytes
+    return opened[::-1], size_bytes
+
+
+def _size_of(columns: Columns) -> int:
+    """Count the bytes of a Kafka client's batch, whose header does not state them."""
+    headers = chain.from_iterable(filter(None, columns.flat_headers or ()))
+    parts = chain(columns.values, columns.keys or (), headers)
+    return len(columns.values) + sum(map(len, filter(None, parts)))
 
 
 def _backwards(

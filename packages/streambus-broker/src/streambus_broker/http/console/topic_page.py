@@ -20,7 +20,13 @@ from streambus_broker.http.console.positions import (
 from streambus_broker.http.console.query import All, QueryError, parse
 from streambus_broker.http.console.showing import Form, preview, show
 from streambus_broker.http.console.wording import shell_word
-from streambus_protocol import BatchFlags, NamedTuple, ProtocolError, decode_columns, iterate_batches
+from streambus_protocol import (
+    BatchFlags,
+    NamedTuple,
+    ProtocolError,
+    decode_columns,
+    iterate_batches,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
