@@ -126,6 +126,26 @@ def test_a_followed_topic_shows_each_new_record_once(page: Page, tmp_path: Path)
         page.goto("about:blank")
 
 
+def test_a_page_says_why_it_follows_no_longer(browser: Browser, tmp_path: Path) -> None:
+    with (
+        EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker,
+        Admin(broker.address) as admin,
+        browser.new_context() as context,
+    ):
+        page, site = context.new_page(), Site(broker.http_address or "")
+        admin.create_topic("t")
+        page.goto(site.url("topic", name="t", q="("))
+        assert not page.locator("#live").count(), "there is no list for new records"
+        page.goto(site.url("topic", name="t"))
+        with page.expect_response(re.compile("/live")):
+            page.keyboard.press("l")
+        admin.delete_topic("t")
+        expect(page.locator("#following")).to_contain_text("There is no topic 't'")
+        page.keyboard.press("l")  # now the request itself is refused
+        expect(page.locator("#following")).to_contain_text("was refused")
+        expect(page.locator("#live")).to_have_attribute("aria-pressed", "false")
+
+
 def test_a_page_says_when_it_cannot_be_refreshed(browser: Browser, tmp_path: Path) -> None:
     with browser.new_context() as context:
         page = context.new_page()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from heapq import merge
 from typing import TYPE_CHECKING
 
 from starlette.responses import Response, StreamingResponse
@@ -23,13 +24,19 @@ from streambus_broker.http.console.positions import (
 )
 from streambus_broker.http.console.topic_page import read_search, rows
 from streambus_broker.http.console.visit import NotThereError
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
 
     from starlette.requests import Request
 
+    from streambus_broker.controller.records import TopicRecord
     from streambus_broker.http.console.app import Console
+    from streambus_broker.http.console.finding import Found
+    from streambus_broker.http.console.matching import Subject
+    from streambus_broker.http.console.query import Node
+    from streambus_broker.http.console.reading import Reader
     from streambus_broker.http.console.visit import Visit
 
 EACH_S = 1.0
@@ -43,6 +50,9 @@ _REST = 10
 _REST_S_MAX = 15.0
 _RECORDS_MAX = 100
 _BYTES_MAX = 8 * 1024 * 1024
+_LOOKS_MAX = 3
+"""Looks for the same new records. The rest is skipped, or a stream would fall behind for good."""
+_SKIPPED = "Records came faster than Follow reads them, and some were skipped. Search finds them."
 
 
 async def live(console: Console, request: Request, headers: Mapping[str, str]) -> Response:
@@ -63,50 +73,124 @@ def rest_s(worked_s: float, streams: int) -> float:
     return min(max(EACH_S, worked_s * _REST * streams), _REST_S_MAX)
 
 
+class _Begun(NamedTuple):
+    """New records of a partition whose reading was interrupted by a failure or the budget.
+
+    Attributes:
+        stop: The offset behind the last of them.
+        below: The reading continues below this offset.
+        records: The matches so far, the newest first.
+        looks: Looks that ran out of their budget.
+    """
+
+    stop: int
+    below: int
+    records: list[Subject]
+    looks: int
+
+
+class _Tail:
+    """How far a stream has come in each partition.
+
+    Args:
+        node: The parsed query.
+        after: The positions behind the page's records; empty to begin with the next records.
+
+    Attributes:
+        seen: Partition → the offset below which everything was sent or passed over.
+        trouble: Tells the reader which records are missing; empty if none are.
+    """
+
+    def __init__(self, node: Node, after: str) -> None:
+        self.seen = dict(read_positions(after).offsets)
+        self.trouble = ""
+        self._node = node
+        self._partitions = bounds_of(node).partitions
+        self._has_start = bool(after)
+        self._begun: dict[int, _Begun] = {}
+        self._has_skipped = False
+
+    async def look(self, reader: Reader, topic: TopicRecord) -> list[Subject]:
+        """Return the new records, the newest first. A partition that fails keeps its position.
+
+        Raises:
+            RefusedError: The caller may not read the topic.
+        """
+        extents = await reader.extents(topic, self._partitions)
+        news: dict[int, tuple[int, int]] = {}
+        for each in extents:
+            if not each.problem:
+                low = self.seen.get(each.partition, 0 if self._has_start else each.stop)
+                low = self.seen[each.partition] = min(low, each.stop)
+                begun = self._begun.get(each.partition)
+                high = each.stop if begun is None else begun.below
+                if begun is not None or low < high:
+                    news[each.partition] = (max(low, each.start), high)
+        self._has_start = True
+        found = await find(
+            reader,
+            topic.name,
+            [each for each in extents if each.partition in news or each.problem],
+            self._node,
+            count=_RECORDS_MAX,
+            budget=Budget(_BYTES_MAX, EACH_S),
+            start=Positions(),
+            bounds=news,
+        )
+        records = self._settle(news, found)
+        self.trouble = _SKIPPED if self._has_skipped else ""
+        if found.problems:
+            partition, problem = min(found.problems.items())
+            self.trouble = f"Follow waits for partition {partition}: {problem}"
+        return records
+
+    def _settle(self, news: Mapping[int, tuple[int, int]], found: Found) -> list[Subject]:
+        """Move on in partitions that were read to the end; hold back the records of the others."""
+        ready: list[list[Subject]] = []
+        of_partition: dict[int, list[Subject]] = {}
+        for each in found.records:
+            of_partition.setdefault(each.partition, []).append(each)
+        reached = {} if found.rest is None else found.rest.offsets
+        for partition, (low, high) in news.items():
+            stop, _, records, looks = self._begun.pop(partition, _Begun(high, high, [], 0))
+            records += of_partition.get(partition, ())
+            below = reached.get(partition, min(high, records[-1].offset) if records else high)
+            is_open = partition in found.problems or (found.is_stopped and low < below)
+            looks += not found.problems  # a fetch that timed out has used up the others' budget
+            is_open = is_open and len(records) < _RECORDS_MAX
+            if is_open and looks < _LOOKS_MAX:
+                self._begun[partition] = _Begun(stop, below, records, looks)
+            else:
+                self._has_skipped |= is_open
+                self.seen[partition] = stop
+                ready.append(records)
+        return list(merge(*ready, key=lambda each: -each.timestamp_ms))
+
+
 async def _events(console: Console, visit: Visit) -> AsyncIterator[str]:
     """Check once a second, and send the new records."""
     loop = asyncio.get_running_loop()
     end_s = said_s = loop.time()
     end_s += _LASTS_S
     search = read_search(visit)
-    bounds = bounds_of(search.node)
+    # A browser that was cut off continues at its last event, a new stream behind its page.
+    tail = _Tail(search.node, visit.request.headers.get("last-event-id") or visit.text("after"))
     console.streams += 1
     try:
         async with visit.reader:
-            # A browser that was cut off continues at its last event, a new stream behind its page.
-            after = visit.request.headers.get("last-event-id") or visit.text("after")
-            seen = dict(read_positions(after).offsets)
             yield "retry: 3000\n\n"
             while loop.time() < end_s:
-                began_s, text = loop.time(), ""
-                topic = visit.topic()
-                extents = await visit.reader.extents(topic, bounds.partitions)
-                news = {
-                    each.partition: (max(seen[each.partition], each.start), each.stop)
-                    for each in extents
-                    if each.stop > seen.get(each.partition, each.stop)
-                }
-                if news:
-                    found = await find(
-                        visit.reader,
-                        topic.name,
-                        [each for each in extents if each.partition in news],
-                        search.node,
-                        count=_RECORDS_MAX,
-                        budget=Budget(_BYTES_MAX, EACH_S),
-                        start=Positions(),
-                        bounds=news,
-                    )
-                    if found.records:
-                        lines = await rows(visit, topic.name, search.text, found.records)
-                        visit.now_ms = visit.broker.node.clock_ms()
-                        text = console.render("rows", visit, {"records": lines, "opened": ""})
-                seen |= {each.partition: each.stop for each in extents if not each.problem}
-                if text:
+                began_s, trouble, topic = loop.time(), tail.trouble, visit.topic()
+                if records := await tail.look(visit.reader, topic):
+                    lines = await rows(visit, topic.name, search.text, records)
+                    visit.now_ms = visit.broker.node.clock_ms()
+                    text = console.render("rows", visit, {"records": lines, "opened": ""})
                     said_s = loop.time()
-                    if len(seen) <= NAMED_MAX:
-                        yield f"id: {write_positions(Positions(offsets=seen))}\n"
+                    if len(tail.seen) <= NAMED_MAX:
+                        yield f"id: {write_positions(Positions(offsets=tail.seen))}\n"
                     yield f"data: {json.dumps(text)}\n\n"
+                if tail.trouble != trouble:
+                    yield f"event: trouble\ndata: {json.dumps(tail.trouble)}\n\n"
                 if loop.time() - said_s > _SILENCE_S:  # or nobody notices that the browser is gone
                     said_s = loop.time()
                     yield ": nothing new\n\n"

@@ -98,6 +98,16 @@
   const live = find("#live");
   let stream = null;
 
+  function tellTrouble(text) {
+    if (find("#following").textContent !== text) find("#following").textContent = text;
+    find("#following").hidden = !text;
+  }
+
+  function giveUp(why) {
+    live.click();
+    tellTrouble(`Follow has ended. ${why}`);
+  }
+
   function follow() {
     stream = new EventSource(`${live.dataset.live}&after=${live.dataset.after}`);
     stream.onmessage = (event) => {
@@ -112,7 +122,14 @@
       while (lines.rows.length > RECORDS_MAX) lines.lastElementChild.remove();
       added?.parentElement.closest("section").querySelector(".empty")?.remove();
     };
-    stream.addEventListener("refused", () => live.click());
+    stream.addEventListener("trouble", (event) => tellTrouble(JSON.parse(event.data)));
+    stream.addEventListener("refused", (event) => giveUp(JSON.parse(event.data)));
+    stream.onopen = () => tellTrouble("");
+    stream.onerror = () => {
+      // A browser reconnects after a lost connection, but never after an HTTP error.
+      if (stream.readyState !== EventSource.CLOSED) return;
+      giveUp("Its request was refused, or too many pages follow topics. Try it again.");
+    };
   }
 
   function leave() {

@@ -1,0 +1,104 @@
+"""A page that follows a topic misses no record without saying so."""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection, HTTPSConnection
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.http.console.positions import Positions, write_positions
+from streambus_client import Admin, Producer
+from tests.broker.conftest import config_for
+from tests.broker.console.conftest import Site
+from tests.broker.secured import Certificates
+
+if TYPE_CHECKING:
+    import ssl
+    from collections.abc import Iterable, Iterator
+    from pathlib import Path
+
+FROM_THE_START = write_positions(Positions(offsets={0: 0}))
+
+
+@contextmanager
+def following(
+    broker: EmbeddedBroker, search: str = "", context: ssl.SSLContext | None = None
+) -> Iterator[Iterator[str]]:
+    """Follow the topic ``t`` as a page that saw it empty; give the data of the events."""
+    address = str(broker.http_address)
+    connection = (
+        HTTPSConnection(address, timeout=60, context=context)
+        if context
+        else HTTPConnection(address, timeout=60)
+    )
+    connection.request("GET", f"/console/live?name=t&q={search}&after={FROM_THE_START}")
+    with closing(connection), connection.getresponse() as stream:
+        yield _data(stream)
+
+
+def _data(stream: Iterable[bytes]) -> Iterator[str]:
+    """Give the data of events, until the stream has been silent for a minute."""
+    silences = 0
+    for line in stream:
+        silences += line == b": nothing new\n"
+        if line.startswith(b"data:"):
+            yield json.loads(line[5:])
+        elif silences == 4:
+            return
+
+
+def places(events: Iterator[str]) -> list[str]:
+    """The places in the next event that has records."""
+    return next(filter(None, (re.findall(r'data-at="(.*?)"', each) for each in events)), [])
+
+
+def test_records_whose_fetch_failed_come_later(tmp_path: Path) -> None:
+    certificates = Certificates(tmp_path / "certificates")
+    config = config_for(tmp_path / "data", http="127.0.0.1:0", security=certificates.broker(1))
+    root = certificates.user("admin")
+    with EmbeddedBroker(config) as broker, Admin(broker.address, security=root) as admin:
+        admin.create_topic("t", partitions=1)
+        admin.alter_grants("bob", add=["read t"])
+        admin.alter_quota("bob", {"bytes_out_per_s": 100})
+        with Producer(broker.address, security=root) as producer:
+            for _ in range(3):
+                producer.send("t", b"small")
+            producer.send("t", bytes(100_000))
+        bob = certificates.user("bob").context()
+        Site(str(broker.http_address), bob).get("value", name="t", at="0-3")  # uses up the quota
+        with following(broker, context=bob) as events:
+            assert "more than your quota" in next(events)
+            admin.alter_quota("bob", {"bytes_out_per_s": None})
+            assert places(events) == ["0-3", "0-2", "0-1", "0-0"]
+            assert next(events) == "", "the warning is taken back"
+
+
+def test_a_partition_that_the_page_lacks_is_followed_from_its_start(tmp_path: Path) -> None:
+    with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
+        with Admin(broker.address) as admin, Producer(broker.address) as producer:
+            admin.create_topic("t", partitions=2)
+            producer.send("t", b"in a new partition", partition=1, timestamp_ms=2 * 10**12)
+            producer.send("t", b"in the old one", partition=0, timestamp_ms=10**12)
+        with following(broker) as events:
+            assert places(events) == ["1-0", "0-0"]
+
+
+@pytest.mark.parametrize(("megabytes", "older"), [(10, ["0-0"]), (30, [])])
+def test_a_burst_is_searched_or_said_to_be_skipped(
+    tmp_path: Path, megabytes: int, older: list[str]
+) -> None:
+    with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
+        with Admin(broker.address) as admin, Producer(broker.address) as producer:
+            admin.create_topic("t", partitions=1)
+            producer.send("t", b"wanted")
+            for _ in range(megabytes):
+                producer.send("t", bytes(1_000_000))
+            producer.send("t", b"wanted")
+        with following(broker, "wanted") as events:
+            assert places(events) == [f"0-{megabytes + 1}", *older]
+            assert older or "were skipped" in next(events)
