@@ -206,6 +206,8 @@ def test_a_change_needs_the_callers_right_and_stands_in_the_audit_log(tmp_path: 
         deletion = {"name": "mine", "typed": "mine", "sure": "1"}
         assert alice.send("delete-topic", **deletion).status == 400  # it is not there for her
         assert admin.send("write", name="mine", value="x", sure="1").status == 303
+        assert admin.send("grant", name="alice", right="read mine", sure="1").status == 303
+        assert alice.send("write", name="mine", value="x", sure="1").status == 403
     lines = (
         line for file in sorted((tmp_path / "data" / "audit").glob("*.jsonl"))
         for line in file.read_text().splitlines()
@@ -216,6 +218,7 @@ def test_a_change_needs_the_callers_right_and_stands_in_the_audit_log(tmp_path: 
     assert ("change", "user alice", "create_topics") in told
     assert ("refusal", "user alice", "create_topics topic mine") in told
     assert ("console", "user admin", "writes a record to mine[0]") in told
+    assert ("console", "user alice", "writes a record to mine[0]") not in told
 
 
 def test_a_broker_without_an_audit_log_logs_each_change(tmp_path: Path) -> None:

@@ -204,13 +204,12 @@ async def _write(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
     batch = encode_batch([value], None if key is None else [key], base_timestamp_ms=visit.now_ms)
     request = ProduceRequest(ACKS_ALL, _TIMEOUT_MS, (ProducePartition(name, partition, batch),))
     where = f"{name}[{partition}]"
+    visit.visitor.admit(request)
     if sure:
         visit.note(f"writes a record to {where}")
         leader = topic.partitions[partition].leader
         answer = await visit.ask_at(leader, request, ProduceResponse)
         _check(answer.partitions)
-    else:
-        visit.visitor.admit(request)
     says = f"Writes a record of {counted(len(value), 'byte')} to {where}, for all who read it."
     flags = f"-p {partition}" + (f" --key {shell_word(given['key'])}" if key else "")
     command = (
