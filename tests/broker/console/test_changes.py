@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import html
 import io
 import json
 import re
 import urllib.parse
 import urllib.request
 from http.client import HTTPConnection, HTTPSConnection
+from itertools import islice
 from typing import TYPE_CHECKING
 
 import pytest
@@ -17,6 +19,7 @@ from streambus_client import Admin, Consumer
 from tests.broker.conftest import config_for
 from tests.broker.console.conftest import HOSTILE, Page
 from tests.broker.secured import Certificates
+from tests.repository.test_command_guide import run_line
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -231,3 +234,29 @@ def test_a_broker_without_an_audit_log_logs_each_change(tmp_path: Path) -> None:
     [line] = [each for each in log.getvalue().splitlines() if "Creates the topic" in each]
     assert "made" in json.loads(line)["event"]
     assert json.loads(line)["address"] == "127.0.0.1"
+
+
+def command_of(page: Page) -> str:
+    [command] = re.findall(r'<code id="command">(.*?)</code>', page.source, re.DOTALL)
+    return html.unescape(command)
+
+
+@pytest.mark.parametrize("value", ["{\r\n}\r\n", ""])
+def test_the_command_for_a_record_writes_the_same_record(
+    writing: EmbeddedBroker, browser: Browser, value: str
+) -> None:
+    browser.send("create-topic", name="t", partitions="1", sure="1")
+    run_line(command_of(browser.send("write", name="t", key="k", value=value)), writing.address)
+    browser.send("write", name="t", key="k", value=value, sure="1")
+    browser.send("write", name="t", value="the end", sure="1")
+    with Consumer(writing.address, "t", start="earliest") as consumer:
+        by_command, by_page = islice(consumer, 2)
+    assert (by_command.key, by_command.value) == (by_page.key, by_page.value)
+    assert by_command.headers == by_page.headers
+
+
+def test_the_command_for_a_right_leaves_nothing_to_the_shell(browser: Browser) -> None:
+    """A shell replaces a bare ``*`` by the names of files; a link may fill in the form."""
+    command = command_of(browser.send("grant", name="alice", right="read *"))
+    assert command == "streambus grant alice read '*'"
+    assert "is no grant" in browser.send("grant", name="alice", right="monitor; reboot").text

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
+from streambus_broker.controller.grants import parse_grant
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.query import read_time
 from streambus_broker.http.console.wording import counted, shell_word
@@ -200,7 +201,8 @@ async def _write(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
     if partition >= len(topic.partitions):
         raise _wrong(f"the topic has the partitions 0 to {len(topic.partitions) - 1}")
     key = given["key"].encode() if given["key"] else None
-    value = given["value"].replace("\r\n", "\n").encode()
+    text = given["value"].replace("\r\n", "\n")
+    value = text.encode()
     batch = encode_batch([value], None if key is None else [key], base_timestamp_ms=visit.now_ms)
     request = ProduceRequest(ACKS_ALL, _TIMEOUT_MS, (ProducePartition(name, partition, batch),))
     where = f"{name}[{partition}]"
@@ -212,9 +214,8 @@ async def _write(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
         _check(answer.partitions)
     says = f"Writes a record of {counted(len(value), 'byte')} to {where}, for all who read it."
     flags = f"-p {partition}" + (f" --key {shell_word(given['key'])}" if key else "")
-    command = (
-        f"printf %s {shell_word(given['value'])} | streambus produce {shell_word(name)} {flags}"
-    )
+    produce = f"streambus produce {shell_word(name)} -i whole {flags}"
+    command = f"printf %s {shell_word(text)} | {produce}"
     return Outcome(says, command, f"topic?{urlencode({'name': name})}")
 
 
@@ -283,9 +284,11 @@ async def _alter_grants(
         _check((await visit.visitor.ask(request, AlterGrantsResponse),))
     else:
         await visit.visitor.ask(AlterGrantsRequest(user, (), ()), AlterGrantsResponse)
+    parse_grant(right)  # the preview has not sent it
+    words = " ".join(map(shell_word, (user, *right.split(" "))))
     says = f"Takes “{right}” from {user}." if takes else f"Lets {user} {right}."
     option = " --remove" if takes else ""
-    return Outcome(says, f"streambus grant {shell_word(user)} {right}{option}", "access")
+    return Outcome(says, f"streambus grant {words}{option}", "access")
 
 
 _LINES = "one NAME=VALUE a line, such as retention_ms=7d"
