@@ -100,6 +100,7 @@ def test_pages_of_the_cluster_are_for_who_may_see_it(town: Town) -> None:
     assert "curves" in auditor.get("").source
     assert "streambus grant nobody audit" in nobody.get("audit").text
     assert "create_topics" in auditor.get("audit").text
+    assert "newest 200 entries" in auditor.get("audit", find="long ago").text
 
 
 def test_rights_are_listed_for_administrators_and_ones_own_for_everybody(town: Town) -> None:

@@ -54,6 +54,7 @@ async def audit_page(visit: Visit) -> Context:
         "title": "Audit",
         "secured": node.server.audit is not None,
         "entries": [_row(each) for each in entries[:_ENTRIES]],
+        "entries_max": _ENTRIES,
         "problems": problems if node.server.audit is not None else [],
         "find": visit.text("find"),
         "command": "streambus audit list",
