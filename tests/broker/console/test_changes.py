@@ -6,6 +6,7 @@ import html
 import io
 import json
 import re
+import signal
 import urllib.parse
 import urllib.request
 from http.client import HTTPConnection, HTTPSConnection
@@ -15,10 +16,11 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_client import Admin, Consumer
+from streambus_client import Admin, Consumer, Producer
 from tests.broker.conftest import config_for
 from tests.broker.console.conftest import HOSTILE, Page
 from tests.broker.secured import Certificates
+from tests.broker.test_process import Process
 from tests.repository.test_command_guide import run_line
 from tests.support.waiting import wait_until
 
@@ -260,3 +262,24 @@ def test_the_command_for_a_right_leaves_nothing_to_the_shell(browser: Browser) -
     command = command_of(browser.send("grant", name="alice", right="read *"))
     assert command == "streambus grant alice read '*'"
     assert "is no grant" in browser.send("grant", name="alice", right="monitor; reboot").text
+
+
+def test_a_group_is_moved_in_all_partitions_or_in_none(tmp_path: Path) -> None:
+    """A follower still knows a partition's ends, while only its silent leader looks up a time."""
+    config = config_for(
+        tmp_path / "1", http="127.0.0.1:0", console_writes=True, broker_timeout_ms=60_000
+    )
+    with EmbeddedBroker(config) as first, Admin(first.address) as admin:
+        second = Process(tmp_path / "2", "--node-id", "2", "--join", first.address)
+        try:
+            wait_until(lambda: len(admin.cluster().brokers) == 2)
+            admin.create_topic("t", partitions=2, replication_factor=2)
+            with Producer(first.address) as producer:
+                for partition in range(2):
+                    producer.send("t", b"on both brokers", partition=partition)
+            second.popen.send_signal(signal.SIGSTOP)
+            browser = Browser(str(first.http_address))
+            answer = browser.send("reset-group", name="g", topic="t", to="-1h")
+        finally:
+            second.end(signal.SIGKILL)
+        assert "cannot be asked" in answer.text

@@ -236,6 +236,10 @@ async def _reset_group(visit: Visit, given: Mapping[str, str], sure: bool) -> Ou
         if at_ms is None:
             raise _wrong(f"{to!r:.60} is neither start, end nor a time such as 14:00 or -2h")
         places = dict(await visit.reader.offsets_at(topic, extents, at_ms))
+        silent = next((each for each in extents if each.partition not in places), None)
+        if silent is not None:
+            where = f"{topic.name}[{silent.partition}]"
+            raise _wrong(f"{where} cannot be asked: its leader does not look up the time")
         to = f"@{at_ms}"
     offsets = tuple(GroupOffset(topic.name, *each) for each in sorted(places.items()))
     await _alter_group(
