@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import re
+import socket
 from itertools import islice
 from random import Random
 from time import thread_time
 from typing import TYPE_CHECKING
+from urllib.parse import quote
+from urllib.request import urlopen
 
 import pytest
 
@@ -269,3 +272,22 @@ def test_a_long_search_line_neither_holds_the_broker_nor_outlasts_its_budget(
             assert rest.offsets == {0: 2}
 
     asyncio.run(run())
+
+
+def test_a_search_whose_browser_has_left_is_not_carried_out(tmp_path: Path) -> None:
+    """Searches take turns, so each abandoned one made all later ones wait."""
+    with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
+        with Admin(broker.address) as admin, Producer(broker.address) as producer:
+            admin.create_topic("t", partitions=1)
+            producer.send("t", bytes(900_000))
+        site, line = Site(str(broker.http_address)), " or ".join(["ü"] * 30)
+        assert site.get("").status == 200
+        host, _, port = str(broker.http_address).partition(":")
+        request = f"GET /console/topic?name=t&q={quote(line)} HTTP/1.1\r\nHost: {host}\r\n\r\n"
+        for _ in range(20):
+            with socket.create_connection((host, int(port))) as browser:
+                browser.sendall(request.encode())
+        assert "No record fits" in site.get("topic", name="t", q=line).text
+        with urlopen(f"http://{broker.http_address}/metrics", timeout=60) as answer:
+            [fetched] = re.findall(rb"\nstreambus_fetched_bytes_total\S* (\S+)", answer.read())
+        assert float(fetched) < 15 * 900_000

@@ -6,6 +6,8 @@ from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlencode
 
+from starlette.requests import ClientDisconnect
+
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.consuming import consume_command
 from streambus_broker.http.console.finding import Budget, Found, find
@@ -125,12 +127,15 @@ async def search_topic(
 
     Raises:
         RefusedError: The caller may not read the topic.
+        ClientDisconnect: The browser has left before its search began.
     """
     start = read_positions(visit.text("from")) if visit.text("from") else Positions()
     is_look = node == All(())
     bounds = await bounds_in(visit, topic, extents, bounds_of(node))
     chosen = [each for each in extents if each.partition in bounds or each.problem]
     async with nullcontext() if is_look else visit.searching:
+        if not is_look and await visit.request.is_disconnected():  # while it waited for its turn
+            raise ClientDisconnect
         return await find(
             visit.reader,
             topic.name,
