@@ -97,6 +97,22 @@ def test_a_good_token_names_the_user_until_it_ends(tokens: Tokens) -> None:
     assert tokens.judge(token_of(aud=["other", AUDIENCE], iat=now, jti="x")).user == "shop"
 
 
+@pytest.mark.parametrize(
+    "strange",
+    [
+        {"kty": "OKP", "crv": "X25519", "x": packed(bytes(32))},
+        json.loads(jwks())["keys"][1] | {"alg": "RSA-OAEP", "key_ops": ["wrapKey"]},
+    ],
+    ids=["curve", "algorithm"],
+)
+def test_a_key_of_an_unknown_kind_spoils_no_other(tmp_path: Path, strange: dict[str, Any]) -> None:
+    listed = [strange | {"kid": "strange"}, *json.loads(jwks())["keys"]]
+    (tmp_path / "keys.json").write_text(json.dumps({"keys": listed}))
+    keys = IssuerKeys(str(tmp_path / "keys.json"))
+    assert keys.find("one") is not None
+    assert keys.find("strange") is None
+
+
 def test_a_token_of_another_library_is_taken(tokens: Tokens) -> None:
     pytest.importorskip("joserfc", reason="hatch run test has joserfc")
     from joserfc import jwk, jwt

@@ -18,6 +18,7 @@ import json
 import math
 import threading
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
@@ -100,14 +101,14 @@ class IssuerKeys:
             if len(text) > _KEYS_BYTES_MAX:
                 raise ValueError(f"more than {_KEYS_BYTES_MAX} bytes")
             listed = json.loads(text)["keys"]
-            keys = {
-                each.get("kid"): jwt.PyJWK(each)
-                for each in listed
-                if each.get("kty") in _KINDS and each.get("use", "sig") == "sig"
-            }
+            keys: dict[str | None, jwt.PyJWK] = {}
+            for each in listed:
+                if each.get("kty") in _KINDS and each.get("use", "sig") == "sig":
+                    with suppress(jwt.PyJWTError):  # ignore unknown kinds (RFC 7517, section 5)
+                        keys[each.get("kid")] = jwt.PyJWK(each)
         except (OSError, ValueError, TypeError, LookupError, AttributeError) as exc:
             raise TokensError(self._place, f"holds no keys: {exc}") from exc
-        except (http.client.HTTPException, jwt.PyJWTError, RecursionError) as exc:
+        except (http.client.HTTPException, RecursionError) as exc:
             raise TokensError(self._place, f"holds no keys: {type(exc).__name__}") from exc
         if not keys:
             raise TokensError(self._place, "holds no public key that can sign a token")
