@@ -114,7 +114,7 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmbeddedBroker]:
                 "odd", HOSTILE.encode(), key=HOSTILE.encode(), headers=[(HOSTILE, b"x")]
             )
             producer.submit("odd", json.dumps({HOSTILE: HOSTILE}).encode())
-            producer.submit("odd", None, key=b"deleted")
+            producer.submit("odd", None, key=b"deleted", headers=[("\u202egnp.exe", b"x")])
             producer.submit("odd", bytes(range(256)))
             producer.submit("big", json.dumps({"blob": "x" * 5_000_000}).encode())
             producer.flush()

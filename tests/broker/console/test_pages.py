@@ -139,6 +139,10 @@ def test_one_record_is_shown_at_length(site: Site) -> None:
         assert answer.headers["content-disposition"].startswith("attachment")
 
 
+def test_the_name_of_a_header_cannot_reverse_its_text(site: Site) -> None:
+    assert "\ufffdgnp.exe" in site.get("topic", name="odd", at="0-2").text
+
+
 def test_a_record_of_megabytes_is_shown_in_part(site: Site) -> None:
     page = site.get("topic", name="big", at="0-0")
     assert len(page.source) < 200_000

@@ -20,7 +20,7 @@ from streambus_broker.http.console.positions import (
     write_positions,
 )
 from streambus_broker.http.console.query import All, QueryError, parse
-from streambus_broker.http.console.showing import Form, preview, show
+from streambus_broker.http.console.showing import Form, plain, preview, show
 from streambus_broker.http.console.wording import shell_word
 from streambus_protocol import (
     BatchFlags,
@@ -249,7 +249,7 @@ async def record_of(visit: Visit, topic: TopicRecord, extents: Sequence[Extent])
         else show(subject.value, form, (value and value.text) or None),
         "schema": value,
         "headers": [
-            (str(name), None if value is None else show(bytes(value), Form.TEXT))  # type: ignore[arg-type]  # pairs
+            (plain(str(name)), None if value is None else show(bytes(value), Form.TEXT))  # type: ignore[arg-type]  # pairs
             for name, value in zip(headers[::2], headers[1::2], strict=True)
         ],
         "link": urlencode(link | {"at": at}),
