@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from streambus_broker.http.console.positions import Positions, write_positions
 from tests.broker.console.conftest import HOSTILE, LONG_NAME, Page, Site
 
 if TYPE_CHECKING:
@@ -103,6 +104,14 @@ def test_a_topic_opens_with_its_newest_records(site: Site) -> None:
         found += offsets(page)
         older = next((link for link in page.links if "from=" in link), "")
     assert sorted(found) == [(partition, offset) for partition in range(3) for offset in range(40)]
+
+
+def test_no_link_is_offered_that_would_lead_to_the_same_page_again(site: Site) -> None:
+    """A search through 10,000 partitions names them all; its link was read only in part."""
+    others = write_positions(Positions(offsets=dict.fromkeys(range(5000, 9999), 0)))
+    page = site.get("topic", name="orders", **{"from": others})
+    assert not [each for each in page.links if "from=" in each]
+    assert "too many partitions" in page.text
 
 
 def test_a_search_is_one_line(site: Site) -> None:

@@ -14,7 +14,8 @@ from streambus_protocol import NamedTuple
 
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 _NUMBER = re.compile("[0-9a-z]{1,13}")
-_LENGTH_MAX = 30_000
+LENGTH_MAX = 30_000
+"""Characters of positions that are read from a link."""
 NAMED_MAX = 500
 """Partitions that the address of a stream or a page should name: proxies refuse longer ones."""
 
@@ -47,7 +48,7 @@ def write_positions(positions: Positions) -> str:
 def read_positions(text: str) -> Positions:
     """Parse the positions in a link; invalid text means the beginning."""
     try:
-        found_ms, searched, took, *rest = text[:_LENGTH_MAX].split(".")
+        found_ms, searched, took, *rest = text[:LENGTH_MAX].split(".")
         offsets: dict[int, int] = {}
         for each in rest:
             partition, at = each.split("-")

@@ -14,6 +14,7 @@ from streambus_broker.http.console.finding import Budget, Found, find
 from streambus_broker.http.console.groups import described, with_progress
 from streambus_broker.http.console.matching import Bounds, Subject, bounds_of
 from streambus_broker.http.console.positions import (
+    LENGTH_MAX,
     NAMED_MAX,
     Positions,
     read_positions,
@@ -82,6 +83,7 @@ async def topic_page(visit: Visit) -> Context:
         "records": (),
         "found": None,
         "older": "",
+        "link_max": LENGTH_MAX,
         "after": write_positions(Positions(offsets=ends)) if len(ends) <= NAMED_MAX else "",
         "refusal": "",
         "extents": extents[: _PARTITIONS_MAX if visit.text("partitions") else _PARTITIONS_SHOWN],
