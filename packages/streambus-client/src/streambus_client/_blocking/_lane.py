@@ -115,6 +115,7 @@ class Lanes:
             return self._runner.pool.take(lane.address, connect_patience_s(0))
         except (ConnectionLostError, RequestTimedOutError):
             if self._core.options.retries_max == 0:
+                self._doubt(lane.where, lane.address)
                 raise
             return None
 
@@ -158,10 +159,10 @@ class Lanes:
                 )
                 break
             except (ConnectionLostError, RequestTimedOutError):
+                self._doubt(where, address)
                 if time.monotonic() >= deadline or options.retries_max == 0:
                     raise
                 failures += 1
-                self._session.cluster.mark_stale(where.topic)
                 time.sleep(backoff.next_wait_s())
                 address = self._runner.run(leader(self._session, where, deadline))
         template = ProduceTemplate(
@@ -178,6 +179,13 @@ class Lanes:
         self.expire_at = min(self.expire_at, connection.renew_at, fresh_until)
         topic_id = self._session.cluster.topic_id(where.topic)
         return Lane(where, address, pool.idle(address), template, topic_id)
+
+    def _doubt(self, where: TopicPartition, address: Address) -> None:
+        """A leader could not be reached: the next attempt first asks other brokers who leads."""
+        with self._runner.lock:
+            self.clear()
+            self._session.cluster.mark_stale(where.topic)
+            self._session.cluster.note_answer(address, came=False)
 
     def _renew(self, topic: str) -> None:
         """Refresh the metadata, and drop all lanes."""
