@@ -17,7 +17,7 @@ from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._arguments import partition_of, timestamp_of
 from streambus_client._callbacks import call_back
 from streambus_client._encoding import encode_record
-from streambus_client._operations import partition_count, refresh
+from streambus_client._operations import OVERDUE_S, partition_count, refresh
 from streambus_client._options import EXIT_S, time_of_record
 from streambus_client._producing import (
     GIVE_WAY_S,
@@ -33,7 +33,12 @@ from streambus_client._producing import (
 )
 from streambus_client._tracing import Tracing
 from streambus_client._types import RecordMetadata, TopicPartition, joined_health
-from streambus_client.errors import ClientClosedError, ClientError, PartitionNotFoundError
+from streambus_client.errors import (
+    BrokerUnreachableError,
+    ClientClosedError,
+    ClientError,
+    PartitionNotFoundError,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -202,7 +207,7 @@ class AsyncSendingClient(AsyncClient):
             partition = partition_of(partition)
         size_bytes, flat = take_record(topic, value, key, headers)
         self._check_open()
-        count = self._known_count(topic, partition) or await self._fresh_count(topic)
+        count = self._known_count(topic, partition) or await self._batch_count(topic, partition)
         where = self._core.place(topic, key, partition, count)
         if partition is not None or self._tracing is not None:
             until = 0.0
@@ -267,7 +272,7 @@ class AsyncSendingClient(AsyncClient):
             partition = partition_of(partition)
         values, keys = take_columns(topic, values, keys)
         self._check_open()
-        count = self._known_count(topic, partition) or await self._fresh_count(topic)
+        count = self._known_count(topic, partition) or await self._batch_count(topic, partition)
         parts: list[tuple[Outcome, int, TopicPartition, int]] = []
         for part in self._core.runs(topic, values, keys, partition, count):
             await self._wait_for_room(part.size_bytes)
@@ -320,6 +325,18 @@ class AsyncSendingClient(AsyncClient):
     async def _fresh_count(self, topic: str) -> int:
         """The partition count, from metadata that is not older than it may be."""
         return await self._share((topic, "metadata"), partial(self._learn_count, topic))
+
+    async def _batch_count(self, topic: str, partition: int | None) -> int:
+        """As `_fresh_count`, but an old count serves during an outage: records are buffered."""
+        cluster = self._session.cluster
+        route = cluster.topics.get(topic)
+        if route is None or (partition or 0) >= len(route.partitions):
+            return await self._fresh_count(topic)
+        if not route.stale:
+            with anyio.move_on_after(OVERDUE_S), contextlib.suppress(BrokerUnreachableError):
+                return await self._fresh_count(topic)
+            cluster.mark_stale(topic)  # the background asks before it sends
+        return len(route.partitions)
 
     async def _learn_count(self, topic: str) -> int:
         if topic in self._session.cluster.topics:
