@@ -31,7 +31,7 @@ from streambus_client._operations import (
     partition_count,
     refresh,
 )
-from streambus_client._options import REQUEST_OVERHEAD_BYTES, ProducerOptions
+from streambus_client._options import REQUEST_OVERHEAD_BYTES, UNANSWERED_AGE_S_MAX, ProducerOptions
 from streambus_client._partitioners import chosen_alone, make_partitioner
 from streambus_client._sender import Sender
 from streambus_client._types import Headers, TopicPartition
@@ -118,6 +118,9 @@ class ProducerCore:
         self.bursts: dict[str, Burst[Any] | Bursts[Any]] = {}
         self._unseen: list[PendingBatch] = []
         self._gives_way_at = -math.inf
+        self._age_s_max = session.options.metadata_age_s_max
+        if options.acks == 0:
+            self._age_s_max = min(self._age_s_max, UNANSWERED_AGE_S_MAX)
         self.ack_timeout_ms = int(session.options.request_timeout_s * 1000)
         self.new_sequencer: Callable[[float, float], Operation[Sequencer]] = partial(
             new_sequencer, session
@@ -133,8 +136,7 @@ class ProducerCore:
     def fresh_until(self, topic: str) -> float:
         """When a topic's metadata becomes too old, in seconds; infinite where there is none."""
         route = self.session.cluster.topics.get(topic)
-        age_s_max = self.session.options.metadata_age_s_max
-        return math.inf if route is None else route.fetched_at + age_s_max
+        return math.inf if route is None else route.fetched_at + self._age_s_max
 
     def place(
         self, topic: str, key: bytes | None, partition: int | None, count: int
@@ -534,17 +536,3 @@ def produced_code(answer: ProduceResponse) -> tuple[int, str | None]:
     if len(answer.partitions) != 1:
         return int(ErrorCode.MALFORMED_REQUEST), "the broker answered for other partitions"
     return answer.partitions[0].error, answer.partitions[0].detail
-
-
-__all__ = [
-    "OneRecord",
-    "ProducerCore",
-    "Run",
-    "count_for",
-    "new_sequencer",
-    "partition_count",
-    "send_numbered",
-    "send_one",
-    "take_columns",
-    "take_record",
-]

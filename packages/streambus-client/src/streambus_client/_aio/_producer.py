@@ -63,7 +63,8 @@ class AsyncProducer(AsyncSendingClient):
         connect_timeout_ms: the time limit for opening one connection.
         retry_backoff_ms: the first pause between attempts; it doubles.
         retry_backoff_ms_max: the longest pause between attempts.
-        metadata_age_ms_max: leaders are asked for again after this, at the latest.
+        metadata_age_ms_max: leaders are asked for again after this, at the latest; with ``acks=0``
+            after a second.
         client_id: how the brokers' logs name this client.
         tracing: enable OpenTelemetry. Each ``send`` gets a span, whose context goes to the broker
             in the frame and to consumers in the header ``traceparent``. ``submit`` puts the context

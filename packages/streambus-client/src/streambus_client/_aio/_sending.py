@@ -315,9 +315,8 @@ class AsyncSendingClient(AsyncClient):
 
     def _known_count(self, topic: str, partition: int | None) -> int | None:
         """The partition count, if it need not be asked for: a named partition may be new."""
-        session = self._session
-        route = session.cluster.topics.get(topic)
-        if route is None or session.clock() - route.fetched_at > session.options.metadata_age_s_max:
+        route = self._session.cluster.topics.get(topic)
+        if route is None or self._session.clock() > self._core.fresh_until(topic):
             return None
         count = len(route.partitions)
         return count if (partition or 0) < count else None

@@ -18,14 +18,13 @@ from streambus_client._callbacks import call_back
 from streambus_client._cluster import OUTDATED_CODES
 from streambus_client._encoding import encode_record
 from streambus_client._idempotence import SEQUENCE_CODES
-from streambus_client._operations import OVERDUE_S, answer_timeout_s
+from streambus_client._operations import OVERDUE_S, answer_timeout_s, partition_count
 from streambus_client._options import EXIT_S, time_of_record
 from streambus_client._producing import (
     OneRecord,
     ProducerCore,
     count_for,
     new_sequencer,
-    partition_count,
     produced_code,
     send_numbered,
     send_one,

@@ -1,0 +1,38 @@
+"""With ``acks=0`` a producer wrote to a former leader for five minutes, which dropped everything.
+
+No answer tells such a producer that the leader has changed. Each rolling restart does that.
+"""
+
+from __future__ import annotations
+
+import anyio
+import pytest
+
+from tests.client.both import Shell, run_on
+from tests.client.pair import Pair
+from tests.client.stage import both
+
+
+@both
+@pytest.mark.parametrize("method", ["send", "submit"])
+def test_records_reach_the_new_leader(shell: str, method: str) -> None:
+    async def scenario(clients: Shell) -> None:
+        async with clients.producer(pair.address, acks=0) as producer:
+
+            async def write_until_the_log_grows() -> None:
+                end = pair.admin.offsets("t")
+                with anyio.fail_after(20):
+                    while pair.admin.offsets("t") == end:
+                        call = getattr(producer, method)("t", b"")
+                        if not clients.blocking:
+                            await call
+                        await anyio.sleep(0.05)
+
+            await write_until_the_log_grows()
+            pair.lead(2)
+            await anyio.sleep(1)  # records that are written later must arrive
+            await write_until_the_log_grows()
+
+    with Pair() as pair:
+        pair.lead(1)
+        run_on(shell, scenario)
