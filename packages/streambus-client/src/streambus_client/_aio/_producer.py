@@ -265,7 +265,7 @@ class AsyncProducer(AsyncSendingClient):
         await self._flush(timeout_of(timeout))
 
     async def partition_count(self, topic: str) -> int:
-        """How many partitions a topic has.
+        """How many partitions a topic has, by metadata no older than ``metadata_age_ms_max``.
 
         Raises:
             TopicNotFoundError: there is no such topic.

@@ -14,7 +14,7 @@ from streambus_client._aio._background import AsyncBackground
 from streambus_client._aio._driver import AsyncClient
 from streambus_client._aio._futures import AsyncSendFuture, AsyncSendManyFuture, wait_for
 from streambus_client._aio._pool import AsyncConnectionPool
-from streambus_client._arguments import partition_of, timestamp_of
+from streambus_client._arguments import check_topic, partition_of, timestamp_of
 from streambus_client._callbacks import call_back
 from streambus_client._encoding import encode_record
 from streambus_client._operations import OVERDUE_S, partition_count, refresh
@@ -310,8 +310,9 @@ class AsyncSendingClient(AsyncClient):
     # --- What is known of topics ------------------------------------------------------------------
 
     async def _partition_count(self, topic: str) -> int:
-        deadline = self._deadline(self._options.delivery_timeout_s)
-        return await self._run(partition_count(self._session, topic, deadline))
+        check_topic(topic)
+        self._check_open()
+        return self._known_count(topic, None) or await self._fresh_count(topic)
 
     def _known_count(self, topic: str, partition: int | None) -> int | None:
         """The partition count, if it need not be asked for: a named partition may be new."""
@@ -338,10 +339,10 @@ class AsyncSendingClient(AsyncClient):
         return len(route.partitions)
 
     async def _learn_count(self, topic: str) -> int:
+        deadline = self._deadline(self._options.delivery_timeout_s)
         if topic in self._session.cluster.topics:
-            deadline = self._deadline(self._options.delivery_timeout_s)
             await self._run(refresh(self._session, [topic], deadline))
-        return await self._partition_count(topic)
+        return await self._run(partition_count(self._session, topic, deadline))
 
     def _health(self) -> ClientHealth:
         own = self._session.health(self._core.accumulator.buffered_bytes)

@@ -8,7 +8,7 @@ import math
 import time
 from typing import TYPE_CHECKING
 
-from streambus_client._arguments import headers_of, partition_of, timestamp_of
+from streambus_client._arguments import check_topic, headers_of, partition_of, timestamp_of
 from streambus_client._blocking._background import Background
 from streambus_client._blocking._driver import Client
 from streambus_client._blocking._futures import SendFuture, SendManyFuture
@@ -18,7 +18,7 @@ from streambus_client._callbacks import call_back
 from streambus_client._cluster import OUTDATED_CODES
 from streambus_client._encoding import encode_record
 from streambus_client._idempotence import SEQUENCE_CODES
-from streambus_client._operations import OVERDUE_S, answer_timeout_s, partition_count
+from streambus_client._operations import OVERDUE_S, answer_timeout_s, partition_count, refresh
 from streambus_client._options import EXIT_S, time_of_record
 from streambus_client._producing import (
     OneRecord,
@@ -466,7 +466,10 @@ class SendingClient(Client):
         return self._run(count_for(self._session, topic, partition, deadline))
 
     def _partition_count(self, topic: str) -> int:
+        check_topic(topic)
         deadline = self._deadline(self._options.delivery_timeout_s)
+        if time.monotonic() > self._core.fresh_until(topic):
+            self._run(refresh(self._session, [topic], deadline))
         return self._run(partition_count(self._session, topic, deadline))
 
     def _health(self) -> ClientHealth:

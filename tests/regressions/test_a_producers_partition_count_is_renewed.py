@@ -1,0 +1,21 @@
+"""``partition_count`` gave its first answer for ever, unless the producer wrote to the topic."""
+
+from __future__ import annotations
+
+import anyio
+
+from tests.client.both import Shell, ready, run_on
+from tests.client.stage import Stage, both
+
+
+@both
+def test_old_metadata_is_asked_for_again(shell: str) -> None:
+    async def scenario(clients: Shell) -> None:
+        async with clients.producer(stage.address, metadata_age_ms_max=100) as producer:
+            assert await ready(producer.partition_count("t")) == 1
+            stage.admin.alter_topic("t", partitions=2)
+            await anyio.sleep(0.11)  # the producer's metadata is too old after this
+            assert await ready(producer.partition_count("t")) == 2
+
+    with Stage(records=0) as stage:
+        run_on(shell, scenario)
