@@ -208,15 +208,21 @@ class SendingClient(Client):
         stamp: ProducerStamp | None = None
         connection = None if self._submitted else self._lanes.connection(lane)
         if connection is not None:
-            if sequencer is not None:
-                stamp = sequencer.stamp(lane.where, 1)
-            number = stamp or NO_PRODUCER
-            correlation_id = connection.core.next_id()
-            if headers or codec:
-                batch = encode_record(value, key, headers, timestamp_ms, codec, number)
-                frame = lane.template.frame(correlation_id, batch, frame_context.get())
-            else:
-                frame = lane.template.record_frame(correlation_id, value, key, timestamp_ms, number)
+            try:
+                if sequencer is not None:
+                    stamp = sequencer.stamp(lane.where, 1)
+                number, template = stamp or NO_PRODUCER, lane.template
+                correlation_id = connection.core.next_id()
+                if headers or codec:
+                    batch = encode_record(value, key, headers, timestamp_ms, codec, number)
+                    frame = template.frame(correlation_id, batch, frame_context.get())
+                else:
+                    frame = template.record_frame(correlation_id, value, key, timestamp_ms, number)
+                if len(frame) > FRAME_BYTES_MAX:
+                    raise too_large(lane.where.topic, len(frame))
+            except BaseException:  # a program may keep the traceback, and the connection with it
+                lane.idle.append(connection)
+                raise
             try:
                 offset = self._exchange(lane, connection, frame, correlation_id)
             except BrokerError as error:
@@ -237,8 +243,6 @@ class SendingClient(Client):
         Raises:
             ClientError: a final refusal, or a failure while no retries are allowed.
         """
-        if len(frame) > FRAME_BYTES_MAX:
-            raise too_large(lane.where.topic, len(frame))
         pool = self._pool
         try:
             if self._options.acks == 0:
