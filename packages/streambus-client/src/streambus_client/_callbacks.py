@@ -1,12 +1,15 @@
-"""Runs the user's callbacks when a record is acknowledged or has failed."""
+"""Runs the user's callbacks when a record has ended, and when partitions come or go."""
 
 from __future__ import annotations
 
 import logging
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Iterator
+
+    from streambus_client._types import TopicPartition
 
 _log = logging.getLogger("streambus_client")
 
@@ -18,3 +21,21 @@ def call_back(callbacks: Iterable[Callable[[], None]]) -> None:
             callback()
         except Exception:  # noqa: BLE001 - it is the user's, and may raise anything
             _log.exception("a done callback raised")
+
+
+@contextmanager
+def told_again_if_interrupted(
+    untold: list[TopicPartition], partitions: list[TopicPartition]
+) -> Iterator[None]:
+    """Put partitions back on the list if a cancellation or Ctrl-C interrupts their callback.
+
+    A callback that raises an error of its own is not repeated: the program gets that error.
+    """
+    told = list(partitions)  # the callback may change its argument
+    try:
+        yield
+    except Exception:
+        raise
+    except BaseException:
+        untold[:] = dict.fromkeys((*told, *untold))
+        raise

@@ -203,6 +203,7 @@ class GroupCore:
             again = {claim.where for claim in gained}
             core.assign([where for where in reads if where not in again])
             core.assign(reads)
+        self.assigned[:] = [where for where in self.assigned if where in core.fetcher.readers]
         _note(self.assigned, [claim.where for claim in gained])
         _note(self.unchecked, [claim.where for claim in gained])
         for claim in gained:

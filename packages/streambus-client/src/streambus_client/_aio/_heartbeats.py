@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import anyio
 
 from streambus_client._aio._signal import Signal
+from streambus_client._callbacks import told_again_if_interrupted
 from streambus_client._grouping import GroupCore
 from streambus_client._workers import Workers, busy_running, check_start
 from streambus_client.errors import ClientClosedError, ClientError
@@ -347,6 +348,7 @@ async def _tell(call: OnPartitions | None, untold: list[TopicPartition]) -> None
     partitions = list(untold)
     del untold[:]
     if call is not None and partitions:
-        result = call(partitions)
-        if inspect.isawaitable(result):
-            await result
+        with told_again_if_interrupted(untold, partitions):
+            result = call(partitions)
+            if inspect.isawaitable(result):
+                await result

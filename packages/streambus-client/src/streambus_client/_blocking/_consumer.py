@@ -61,7 +61,8 @@ class Consumer(MemberClient):
             when it calls ``done`` or ``commit``. Offsets are committed each second, and on closing.
         handler_timeout_ms: a program that spends longer on one record loses its partitions; it gets
             partitions again when it next asks for records.
-        on_assigned: called with a list of partitions before their first record comes.
+        on_assigned: called with a list of partitions before their first record comes. It is called
+            again if a cancellation or Ctrl-C has interrupted it.
         on_revoked: called with a list of partitions before they go to another member, or as soon
             as their loss is known. Both run within calls of this consumer.
         start: where to begin: "earliest", "latest", an offset, a ``Timestamp`` or an aware

@@ -17,6 +17,7 @@ from streambus_client._arguments import check_function
 from streambus_client._blocking._fetching import FetchingClient
 from streambus_client._blocking._heartbeats import Heartbeats
 from streambus_client._blocking._running import WorkerThreads
+from streambus_client._callbacks import told_again_if_interrupted
 from streambus_client._consumer_health import lone_health, member_health
 from streambus_client._consuming import names_of
 from streambus_client._group_admin import committed_offsets
@@ -241,8 +242,9 @@ class MemberClient(FetchingClient):
         partitions = list(untold)
         if call is not None and partitions:
             self._inside = False
-            del untold[:]
-            call(partitions)
+            with told_again_if_interrupted(untold, partitions):
+                del untold[:]
+                call(partitions)
             self._inside = True
         del untold[:]
 

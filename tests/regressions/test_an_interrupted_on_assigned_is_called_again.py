@@ -1,0 +1,75 @@
+"""Records came although ``on_assigned`` had been cancelled halfway, by a timeout around ``poll``.
+
+A program that seeks there, to offsets from its own database, read from the wrong place.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import anyio
+
+from tests.client.stage import Stage, take, until
+
+if TYPE_CHECKING:
+    from streambus_client import TopicPartition
+
+
+def test_after_a_cancellation() -> None:
+    scopes: list[anyio.CancelScope] = []
+    consumers: list[Any] = []
+
+    async def on_assigned(partitions: list[TopicPartition]) -> None:
+        if scopes:
+            scopes.pop().cancel()
+        await anyio.sleep(0)
+        await consumers[0].seek(*partitions[0], 7)
+
+    async def scenario(consumer: Any) -> None:
+        consumers.append(consumer)
+        with anyio.CancelScope() as scope:
+            scopes.append(scope)
+            await take(consumer, 1)
+        assert scope.cancelled_caught
+        assert (await take(consumer, 1))[0].offset == 7
+
+    with Stage() as stage:
+        stage.play("asyncio", scenario, on_assigned=on_assigned)
+
+
+def test_after_ctrl_c() -> None:
+    interruptions = [KeyboardInterrupt()]
+
+    def on_assigned(partitions: list[TopicPartition]) -> None:
+        if interruptions:
+            raise interruptions.pop()
+        consumer.seek(*partitions[0], 7)
+
+    with Stage() as stage, stage.member(on_assigned=on_assigned) as consumer:
+        with suppress(KeyboardInterrupt):
+            consumer.poll(timeout=30)
+        assert consumer.poll(timeout=30)[0].offset == 7
+
+
+def test_a_partition_that_has_gone_meanwhile_is_left_out() -> None:
+    scopes: list[anyio.CancelScope] = []
+    told: list[list[TopicPartition]] = []
+
+    async def on_assigned(partitions: list[TopicPartition]) -> None:
+        if scopes:
+            scopes.pop().cancel()
+        await anyio.sleep(0)
+        told.append(partitions)
+
+    async def scenario(consumer: Any) -> None:
+        with anyio.CancelScope() as scope:
+            scopes.append(scope)
+            await take(consumer, 1)
+        stage.rival()
+        await until(lambda: len(consumer._member.group.membership.claims) == 1)
+        await take(consumer, 1)
+        assert told == [consumer.assignment()]
+
+    with Stage(partitions=2) as stage:
+        stage.play("asyncio", scenario, on_assigned=on_assigned)
