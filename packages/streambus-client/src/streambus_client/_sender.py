@@ -307,7 +307,7 @@ class Sender:
         """No producer id could be had: a final answer ends the batches that are due."""
         callbacks: Callbacks = []
         for where in self._accumulator.sendable(now):
-            callbacks += self._end([self._accumulator.take(where)], error, now)
+            callbacks += self._end([self._accumulator.take(where)], error, now, sent=False)
         return callbacks
 
     def leaders_asked(
@@ -329,7 +329,7 @@ class Sender:
                     callbacks += self._move(where, count)
                     continue
                 error = failure or self._why_leaderless(where)
-                callbacks += self._end([self._accumulator.take(where)], error, now)
+                callbacks += self._end([self._accumulator.take(where)], error, now, sent=False)
         return callbacks
 
     def _move(self, where: TopicPartition, count: int) -> Callbacks:
@@ -367,7 +367,9 @@ class Sender:
             callbacks += batch.outcome.fail(self._timed_out(batch))
         return callbacks if overdue else None
 
-    def _end(self, batches: Iterable[PendingBatch], error: ClientError, now: float) -> Callbacks:
+    def _end(
+        self, batches: Iterable[PendingBatch], error: ClientError, now: float, *, sent: bool = True
+    ) -> Callbacks:
         callbacks: Callbacks = []
         for batch in batches:
             if batch.outcome.done:  # abandoned by a hard close
@@ -375,7 +377,7 @@ class Sender:
             if not error.retriable:
                 callbacks += self._give_up(batch, error)
                 continue
-            batch.uncertain = True
+            batch.uncertain |= sent
             self._cluster.mark_stale(batch.topic)
             callbacks += self._again(batch, error, now)
         return callbacks
