@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 from functools import partial
@@ -89,8 +90,15 @@ class AsyncTransactingClient(AsyncSendingClient):
         self._background.room.notify()
         for callback in callbacks:
             callback()
-        if not self._closed:
+        if self._closed:
+            return
+        try:
             await self._run(self.transactions.abort())
+        except asyncio.CancelledError:
+            # asyncio's cancellation passes anyio's shield. An open transaction holds up readers.
+            with contextlib.suppress(ClientClosedError):
+                await self._run(self.transactions.abort())
+            raise
 
     async def _end(self) -> None:
         """Abort an open transaction first: it would hold up readers until its timeout."""
