@@ -9,6 +9,7 @@ from streambus_client._addresses import Address
 from streambus_client._arguments import INT_32_MAX, check_topic, flag_of, whole_number
 from streambus_client._cluster import NO_NODE
 from streambus_client._consuming import time_query
+from streambus_client._offsets import list_offsets
 from streambus_client._operations import (
     Call,
     Operation,
@@ -16,7 +17,6 @@ from streambus_client._operations import (
     Session,
     answer_timeout_s,
     ask_any,
-    list_offsets,
     refresh,
 )
 from streambus_client._types import (
@@ -152,6 +152,7 @@ def alter_topic(
         session, request, f"topic {name!r}", _only_topic, deadline, repeatable=True
     )
     session.cluster.mark_stale(name)
+    session.cluster.prefer_controller()  # so that the next call sees the change
 
 
 def list_topics(session: Session, deadline: float) -> Operation[list[TopicListing]]:

@@ -165,6 +165,17 @@ class ClusterView:
         failing = [address for address in list(self._failing) if address in found]
         return [address for address in found if address not in failing] + failing
 
+    def prefer_controller(self) -> bool:
+        """Ask the controller first from now on; False if it is unknown, or was the last to answer.
+
+        Other brokers learn of a change a moment after it is acknowledged.
+        """
+        address = self.brokers.get(self.controller)
+        if address is None or address == self._preferred:
+            return False
+        self._preferred = address
+        return True
+
     def note_answer(self, address: Address, *, came: bool) -> None:
         """A broker answered a request, or it did not in time or could not be reached."""
         self._failing.pop(address, None)

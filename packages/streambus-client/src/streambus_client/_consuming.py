@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import check_topic, partitions_of
 from streambus_client._fetcher import Fetcher
+from streambus_client._offsets import list_offsets
 from streambus_client._operations import (
     Operation,
     Session,
-    list_offsets,
+    confirm_missing,
     look_around,
     partition_count,
     refresh,
@@ -141,6 +142,7 @@ class ConsumerCore:
             topics = sorted(wanted)
             try:  # a broker far away needs more time than a short poll has
                 yield from refresh(session, topics, deadline, session.attempt_s)
+                yield from confirm_missing(session, fetcher.readers, deadline, session.attempt_s)
             except ClientError as error:
                 if session.cluster.cluster_id is None:
                     raise

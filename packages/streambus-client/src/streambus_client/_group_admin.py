@@ -14,6 +14,7 @@ from streambus_client._arguments import (
     whole_number,
 )
 from streambus_client._group_operations import at_coordinator
+from streambus_client._offsets import list_offsets
 from streambus_client._operations import (
     Call,
     Operation,
@@ -21,7 +22,6 @@ from streambus_client._operations import (
     Session,
     at_leader,
     leader,
-    list_offsets,
     refresh,
 )
 from streambus_client._types import TopicPartition

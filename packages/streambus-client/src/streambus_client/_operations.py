@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, TypeVar
 
@@ -32,10 +32,8 @@ from streambus_client.errors import (
 )
 from streambus_protocol import (
     ErrorCode,
-    ListOffsetsRequest,
     MetadataRequest,
     MetadataResponse,
-    OffsetQuery,
 )
 
 if TYPE_CHECKING:
@@ -287,6 +285,21 @@ def refresh(
     return answer  # type: ignore[no-any-return]  # ask_any carries every type of answer
 
 
+def confirm_missing(
+    session: Session,
+    partitions: Iterable[TopicPartition],
+    deadline: float,
+    attempt_s_min: float = 0.0,
+) -> Operation[None]:
+    """Ask the controller about partitions that another broker has just left out: it may lag."""
+    count_of = session.cluster.partition_count
+    topics = {
+        each.topic for each in partitions if each.partition >= (count_of(each.topic) or math.inf)
+    }
+    if topics and session.cluster.prefer_controller():
+        yield from refresh(session, sorted(topics), deadline, attempt_s_min)
+
+
 def look_around(
     session: Session, silent: Iterable[Address], topics: Iterable[str]
 ) -> Operation[None]:
@@ -399,6 +412,7 @@ def leader(session: Session, where: TopicPartition, deadline: float) -> Operatio
     with Patience(session, f"a leader of {where}", deadline) as patience:
         while True:
             yield from refresh(session, [where.topic], deadline)
+            yield from confirm_missing(session, [where], deadline)
             count = yield from partition_count(session, where.topic, deadline)
             if not 0 <= where.partition < count:
                 raise no_partition(where, count)
@@ -474,77 +488,3 @@ def at_leader(
             if retries_max is not None and attempts > retries_max:
                 raise failure
             yield patience.pause(failure)
-
-
-def list_offsets(
-    session: Session, queries: Mapping[TopicPartition, int], deadline: float
-) -> Operation[dict[TopicPartition, int]]:
-    """Find offsets by time, EARLIEST or LATEST; partitions of one leader share a request.
-
-    Returns:
-        For each partition its offset; -1 where no record is that late.
-
-    Raises:
-        ClientError: as for ``at_leader``, of any of the partitions.
-    """
-    found: dict[TopicPartition, int] = {}
-    open_queries = dict(queries)
-    patience_s = ANSWER_S
-    with Patience(session, "offsets", deadline) as patience:
-        while open_queries:
-            by_address: dict[Address, list[TopicPartition]] = {}
-            for where in open_queries:
-                address = yield from leader(session, where, deadline)
-                by_address.setdefault(address, []).append(where)
-            failure: ClientError | None = None
-            for address, partitions in by_address.items():
-                error = yield from _offsets_of(
-                    session, address, partitions, open_queries, found, patience_s
-                )
-                failure = error or failure
-            for where in found:
-                open_queries.pop(where, None)
-            patience_s *= 2
-            if failure is not None:
-                yield patience.pause(failure)
-    return found
-
-
-def _offsets_of(
-    session: Session,
-    address: Address,
-    partitions: Sequence[TopicPartition],
-    queries: Mapping[TopicPartition, int],
-    found: dict[TopicPartition, int],
-    patience_s: float,
-) -> Operation[ClientError | None]:
-    """One request; fills ``found`` and returns a retriable failure, or raises another."""
-    request = ListOffsetsRequest(
-        tuple(OffsetQuery(where.topic, where.partition, queries[where]) for where in partitions),
-        session.committed,
-    )
-    failure: ClientError | None = None
-    try:
-        timeout_s = min(session.options.request_timeout_s, patience_s)
-        answer = yield Call(address, request, timeout_s)
-    except ClientError as error:
-        if not error.retriable:
-            raise
-        session.cluster.note_answer(address, came=False)
-        for where in partitions:
-            session.cluster.mark_stale(where.topic)
-        return error
-    if len(answer.partitions) != len(partitions):
-        return RequestTimedOutError(
-            f"{address} answered for other partitions than were asked about"
-        )
-    for where, result in zip(partitions, answer.partitions, strict=True):
-        if not result.error:
-            found[where] = result.offset
-            continue
-        refused = error_for(result.error, str(where), result.detail or "")
-        if not refused.retriable:
-            raise refused
-        session.cluster.mark_stale(where.topic)
-        failure = refused
-    return failure

@@ -28,6 +28,7 @@ from streambus_client._operations import (
     Session,
     ask_any,
     at_leader,
+    confirm_missing,
     partition_count,
     refresh,
 )
@@ -344,8 +345,9 @@ def count_for(
 ) -> Operation[int]:
     """As ``partition_count``; asks again if the cached metadata lacks the named partition."""
     known = session.cluster.partition_count(topic)
-    if known is not None and partition is not None and partition >= known:
+    if partition is not None and partition >= (known or 0):
         yield from refresh(session, [topic], deadline)
+        yield from confirm_missing(session, [TopicPartition(topic, partition)], deadline)
     return (yield from partition_count(session, topic, deadline))
 
 

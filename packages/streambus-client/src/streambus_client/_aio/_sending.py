@@ -24,6 +24,7 @@ from streambus_client._producing import (
     RECORD_BYTES_MAX,
     OneRecord,
     ProducerCore,
+    count_for,
     new_sequencer,
     send_numbered,
     send_one,
@@ -126,7 +127,7 @@ class AsyncSendingClient(AsyncClient):
             partition = partition_of(partition)
         size_bytes, flat = take_record(topic, value, key, headers)
         self._check_open()
-        count = self._known_count(topic, partition) or await self._fresh_count(topic)
+        count = self._known_count(topic, partition) or await self._fresh_count(topic, partition)
         where = self._core.place(topic, key, partition, count)
         self._core.partitioner.batch_closed(topic, where.partition)
         if self._core.accumulator.holds(where):
@@ -322,16 +323,20 @@ class AsyncSendingClient(AsyncClient):
         count = len(route.partitions)
         return count if (partition or 0) < count else None
 
-    async def _fresh_count(self, topic: str) -> int:
+    async def _fresh_count(self, topic: str, partition: int | None = None) -> int:
         """The partition count, from metadata that is not older than it may be."""
-        return await self._share((topic, "metadata"), partial(self._learn_count, topic))
+        count = await self._share((topic, "metadata"), partial(self._learn_count, topic))
+        if (partition or 0) < count:
+            return count
+        deadline = self._deadline(self._options.delivery_timeout_s)
+        return await self._run(count_for(self._session, topic, partition, deadline))
 
     async def _batch_count(self, topic: str, partition: int | None) -> int:
         """As `_fresh_count`, but an old count serves during an outage: records are buffered."""
         cluster = self._session.cluster
         route = cluster.topics.get(topic)
         if route is None or (partition or 0) >= len(route.partitions):
-            return await self._fresh_count(topic)
+            return await self._fresh_count(topic, partition)
         if not route.stale:
             with anyio.move_on_after(OVERDUE_S), contextlib.suppress(BrokerUnreachableError):
                 return await self._fresh_count(topic)
