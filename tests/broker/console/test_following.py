@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import html
 import json
 import re
 from contextlib import closing, contextmanager
@@ -30,15 +31,24 @@ def following(
     broker: EmbeddedBroker, search: str = "", context: ssl.SSLContext | None = None
 ) -> Iterator[Iterator[str]]:
     """Follow the topic ``t`` as a page that saw it empty; give the data of the events."""
+    with streaming(broker, f"live?name=t&q={search}&after={FROM_THE_START}", context) as stream:
+        yield _data(stream)
+
+
+@contextmanager
+def streaming(
+    broker: EmbeddedBroker, link: str, context: ssl.SSLContext | None = None
+) -> Iterator[Iterator[bytes]]:
+    """Open a stream; give its lines."""
     address = str(broker.http_address)
     connection = (
         HTTPSConnection(address, timeout=60, context=context)
         if context
         else HTTPConnection(address, timeout=60)
     )
-    connection.request("GET", f"/console/live?name=t&q={search}&after={FROM_THE_START}")
+    connection.request("GET", f"/console/{link}")
     with closing(connection), connection.getresponse() as stream:
-        yield _data(stream)
+        yield stream
 
 
 def _data(stream: Iterable[bytes]) -> Iterator[str]:
@@ -102,3 +112,23 @@ def test_a_burst_is_searched_or_said_to_be_skipped(
         with following(broker, "wanted") as events:
             assert places(events) == [f"0-{megabytes + 1}", *older]
             assert older or "were skipped" in next(events)
+
+
+def test_follow_ends_when_another_topic_has_taken_the_name(tmp_path: Path) -> None:
+    """The page's offsets mean nothing in the new topic: they hid its first records."""
+    config = config_for(tmp_path, http="127.0.0.1:0")
+    with EmbeddedBroker(config) as broker, Admin(broker.address) as admin:
+
+        def create(count: int) -> None:
+            admin.create_topic("t", partitions=1)
+            with Producer(broker.address) as producer:
+                for _ in range(count):
+                    producer.send("t", b"v")
+
+        create(2)
+        page = Site(str(broker.http_address)).get("topic", name="t").source
+        [(link, after)] = re.findall(r'data-live="(.*?)" data-after="(.*?)"', page)
+        admin.delete_topic("t")
+        create(3)
+        with streaming(broker, f"{html.unescape(link)}&after={after}") as stream:
+            assert "was deleted and created again" in next(_data(stream))

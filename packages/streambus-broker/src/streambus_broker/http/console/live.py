@@ -53,6 +53,7 @@ _BYTES_MAX = 8 * 1024 * 1024
 _LOOKS_MAX = 3
 """Looks for the same new records. The rest is skipped, or a stream would fall behind for good."""
 _SKIPPED = "Records came faster than Follow reads them, and some were skipped. Search finds them."
+_REPLACED = "The topic was deleted and created again. Reload the page."
 
 
 async def live(console: Console, request: Request, headers: Mapping[str, str]) -> Response:
@@ -175,12 +176,16 @@ async def _events(console: Console, visit: Visit) -> AsyncIterator[str]:
     search = read_search(visit)
     # A browser that was cut off continues at its last event, a new stream behind its page.
     tail = _Tail(search.node, visit.request.headers.get("last-event-id") or visit.text("after"))
+    topic_id = visit.text("id")
     console.streams += 1
     try:
         async with visit.reader:
             yield "retry: 3000\n\n"
             while loop.time() < end_s:
                 began_s, trouble, topic = loop.time(), tail.trouble, visit.topic()
+                topic_id = topic_id or topic.topic_id.hex()
+                if topic_id != topic.topic_id.hex():  # the positions belong to the former topic
+                    raise NotThereError(_REPLACED)
                 if records := await tail.look(visit.reader, topic):
                     lines = await rows(visit, topic.name, search.text, records)
                     visit.now_ms = visit.broker.node.clock_ms()
