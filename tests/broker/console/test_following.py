@@ -12,11 +12,17 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.http.console.positions import Positions, write_positions
+from streambus_broker.http.console.positions import (
+    NAMED_MAX,
+    Positions,
+    read_positions,
+    write_positions,
+)
 from streambus_client import Admin, Producer
 from tests.broker.conftest import config_for
 from tests.broker.console.conftest import Site
 from tests.broker.secured import Certificates
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     import ssl
@@ -132,3 +138,32 @@ def test_follow_ends_when_another_topic_has_taken_the_name(tmp_path: Path) -> No
         create(3)
         with streaming(broker, f"{html.unescape(link)}&after={after}") as stream:
             assert "was deleted and created again" in next(_data(stream))
+
+
+def next_id(stream: Iterable[bytes]) -> str:
+    """The position that a browser sends when it reconnects; the stream must not fall silent."""
+    line = next(each for each in stream if each.startswith((b"id:", b":")))
+    assert line.startswith(b"id: ")
+    return line[4:].decode().strip()
+
+
+def test_a_reconnect_continues_behind_records_that_did_not_fit(tmp_path: Path) -> None:
+    """A browser reconnects every ten minutes, and a search for a rare record began again."""
+    with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
+        with Admin(broker.address) as admin, Producer(broker.address) as producer:
+            admin.create_topic("t", partitions=1)
+            producer.send("t", b"another")
+        with streaming(broker, f"live?name=t&q=wanted&after={FROM_THE_START}") as stream:
+            assert read_positions(next_id(stream)).offsets == {0: 1}
+
+
+def test_a_reconnect_without_positions_says_that_records_may_be_missing(tmp_path: Path) -> None:
+    with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
+        with Admin(broker.address) as admin:
+            admin.create_topic("t", partitions=NAMED_MAX + 1)
+        site = Site(str(broker.http_address))
+        wait_until(lambda: "missing here" not in site.get("topic", name="t").text)
+        with streaming(broker, "live?name=t&after=") as stream:
+            after = next_id(stream)
+        with streaming(broker, f"live?name=t&after={after}") as stream:
+            assert "was interrupted" in next(_data(stream))

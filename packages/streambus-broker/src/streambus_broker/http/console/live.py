@@ -53,6 +53,9 @@ _BYTES_MAX = 8 * 1024 * 1024
 _LOOKS_MAX = 3
 """Looks for the same new records. The rest is skipped, or a stream would fall behind for good."""
 _SKIPPED = "Records came faster than Follow reads them, and some were skipped. Search finds them."
+_UNNAMED = "unnamed"
+"""Stands for the positions of too many partitions; ``console.js`` knows the word, too."""
+_INTERRUPTED = "Follow was interrupted, and records of that time may be missing. Search finds them."
 _REPLACED = "The topic was deleted and created again. Reload the page."
 
 
@@ -95,7 +98,8 @@ class _Tail:
 
     Args:
         node: The parsed query.
-        after: The positions behind the page's records; empty to begin with the next records.
+        after: The positions behind the page's records; empty or `_UNNAMED` to begin with the next
+            records.
 
     Attributes:
         seen: Partition → the offset below which everything was sent or passed over.
@@ -107,9 +111,15 @@ class _Tail:
         self.trouble = ""
         self._node = node
         self._partitions = bounds_of(node).partitions
-        self._has_start = bool(after)
+        self._has_start = after not in ("", _UNNAMED)
         self._begun: dict[int, _Begun] = {}
-        self._has_skipped = False
+        self._gap = _INTERRUPTED if after == _UNNAMED else ""
+
+    @property
+    def place(self) -> str:
+        """The text with which a browser continues the stream."""
+        is_few = len(self.seen) <= NAMED_MAX
+        return write_positions(Positions(offsets=self.seen)) if is_few else _UNNAMED
 
     async def look(self, reader: Reader, topic: TopicRecord) -> list[Subject]:
         """Return the new records, the newest first. A partition that fails keeps its position.
@@ -139,7 +149,7 @@ class _Tail:
             bounds=news,
         )
         records = self._settle(news, found)
-        self.trouble = _SKIPPED if self._has_skipped else ""
+        self.trouble = self._gap
         if found.problems:
             partition, problem = min(found.problems.items())
             self.trouble = f"Follow waits for partition {partition}: {problem}"
@@ -162,7 +172,7 @@ class _Tail:
             if is_open and looks < _LOOKS_MAX:
                 self._begun[partition] = _Begun(stop, below, records, looks)
             else:
-                self._has_skipped |= is_open
+                self._gap = _SKIPPED if is_open else self._gap
                 self.seen[partition] = stop
                 ready.append(records)
         return list(merge(*ready, key=lambda each: -each.timestamp_ms))
@@ -176,7 +186,7 @@ async def _events(console: Console, visit: Visit) -> AsyncIterator[str]:
     search = read_search(visit)
     # A browser that was cut off continues at its last event, a new stream behind its page.
     tail = _Tail(search.node, visit.request.headers.get("last-event-id") or visit.text("after"))
-    topic_id = visit.text("id")
+    topic_id, place = visit.text("id"), ""
     console.streams += 1
     try:
         async with visit.reader:
@@ -190,10 +200,11 @@ async def _events(console: Console, visit: Visit) -> AsyncIterator[str]:
                     lines = await rows(visit, topic.name, search.text, records)
                     visit.now_ms = visit.broker.node.clock_ms()
                     text = console.render("rows", visit, {"records": lines, "opened": ""})
-                    said_s = loop.time()
-                    if len(tail.seen) <= NAMED_MAX:
-                        yield f"id: {write_positions(Positions(offsets=tail.seen))}\n"
-                    yield f"data: {json.dumps(text)}\n\n"
+                    said_s, place = loop.time(), tail.place
+                    yield f"id: {place}\ndata: {json.dumps(text)}\n\n"
+                elif place != tail.place:  # or a reconnect would search the same records again
+                    place = tail.place
+                    yield f"id: {place}\n\n"
                 if tail.trouble != trouble:
                     yield f"event: trouble\ndata: {json.dumps(tail.trouble)}\n\n"
                 if loop.time() - said_s > _SILENCE_S:  # or nobody notices that the browser is gone

@@ -110,6 +110,7 @@
 
   function follow() {
     stream = new EventSource(`${live.dataset.live}&after=${live.dataset.after}`);
+    live.dataset.after ||= "unnamed"; // too many partitions: the next stream warns of the gap
     stream.onmessage = (event) => {
       live.dataset.after = event.lastEventId; // the next stream continues here, after a pause
       const lines = find("#records");
