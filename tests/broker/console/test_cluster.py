@@ -59,6 +59,7 @@ def test_partitions_of_other_brokers_are_read_and_missed_when_they_are_away(tmp_
         wait_until(lambda: re.search(r"Broker 2 at \S+ is away", site.get("").text))
         page = site.get("topic", name="orders")
         assert "2 partitions are missing here" in page.text
+        assert not re.search(r"4 partitions · \d", page.text), "the sums are unknown"
         assert page.source.count("data-at=") == 20
         assert site.get("broker", id=2).status == 200
 
@@ -97,6 +98,8 @@ def test_the_marker_of_a_transaction_is_no_record(tmp_path: Path) -> None:
         page = site.get("topic", name="t", at="0-1")
         assert re.findall(r'data-at="(.*?)"', page.source) == ["0-0"]
         assert "No record has this offset" in page.text
+        assert "1 partition · 2 offsets" in page.text, "only one of them is a record"
+        assert "Replicas Offsets Size" in site.get("").text
 
 
 def test_a_broker_stops_while_somebody_follows_a_topic(tmp_path: Path) -> None:

@@ -47,15 +47,15 @@ class TopicRow(NamedTuple):
         name: Its name.
         partitions: How many it has.
         replicas: The number of replicas of each partition.
-        records: Offsets between the first and the last, if every partition is held here.
-        size_bytes: The size of these records in bytes.
+        offsets: Offsets between the first and the last, if every partition is held here.
+        size_bytes: The size of their records in bytes.
         is_troubled: Whether a partition needs attention.
     """
 
     name: str
     partitions: int
     replicas: int
-    records: int | None
+    offsets: int | None
     size_bytes: int | None
     is_troubled: bool
 

@@ -90,7 +90,7 @@ async def topic_page(visit: Visit) -> Context:
         "partition_count": len(extents),
         "living": visit.broker.node.state.living,
         "size_bytes": _sum([each.size_bytes for each in extents]),
-        "record_count": sum(each.stop - each.start for each in extents),
+        "offset_count": _sum([None if e.problem else e.stop - e.start for e in extents]),
         "groups": [],
         "record": None,
         "here": "topic?" + urlencode({"name": topic.name, "q": search.text}),
