@@ -84,6 +84,13 @@ def test_everybody_sees_what_they_were_granted(town: Town) -> None:
     assert reader.get("live", name="payments").status == 404
 
 
+def test_only_a_caller_who_sees_the_brokers_is_told_that_they_work(town: Town) -> None:
+    """The page hides a broker that is away from other callers."""
+    overview = town.site("reader").get("").text
+    assert "Nothing that you may see needs you." in overview
+    assert "The broker works" not in overview
+
+
 def test_who_may_only_write_to_a_topic_sees_its_partitions_but_no_record(town: Town) -> None:
     page = town.site("writer").get("topic", name="written")
     assert page.status == 200

@@ -121,6 +121,8 @@ def _row(visit: Visit, topic: TopicRecord, is_troubled: bool) -> TopicRow:
 
 def _calm(visit: Visit) -> str:
     """The sentence for a cluster without problems."""
+    if not visit.may("describe", "cluster"):  # the problems of brokers are hidden
+        return "Nothing that you may see needs you."
     count = len(visit.broker.node.state.brokers)
     if count == 1:
         return "The broker works; nothing needs you."
