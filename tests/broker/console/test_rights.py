@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_client import Admin, Producer, Security
+from streambus_client import Admin, Consumer, Producer, Security
 from tests.broker.conftest import config_for
 from tests.broker.console.conftest import Site
 from tests.broker.secured import Certificates
@@ -56,6 +56,13 @@ def town(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Town]:
             producer.send("orders", b"an order")
             producer.send("payments", b"a secret payment")
             producer.send("written", b"a secret text")
+        with Consumer(
+            broker.address, topics=["orders", "payments"], group="billing", security=security,
+            start="earliest",
+        ) as consumer:  # fmt: skip
+            records = iter(consumer)
+            assert {next(records).topic, next(records).topic} == {"orders", "payments"}
+            consumer.commit()
         town = Town(broker, certificates)
 
         def is_up() -> bool:
@@ -89,6 +96,15 @@ def test_only_a_caller_who_sees_the_brokers_is_told_that_they_work(town: Town) -
     overview = town.site("reader").get("").text
     assert "Nothing that you may see needs you." in overview
     assert "The broker works" not in overview
+
+
+def test_a_groups_page_names_no_topic_that_the_caller_may_not_see(town: Town) -> None:
+    assert "payments[0]" in town.admin.get("group", name="billing").text
+    page = town.site("reader").get("group", name="billing")
+    assert "orders[0]" in page.text
+    assert "payments" not in page.source
+    assert "nothing waits" not in page.text, "the hidden topic may have records"
+    assert "No record is known to wait" in page.text
 
 
 def test_who_may_only_write_to_a_topic_sees_its_partitions_but_no_record(town: Town) -> None:

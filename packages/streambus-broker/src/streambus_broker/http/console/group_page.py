@@ -78,6 +78,9 @@ def verdict(group: Group) -> str:
         return f"{_named(member)} hangs: it {_stay(member)}."
     if stuck := [each for each in group.partitions if each.is_stalled]:
         return _uncommitted(max(stuck, key=lambda each: each.lag_ms or 0))
+    if not group.lag and group.unknown_count:
+        unknown = counted(group.unknown_count, "partition")
+        return f"No record is known to wait, but the lag of {unknown} is unknown or hidden."
     if not group.known.member_count:
         if group.lag:
             return f"Nobody reads: the group has no members, and {waiting}."

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
@@ -21,7 +22,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from streambus_broker.http.console.reading import Extent
     from streambus_broker.http.console.visit import Visit
@@ -92,7 +93,7 @@ class Group(NamedTuple):
 
     Attributes:
         known: The state that the coordinator reports.
-        partitions: Its partitions, the furthest behind first.
+        partitions: Its partitions that the caller may see, the furthest behind first.
     """
 
     known: GroupDescription
@@ -102,6 +103,11 @@ class Group(NamedTuple):
     def lag(self) -> int:
         """Records that are not done, as far as that is known."""
         return sum(each.lag or 0 for each in self.partitions)
+
+    @property
+    def unknown_count(self) -> int:
+        """Partitions whose lag is unknown: their topic is hidden, or their leader is silent."""
+        return len(self.known.partitions) - sum(each.lag is not None for each in self.partitions)
 
     @property
     def lag_ms(self) -> int | None:
@@ -184,8 +190,12 @@ async def with_progress(
         groups: The groups.
         topic: Only what they read of this topic; groups that do not read it are left out.
     """
+    is_shown = cache(partial(visit.may, "describe", "topic"))
     chosen = [
-        (group, [each for each in group.partitions if topic in (None, each.topic)])
+        (
+            group._replace(members=tuple(_masked(each, is_shown) for each in group.members)),
+            [e for e in group.partitions if topic in (None, e.topic) and is_shown(e.topic)],
+        )
         for group in groups
     ]
     wanted: dict[str, set[int]] = {}
@@ -195,7 +205,7 @@ async def with_progress(
     ends: dict[tuple[str, int], Extent] = {}
     for name, numbers in wanted.items():
         record = visit.broker.node.state.topics.get(name)
-        if record is not None and visit.may("describe", "topic", name):
+        if record is not None:
             for one in await visit.reader.extents(record, numbers):
                 ends[name, one.partition] = one
     found = []
@@ -209,6 +219,13 @@ async def with_progress(
             rows.sort(key=lambda row: (-(row.lag or 0), row.known.topic, row.known.partition))
             found.append(Group(group, tuple(rows)))
     return await _with_ages(visit, found, ends)
+
+
+def _masked(member: GroupMember, is_shown: Callable[[str], bool]) -> GroupMember:
+    """Drop a member's records in hand if one is hidden: the others would get all the blame."""
+    if all(is_shown(each.topic) for each in member.busy_at):
+        return member
+    return member._replace(busy_at=())
 
 
 def _unused_ms(visit: Visit, group: GroupDescription, topic: str) -> int | None:
