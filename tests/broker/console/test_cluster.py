@@ -9,7 +9,10 @@ from contextlib import suppress
 from http.client import HTTPException
 from typing import TYPE_CHECKING
 
+import pytest
+
 from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.http.console.positions import NAMED_MAX
 from streambus_client import Admin, Consumer, Producer
 from tests.broker.conftest import config_for
 from tests.broker.console.conftest import Site
@@ -64,7 +67,10 @@ def test_partitions_of_other_brokers_are_read_and_missed_when_they_are_away(tmp_
         assert site.get("broker", id=2).status == 200
 
 
-def test_a_late_record_hides_no_others_of_its_partition_on_another_broker(tmp_path: Path) -> None:
+@pytest.mark.parametrize("count", [2, NAMED_MAX + 1])
+def test_a_late_record_hides_no_others_of_its_partition_on_another_broker(
+    tmp_path: Path, count: int
+) -> None:
     """The time of a partition's last batch says nothing about the records before it."""
     with (
         EmbeddedBroker(config_for(tmp_path / "1", http="127.0.0.1:0")) as first,
@@ -73,14 +79,16 @@ def test_a_late_record_hides_no_others_of_its_partition_on_another_broker(tmp_pa
         Producer(first.address) as producer,
     ):
         wait_until(lambda: len(admin.cluster().brokers) == 2)
-        admin.create_topic("t", partitions=2, replication_factor=1, config={"retention_ms": -1})
-        there = [each.leader for each in admin.describe_topic("t").partitions].index(2)
+        admin.create_topic("t", partitions=count, replication_factor=1, config={"retention_ms": -1})
+        site = Site(str(first.http_address))
+        wait_until(lambda: "missing here" not in site.get("topic", name="t").text)
+        leaders = [each.leader for each in admin.describe_topic("t").partitions]
+        here, there = leaders.index(1), leaders.index(2)
         for number in range(60):
-            producer.submit("t", b"here", partition=1 - there, timestamp_ms=2000 + number)
+            producer.submit("t", b"here", partition=here, timestamp_ms=2000 + number)
         producer.send("t", b"the newest", partition=there, timestamp_ms=3000)
         producer.send("t", b"a late one", partition=there, timestamp_ms=1000)
         producer.flush()
-        site = Site(str(first.http_address))
         newer = site.get("topic", name="t")
         [link] = [each for each in newer.links if "&from=" in each]
         places = re.findall(r'data-at="(.*?)"', newer.source + site.get(link).source)

@@ -110,9 +110,9 @@ def test_whatever_bytes_there_are_they_can_be_shown(data: bytes, form: Form | No
     st.dictionaries(st.integers(0, 10_000), st.integers(0, 2**60), max_size=20),
 )
 def test_positions_survive_a_link(
-    found_ms: int | None, searched: int, took: int, offsets: dict[int, int]
+    until_ms: int | None, searched: int, took: int, offsets: dict[int, int]
 ) -> None:
-    positions = Positions(found_ms, searched, took, offsets)
+    positions = Positions(until_ms, searched, took, offsets)
     assert read_positions(write_positions(positions)) == positions
 
 

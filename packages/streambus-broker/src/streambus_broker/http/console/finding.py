@@ -261,7 +261,7 @@ async def find(
     for each in extents:
         low, high = bounds.get(each.partition, (each.start, each.stop))
         known = start.offsets.get(each.partition)
-        skip_ms = start.found_ms if known is None else None
+        skip_ms = start.until_ms if known is None else None
         trail = _Trail(each, low, high if known is None else min(high, known), skip_ms)
         trails.append(trail)
         if not trail.is_done:
@@ -294,12 +294,15 @@ async def find(
     if not heap:
         return Found(records, None, is_stopped=False, problems=problems)
     offsets = dict(start.offsets)
-    # A partition without an offset continues by time, which skips records before a late one.
+    # A partition without an offset continues by time, which skips records from the future.
     is_few = len(trails) <= NAMED_MAX
     named = [each for each in trails if each.is_touched or (is_few and not each.extent.problem)]
     offsets |= {each.extent.partition: each.position for each in named}
+    until_ms = start.until_ms
+    if until_ms is None and records:
+        until_ms = max(reader.began_ms, records[0].timestamp_ms)
     rest = Positions(
-        records[-1].timestamp_ms if records else start.found_ms,
+        until_ms,
         start.searched_bytes + budget.read_bytes,
         start.took_ms + budget.took_ms,
         offsets,

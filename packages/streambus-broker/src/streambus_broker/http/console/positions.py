@@ -1,9 +1,9 @@
 """The position at which a list of records continues, as a short text for links. Pure.
 
-    FOUND_MS.BYTES.TOOK_MS.PARTITION-OFFSET.PARTITION-OFFSET ...
+    UNTIL_MS.BYTES.TOOK_MS.PARTITION-OFFSET.PARTITION-OFFSET ...
 
 All numbers have base 36. A partition that is named continues below its offset. All others begin
-with records that are not newer than ``found_ms``: newer ones have come since the list began.
+with records that are not newer than ``until_ms``: newer ones have come since the list began.
 """
 
 from __future__ import annotations
@@ -24,13 +24,14 @@ class Positions(NamedTuple):
     """The positions at which a list of records continues.
 
     Attributes:
-        found_ms: The time of the last record that was listed; None at the beginning.
+        until_ms: The later of two times: when the list began, and its first record's. None
+            before a record was listed.
         searched_bytes: Read for the pages before.
         took_ms: How long that took.
         offsets: Partition → the offset below which it continues.
     """
 
-    found_ms: int | None = None
+    until_ms: int | None = None
     searched_bytes: int = 0
     took_ms: int = 0
     offsets: dict[int, int] = {}  # noqa: RUF012 - nobody changes it
@@ -38,8 +39,8 @@ class Positions(NamedTuple):
 
 def write_positions(positions: Positions) -> str:
     """Write positions for a link; a time before 1970 is written as none."""
-    found_ms = 0 if positions.found_ms is None else max(0, positions.found_ms + 1)
-    head = (found_ms, positions.searched_bytes, positions.took_ms)
+    until_ms = 0 if positions.until_ms is None else max(0, positions.until_ms + 1)
+    head = (until_ms, positions.searched_bytes, positions.took_ms)
     parts = [_written(each) for each in head]
     parts += [f"{_written(each)}-{_written(at)}" for each, at in positions.offsets.items()]
     return ".".join(parts)
@@ -48,12 +49,12 @@ def write_positions(positions: Positions) -> str:
 def read_positions(text: str) -> Positions:
     """Parse the positions in a link; invalid text means the beginning."""
     try:
-        found_ms, searched, took, *rest = text[:LENGTH_MAX].split(".")
+        until_ms, searched, took, *rest = text[:LENGTH_MAX].split(".")
         offsets: dict[int, int] = {}
         for each in rest:
             partition, at = each.split("-")
             offsets[_read(partition)] = _read(at)
-        return Positions(_read(found_ms) - 1 if found_ms != "0" else None,
+        return Positions(_read(until_ms) - 1 if until_ms != "0" else None,
                          _read(searched), _read(took), offsets)  # fmt: skip
     except ValueError:
         return Positions()

@@ -81,9 +81,13 @@ class Reader:
     Args:
         broker: This broker.
         visitor: The visitor on whose behalf it reads.
+
+    Attributes:
+        began_ms: When it was created, in milliseconds since 1970.
     """
 
     def __init__(self, broker: BrokerView, visitor: Visitor) -> None:
+        self.began_ms = broker.node.clock_ms()
         self._node = broker.node
         self._schemas = broker.schemas
         self._visitor = visitor
