@@ -77,6 +77,7 @@ def init(
 
     try:
         authority = found_authority(ca_cert, ca_key)
+        authority.check_valid()
     except AuthorityError as exc:
         _fail(str(exc), EXIT_USAGE)
     first, *others = places
@@ -123,6 +124,7 @@ def issue(
         _fail(f"{name!r} is neither a user's name (a-z A-Z 0-9 . _ -) nor ID@HOST", EXIT_USAGE)
     try:
         authority = Authority.load(folder)
+        authority.check_valid()
     except BrokerError as exc:
         _fail(str(exc), EXIT_FAILED)
     target = to or folder / f"{kind}-{number}"

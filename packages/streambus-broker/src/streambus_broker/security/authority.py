@@ -130,6 +130,16 @@ class Authority:
             BRIDGE_FILE: self._bridge,
         }
 
+    def check_valid(self) -> None:
+        """Refuse to sign what nobody would accept.
+
+        Raises:
+            AuthorityError: The authority's own certificate has ended.
+        """
+        if self._certificate.not_valid_after_utc <= self._clock():
+            advice = "`streambus security rotate` makes a new one"
+            raise AuthorityError(f"the authority's certificate has ended; {advice}")
+
     def issue(self, kind: str, name: str, hosts: Iterable[str] = ()) -> Pair:
         """Make a key and sign its certificate.
 
@@ -137,6 +147,9 @@ class Authority:
             kind: ``broker`` or ``user``.
             name: The node id, or the user's name.
             hosts: Names and addresses under which clients reach a broker.
+
+        Raises:
+            AuthorityError: The authority's own certificate has ended.
         """
         key = ec.generate_private_key(ec.SECP256R1())
         principal = Principal(self.domain, kind, name)
@@ -152,7 +165,7 @@ class Authority:
             hosts: Names and addresses under which clients reach a broker.
 
         Raises:
-            AuthorityError: The request is malformed, or not signed by its own key.
+            AuthorityError: The request is malformed, or not signed by its own key. Or as `issue`.
         """
         try:
             asked = x509.load_pem_x509_csr(request)
@@ -168,6 +181,7 @@ class Authority:
     def _sign(
         self, key: ec.EllipticCurvePublicKey, principal: Principal, hosts: Iterable[str]
     ) -> bytes:
+        self.check_valid()
         names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(principal.uri)]
         names += map(_host, dict.fromkeys(hosts))
         uses, days = [ExtendedKeyUsageOID.CLIENT_AUTH], USER_DAYS

@@ -49,7 +49,7 @@ def check_folder(folder: Path, now: dt.datetime) -> Iterator[Checked]:
             continue
         names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
         owner = str(names[0].value) if names else "nobody"
-        problem = _end_problem(certificate, now) or _key_problem(certificate, path)
+        problem = _end_problem(certificate, path, now) or _key_problem(certificate, path)
         ends = certificate.not_valid_after_utc.date().isoformat()
         yield Checked(owner, ends, str(path), problem)
 
@@ -87,12 +87,13 @@ def _reading_problem(path: Path, above: Path) -> str:
     return ""
 
 
-def _end_problem(certificate: x509.Certificate, now: dt.datetime) -> str:
+def _end_problem(certificate: x509.Certificate, path: Path, now: dt.datetime) -> str:
+    command = "rotate" if path.stem == "ca" else "renew"
     left = certificate.not_valid_after_utc - now
     if left < dt.timedelta(0):
-        return "has ended; make a new one with `streambus security renew`"
+        return f"has ended; make a new one with `streambus security {command}`"
     if left < dt.timedelta(days=WARN_DAYS):
-        return f"ends in {left.days} days; make a new one with `streambus security renew`"
+        return f"ends in {left.days} days; make a new one with `streambus security {command}`"
     return ""
 
 

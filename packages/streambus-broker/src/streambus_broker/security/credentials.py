@@ -134,21 +134,21 @@ class Credentials:
             else:
                 logger.info("reload_certificates", "new certificates are in use")
                 self.when_reloaded()
-        left_s = self.expires_s - now_ms / 1000
-        if left_s < WARN_S:
-            logger.warning("check_certificates", self.problem(now_ms), sparse=True)
+        if problem := self.problem(now_ms):
+            logger.warning("check_certificates", problem, sparse=True)
 
     def problem(self, now_ms: int) -> str:
-        """Advice for the operator about the certificate; empty if no action is needed.
+        """Advice for the operator about the certificates; empty if no action is needed.
 
         Args:
             now_ms: Milliseconds since 1970.
         """
-        left_s = self.expires_s - now_ms / 1000
-        if left_s >= WARN_S:
-            return ""
-        end = f"ends in {int(left_s // 86_400)} days" if left_s > 0 else "has ended"
-        return f"the broker's certificate {end}, and was not renewed: `streambus security renew`"
+        if end := _near_end(self.authority_expires_s - now_ms / 1000):
+            return f"the authority's certificate {end}: `streambus security rotate`"
+        if end := _near_end(self.expires_s - now_ms / 1000):
+            advice = "`streambus security renew`"
+            return f"the broker's certificate {end}, and was not renewed: {advice}"
+        return ""
 
     def is_due(self, now_ms: int) -> bool:
         """Whether the certificate needs renewal: a third of its lifetime is left."""
@@ -249,6 +249,13 @@ class Credentials:
             problem = f"{AUTHORITY}, {CERTIFICATE} or {KEY} cannot be read: {exc.strerror}"
             raise CredentialsError(self.folder, problem) from exc
         return context
+
+
+def _near_end(left_s: float) -> str:
+    """Say when a certificate ends; empty if that needs no warning yet."""
+    if left_s >= WARN_S:
+        return ""
+    return f"ends in {int(left_s // 86_400)} days" if left_s > 0 else "has ended"
 
 
 def made_s(certificate: Mapping[str, Any]) -> float:

@@ -1,0 +1,40 @@
+"""The authority's end stopped all connections without a warning, and `renew` claimed to help."""
+
+from __future__ import annotations
+
+import datetime as dt
+import subprocess
+import time
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.security.authority import AUTHORITY_DAYS, Authority, AuthorityError
+from streambus_broker.security.checking import check_folder
+from streambus_broker.security.credentials import Credentials
+from tests.broker.secured import Certificates
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+def test_broker_and_check_advise_a_rotation_before_the_authority_ends(tmp_path: Path) -> None:
+    words = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 10"
+    words += " -subj /CN=Root -keyout ca.key -out ca.crt"
+    subprocess.run(words.split(), cwd=tmp_path, capture_output=True, check=True, timeout=60)
+    certificates = Certificates(tmp_path / "certificates")
+    certificates.authority = Authority.load(tmp_path)
+    folder, now_ms = certificates.broker(1), int(time.time() * 1000) + 1000
+    advice = "the authority's certificate ends in 9 days: `streambus security rotate`"
+    assert Credentials(folder, 1).problem(now_ms) == advice
+    own, authority = check_folder(certificates.path, dt.datetime.now(dt.UTC))
+    assert not own.problem
+    assert "`streambus security rotate`" in authority.problem
+    certificates.authority = certificates.authority.succeeded()
+    assert not Credentials(certificates.broker(1), 1).problem(now_ms)
+
+
+def test_an_authority_that_has_ended_signs_nothing(tmp_path: Path) -> None:
+    certificates = Certificates(tmp_path, ago=dt.timedelta(days=-AUTHORITY_DAYS - 1))
+    with pytest.raises(AuthorityError, match="streambus security rotate"):
+        certificates.user("admin")
