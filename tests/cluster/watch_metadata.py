@@ -113,8 +113,8 @@ def _judge_in_sync(
     }  # fmt: skip
     if lost & set(after.in_sync):
         return f"brokers {lost} came back with other disks"
-    target = len(after.replicas) - len(after.removing)
-    need = min(target // 2 + 1, len(set(before.in_sync) - lost))
+    count = len(after.replicas) - max(len(after.adding), len(after.removing))
+    need = min(count // 2 + 1, len(set(before.in_sync) - lost))
     if len(after.in_sync) < need:
         return f"in sync were {before.in_sync}"
     return None

@@ -112,8 +112,9 @@ def with_in_sync(record: PartitionRecord, in_sync: Collection[int]) -> Partition
 def min_in_sync_of(record: PartitionRecord, overrides: dict[str, int | bool | str]) -> int:
     """The minimum in force: the topic's setting, or a majority of the replicas.
 
-    A setting above the number of replicas means all of them.
+    A setting above the number of replicas means all of them. During a move, the smaller of the old
+    and the new number counts: a higher minimum would refuse writes until a copy is complete.
     """
-    target = len(record.replicas) - len(record.removing)
+    count = len(record.replicas) - max(len(record.adding), len(record.removing))
     chosen = overrides.get("min_insync_replicas", -1)
-    return target // 2 + 1 if chosen == -1 else min(int(chosen), target)
+    return count // 2 + 1 if chosen == -1 else min(int(chosen), count)
