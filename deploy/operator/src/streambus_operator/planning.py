@@ -257,7 +257,7 @@ def _drain(seen: Observed) -> Step | None:
     ]  # fmt: skip
     if seen.cluster is None or seen.partitions is None or not staying:
         return Step("Waiting", f"no broker can take over from broker {leaving.node_id}")
-    if any(each.problem == "reassigning" for each in seen.cluster.troubles):
+    if any(each.adding or each.removing for each in seen.cluster.troubles):
         return Step("Waiting", "earlier moves of replicas have to end first")
     for name, partition in seen.partitions.items():
         if len(partition.replicas) > seen.wanted:

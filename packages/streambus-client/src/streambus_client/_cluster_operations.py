@@ -78,7 +78,8 @@ class PartitionTrouble:
     """A partition that needs attention.
 
     Attributes:
-        problem: ``offline``, ``under_min_in_sync``, ``under_replicated`` or ``reassigning``.
+        problem: ``offline``, ``under_min_in_sync``, ``under_replicated`` or ``reassigning``;
+            the first one that applies. Replicas that a move adds are not missed yet.
         adding: replicas that a reassignment adds.
         removing: replicas that leave when those are in sync.
     """

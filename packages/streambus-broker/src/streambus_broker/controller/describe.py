@@ -36,20 +36,25 @@ def problem_of(record: PartitionRecord, living: set[int], min_in_sync: int) -> s
         return "offline"
     if in_sync < min_in_sync:
         return "under_min_in_sync"
-    if record.adding or record.removing:
-        return "reassigning"
-    return "under_replicated" if in_sync < len(record.replicas) else None
+    if in_sync < len(record.replicas) - len(record.adding):
+        return "under_replicated"
+    return "reassigning" if record.adding or record.removing else None
 
 
 def troubles(state: ClusterState) -> Iterator[PartitionTrouble]:
-    """Every partition that needs attention."""
-    living = state.living
+    """Every partition that needs attention; mere moves come last, because answers are cut."""
+    living, moves = state.living, []
     for topic in state.topics.values():
         for number, record in enumerate(topic.partitions):
             problem = problem_of(record, living, min_in_sync_of(record, topic.overrides))
             if problem is not None:
                 in_sync = tuple(each for each in record.in_sync if each in living)
-                yield PartitionTrouble(
+                found = PartitionTrouble(
                     topic.name, number, problem, record.leader, record.replicas, in_sync,
                     record.adding, record.removing,
                 )  # fmt: skip
+                if problem == "reassigning":
+                    moves.append(found)
+                else:
+                    yield found
+    yield from moves

@@ -246,7 +246,7 @@ def check(
     write_rows(rows, output)
     if not quick:
         say(f"replicas of {compared} partition(s) compared, {sized(compared_bytes)} of each")
-    moving = sum(each["problem"] == "reassigning" for each in rows)
+    moving = sum(bool(each["adding"] or each["removing"]) for each in rows)
     moved = f"; {moving} partition(s) are being moved" if moving else ""
     say((f"{problems} problem(s)" if problems else "no problems") + moved)
     if problems:
