@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Collection, Iterable, Sequence
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -98,9 +98,12 @@ def extend(
     return tuple(chosen)
 
 
-def reduce(replicas: tuple[int, ...], factor: int, leader: int) -> tuple[int, ...]:
-    """Take replicas away from the end, down to ``factor``; the leader stays."""
-    kept = list(replicas[:factor])
-    if leader in replicas and leader not in kept:
-        kept[-1] = leader
-    return tuple(kept)
+def reduce(
+    replicas: tuple[int, ...], factor: int, leader: int, in_sync: Collection[int] = ()
+) -> tuple[int, ...]:
+    """Take replicas away from the end, down to ``factor``; the leader stays.
+
+    Replicas outside ``in_sync`` go first: the move would wait for them, and they may be dead.
+    """
+    kept = sorted(replicas, key=lambda each: (each != leader, each not in in_sync))[:factor]
+    return tuple(each for each in replicas if each in kept)
