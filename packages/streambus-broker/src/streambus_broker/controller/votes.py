@@ -149,6 +149,9 @@ def _replace(state: ClusterState, status: Status, old: BrokerRecord) -> Step:
         if successor not in status.membership.voters:
             if not _is_near(status, successor):
                 return NOTHING
+            heir = state.brokers.get(successor)
+            if heir is not None and heir.vote is False:  # an earlier demotion would undo the change
+                return Step(command=c.SetVote(successor, wanted=True))
             changes.append(Change(ChangeKind.VOTER, successor))
         if number == status.node_id:
             handing = _hand_over(status, number)
