@@ -102,7 +102,7 @@ async def restore_topics(
     brokers = len((await admin.cluster()).brokers)
     for topic in plan.topics:
         config = {key: setting_text(value) for key, value in topic.overrides.items()}
-        factor = min(brokers, len(topic.partitions[0].replicas))
+        factor = min(brokers, topic.replication_factor)
         if int(config.get("min_insync_replicas", "-1")) > factor:
             del config["min_insync_replicas"]
         source = source_of(plan.time_ms, topic.name)

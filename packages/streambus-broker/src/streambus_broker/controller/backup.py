@@ -194,7 +194,7 @@ def _is_begun(state: ClusterState, saved: ClusterState) -> bool:
 
 def _restored(topic: TopicRecord, epoch: int, loads: list[placement.Load]) -> TopicRecord:
     """Place a saved topic on the brokers of this cluster."""
-    factor = min(len(topic.partitions[0].replicas), len(loads))
+    factor = min(topic.replication_factor, len(loads))
     places = placement.place(len(topic.partitions), factor, loads, topic.partitions[0].partition_id)
     overrides = {**topic.overrides, "importing": True}
     if int(overrides.get("min_insync_replicas", -1)) > factor:

@@ -59,6 +59,12 @@ class TopicRecord:
     copy: CopyRecord | None = None
 
     @property
+    def replication_factor(self) -> int:
+        """The number of replicas of its first partition, without those that a move takes away."""
+        first = self.partitions[0]
+        return len(first.replicas) - len(first.removing)
+
+    @property
     def read_only_copy(self) -> CopyRecord | None:
         """`copy`, until the topic is promoted."""
         return None if self.copy is None or self.copy.state == PROMOTED else self.copy

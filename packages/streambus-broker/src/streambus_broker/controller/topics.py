@@ -69,7 +69,7 @@ def alter(state: ClusterState, command: c.AlterTopic) -> Changes:
     added: tuple[PartitionRecord, ...] = ()
     if wanted > count:
         _check_count(state, wanted, wanted - count, command.partitions_max)
-        added = _new_partitions(state, wanted - count, len(topic.partitions[0].replicas))
+        added = _new_partitions(state, wanted - count, topic.replication_factor)
     altered = replace(topic, partitions=topic.partitions + added, overrides=overrides)
     return Changes((altered,), cluster=_after(state, len(added)) if added else None)
 

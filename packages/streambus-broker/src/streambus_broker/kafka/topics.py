@@ -102,7 +102,7 @@ class CreateTopicsTranslation(Translation):
             topic_id,
             error_message=None,
             num_partitions=len(topic.partitions),
-            replication_factor=len(topic.partitions[0].replicas),
+            replication_factor=topic.replication_factor,
         )
 
     def refused(self, code: ErrorCode, detail: str) -> Any:

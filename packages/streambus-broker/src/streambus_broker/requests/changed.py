@@ -153,7 +153,7 @@ def _topics(names: Iterable[str], state: ClusterState) -> dict[str, Any]:
         topic = state.topics.get(name)
         told[name] = topic and {
             "partitions": len(topic.partitions),
-            "replicas": len(topic.partitions[0].replicas),
+            "replicas": topic.replication_factor,
             **topic.overrides,
         }
     return told

@@ -313,11 +313,21 @@ def _refuse_copies(admin: Admin, names: list[str]) -> None:
                     raise typer.Exit(int(ExitCode.FAILED))
 
 
+def _leaving(admin: Admin, name: str) -> dict[int, int]:
+    """For each partition, how many of its listed replicas a move takes away."""
+    with suppress(NotAllowedError):  # the caller may manage topics, but not see the cluster
+        troubles = admin.describe_cluster().troubles
+        return {each.partition: len(each.removing) for each in troubles if each.topic == name}
+    return {}
+
+
 def _purger(admin: Admin) -> Callable[[str], None]:
     def purge_one(name: str) -> None:
         topic = admin.describe_topic(name)
         own = {key: topic.config[key] for key, of in topic.config_sources.items() if of == "topic"}
-        partitions, factor = len(topic.partitions), topic.replication_factor
+        leaving = _leaving(admin, name)
+        partitions = len(topic.partitions)
+        factor = max(len(one.replicas) - leaving.get(one.partition, 0) for one in topic.partitions)
 
         def make(new_name: str, *, validate_only: bool) -> None:
             admin.create_topic(

@@ -112,7 +112,7 @@ def _row(visit: Visit, topic: TopicRecord, is_troubled: bool) -> TopicRow:
     return TopicRow(
         topic.name,
         len(topic.partitions),
-        len(topic.partitions[0].replicas) if topic.partitions else 0,
+        topic.replication_factor if topic.partitions else 0,
         sum(each.high_watermark - each.log_start_offset for each in here) if whole else None,
         sum(each.size_bytes for each in here) if whole else None,
         is_troubled,
