@@ -59,13 +59,14 @@ def restart(
                 raise typer.BadParameter(f"there is no broker {node} in this cluster")
         chosen = sorted(nodes or known, key=lambda node: (node == cluster.controller, node))
         for done, node in enumerate(chosen, 1):
-            member = known[node]
+            # Its epoch of now: it may have registered again since the command began.
+            member = next((each for each in cluster.members if each.node_id == node), known[node])
             say(f"restarting broker {node} ({done} of {len(chosen)})")
             if run is None:
                 admin.alter_member(node, "restart")
             else:
                 _run(run, member)
-            _when_calm(admin, timeout_s, member)
+            cluster = _when_calm(admin, timeout_s, member)
     say(f"{len(chosen)} broker(s) restarted; all replicas are in sync")
 
 
