@@ -66,6 +66,8 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
         if lost_records:
             stay = [each for each in record.in_sync if each != broker.broker_id]
             record = election.with_in_sync(record, stay)
+        if lost_disk and election.choose_leader(record, electable) == election.NO_LEADER:
+            record = _put_last(record, broker.broker_id)
         if record.leader == broker.broker_id:
             # Its unsynced records are gone. A new epoch keeps others from trusting its old log.
             return election.with_leader(record, election.choose_leader(record, electable))
@@ -80,6 +82,12 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
     if lost_records or known is None:
         stamps = {each: stamp for each, stamp in state.stamps.items() if each != broker.broker_id}
     return Changes(topics, brokers=(broker,), stamps=stamps, answer=index, warnings=warnings)
+
+
+def _put_last(record: PartitionRecord, broker_id: int) -> PartitionRecord:
+    """Move an empty replica to the end, because an unclean election takes the first live one."""
+    replicas = (*(each for each in record.replicas if each != broker_id), broker_id)
+    return record._replace(replicas=replicas, partition_epoch=record.partition_epoch + 1)
 
 
 def note_stamp(state: ClusterState, command: c.NoteStamp) -> Changes:

@@ -325,7 +325,8 @@ class ClusterState:
                 return record
             leader = election.choose_leader(record, electable)
             if command.unclean and leader < 0 and record.leader < 0:
-                leader = next((each for each in record.replicas if each in living), -1)
+                fullest = (*reassignment.settled(record), *record.adding)
+                leader = next((each for each in fullest if each in living), -1)
                 if leader >= 0:
                     record = record._replace(in_sync=(leader,))
                     warnings.append(
