@@ -193,6 +193,7 @@ class Registration:
                 raise RemovedBrokerError(node.config.node_id)
             if found.controller < 0:
                 continue
+            self._find_controller(found)
             number, here = node.config.node_id, node.advertised
             for each in found.members:
                 alive = each.broker_id == number and each.state in ANSWERING
@@ -206,6 +207,18 @@ class Registration:
                     await self._tell_address(found.controller)
             break
         self._refused_since_s = None
+
+    def _find_controller(self, found: DescribeClusterResponse) -> None:
+        """Learn the address of a controller that joined or moved while this broker was away.
+
+        The metadata log has that address. But the controller sends its log only after an answer.
+        """
+        known = self._node.state.brokers.get(found.controller)
+        for each in found.members:
+            if each.broker_id == found.controller and (known is None or each.epoch > known.epoch):
+                self._quorum.transport.learn_peer(
+                    each.broker_id, (each.host, each.port), each.epoch
+                )
 
     async def _tell_address(self, controller: int) -> None:
         """Name this broker's new address: it cannot register before the controller reaches it."""
@@ -302,12 +315,12 @@ class Registration:
                 await self._reregister()
 
     async def _look_if_alone(self) -> None:
-        """Where there is no controller for long, ask the others, now and then: see `_look_around`.
+        """While no controller can be reached, ask the others now and then: see `_look_around`.
 
         A broker that was removed while it was cut off would believe in its registration for ever.
         """
         now_s = self._node.steady_s()
-        if self._quorum.controller is None and now_s >= self._look_at_s and self._node.lapsed():
+        if now_s >= self._look_at_s and self._node.lapsed():
             self._look_at_s = now_s + self._timeout_s
             await self._look_around()
 

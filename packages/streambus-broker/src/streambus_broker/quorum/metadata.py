@@ -524,6 +524,8 @@ class MetadataQuorum:
         counts until it has registered again. While that one fails, both are tried in turn.
         """
         for broker in self.state.brokers.values():
+            if broker.epoch < self.transport.learnt_epoch(broker.broker_id):
+                continue  # another broker has told of a later registration
             is_new = broker.epoch > self.machine.history_end
             named, registered = self._named.get(broker.broker_id), (broker.host, broker.port)
             if is_new or named is None:

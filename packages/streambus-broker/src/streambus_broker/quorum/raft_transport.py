@@ -93,6 +93,7 @@ class RaftTransport:
         self._gone: set[int] = set()
         self._codec = Codec(group)
         self._addresses: dict[int, tuple[str, int]] = {}
+        self._epochs: dict[int, int] = {}
         self._links: dict[int, PeerConnection] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._receiver: Receiver | None = None
@@ -104,6 +105,16 @@ class RaftTransport:
         self._addresses[node_id] = address
         if self._receiver is not None:
             self._dial(node_id)
+
+    def learn_peer(self, node_id: int, address: tuple[str, int], epoch: int) -> None:
+        """Set a node's address from a registration that the local metadata lacks yet."""
+        if epoch >= self.learnt_epoch(node_id):
+            self._epochs[node_id] = epoch
+            self.set_peer(node_id, address)
+
+    def learnt_epoch(self, node_id: int) -> int:
+        """The registration whose address `learn_peer` has set; -1 for none."""
+        return self._epochs.get(node_id, -1)
 
     def address_of(self, node_id: int) -> tuple[str, int] | None:
         """The address at which a node is sought; None for an unknown node."""
