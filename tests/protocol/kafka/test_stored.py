@@ -105,9 +105,9 @@ def test_changed_header_gets_both_checksums_anew() -> None:
 
 def test_wrapped_batch_is_as_good_as_any_new_one() -> None:
     stored = kafka.wrap_record_batch(kafka_batch())
-    assert check_produced_batch(stored, len(stored)).record_count == 4
+    assert check_produced_batch(stored, len(kafka_batch())).record_count == 4
     with pytest.raises(BatchTooLargeError):
-        check_produced_batch(stored, len(stored) - 1)
+        check_produced_batch(stored, len(kafka_batch()) - 1)
     transactional = kafka.wrap_record_batch(kafka_batch(flags=BatchFlags.TRANSACTIONAL))
     with pytest.raises(UnsupportedBatchError, match="of which"):
         check_produced_batch(transactional, 1 << 20)

@@ -47,6 +47,8 @@ MAGIC = 1
 KAFKA_MAGIC = 2
 """The records are Kafka's, as a client of the Kafka listener sent them; see ``kafka/_stored``."""
 KAFKA_BATCH_BYTES_MIN = HEADER.size + 6
+_KAFKA_ADDED_BYTES = KAFKA_BATCH_BYTES_MIN - 61  # a stored header, less the one that Kafka sends
+_MAGIC_AT = CHECKED_FROM + 4
 _COPY_BYTES_MAX = 4096
 _EXPANSION_MAX = 4  # a consumer allocates the decompressed size: no bombs in the log
 RECORDS_MAX = 1_000_000
@@ -187,7 +189,7 @@ def check_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> Batc
 
     Args:
         data: the whole of it; its offset and leader epoch are not looked at.
-        batch_bytes_max: the topic's max_message_bytes.
+        batch_bytes_max: the topic's max_message_bytes. A batch of Kafka's counts as it was sent.
 
     Raises:
         BatchTooLargeError: it is over the limit, or expands to more than 4 times the limit.
@@ -224,8 +226,11 @@ def check_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> Batc
 
 def _judge_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> BatchHeader:
     """Find the exact fault of an invalid batch."""
-    if len(data) > batch_bytes_max:
-        raise BatchTooLargeError("a batch", len(data), batch_bytes_max)
+    size = len(data)
+    if size > KAFKA_BATCH_BYTES_MIN and data[_MAGIC_AT] == KAFKA_MAGIC:
+        size -= _KAFKA_ADDED_BYTES
+    if size > batch_bytes_max:
+        raise BatchTooLargeError("a batch", size, batch_bytes_max)
     header = check_batch(data)
     if header.columns_length > _EXPANSION_MAX * batch_bytes_max:
         limit = _EXPANSION_MAX * batch_bytes_max
