@@ -78,7 +78,8 @@ class DescribeTopicPartitions(Translation):
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
         """Say the error of every topic."""
-        return self._topics.refused(code, detail)
+        del detail
+        return self._topics.failed(code)
 
 
 def _partition(

@@ -14,6 +14,7 @@ from streambus_protocol import (
     ErrorCode,
     MetadataRequest,
     MetadataResponse,
+    PartitionInfo,
     TopicInfo,
 )
 from streambus_protocol.kafka import KafkaErrorCode
@@ -110,11 +111,32 @@ class MetadataTranslation(Translation):
         )
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
+        """Refuse the topics; a broker without a lease only says that it knows no leaders.
+
+        After a topic's error, clients forget its partitions and may not ask again for minutes.
+        They do ask again for a missing leader.
+        """
+        del detail
+        if code is not ErrorCode.NO_QUORUM:
+            return self.failed(code)
+        topics = tuple(self._leaderless(name) for name, _ in self._names if name)
+        return MetadataResponse(self.node.state.cluster.cluster_id, -1, (), topics)
+
+    def _leaderless(self, name: str) -> TopicInfo:
+        code, topic = ErrorCode.LEADER_NOT_AVAILABLE, self.node.state.topics.get(name)
+        if topic is None:
+            return TopicInfo(code, name, b"", ())
+        partitions = tuple(
+            PartitionInfo(code, number, -1, one.leader_epoch, one.replicas, one.in_sync)
+            for number, one in enumerate(topic.partitions)
+        )
+        return TopicInfo(0, name, topic.topic_id, partitions)
+
+    def failed(self, code: ErrorCode) -> MetadataResponse:
         """Give every topic the error; the brokers' addresses stay true.
 
         A caller that may not see a topic does not learn its name by its id, nor whether it exists.
         """
-        del detail
         if code is ErrorCode.NOT_ALLOWED:
             self._names = [(one.name or None, one.topic_id) for one in self.request.topics or ()]
         topics = tuple(TopicInfo(code, name, b"", ()) for name, _ in self._names if name)
