@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 _LEADERS_FROM = 16
 _CONTROL = int(BatchFlags.CONTROL)
+_CODES = {KafkaErrorCode.LEADER_NOT_AVAILABLE: KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
+"""For a topic that this broker does not know. Java's consumer raises on the first code."""
 
 
 class FetchTranslation(Translation):
@@ -101,7 +103,7 @@ class FetchTranslation(Translation):
                 )
                 if error:
                     code = kafka_code(error) if topic.topic else KafkaErrorCode.UNKNOWN_TOPIC_ID
-                    answer = answer._replace(error_code=code)
+                    answer = answer._replace(error_code=_CODES.get(code, code))
                     leader = successors.of(topic.topic, one.partition, code)
                     if leader is not None and self.version >= _LEADERS_FROM:
                         answer = answer._replace(current_leader=LeaderIdAndEpoch(*leader))
