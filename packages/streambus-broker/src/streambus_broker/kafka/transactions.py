@@ -133,7 +133,9 @@ class InitProducerId(TransactionRequest):
         return init_producer_id.InitProducerIdResponse(0, 0, *given)
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Give no id."""
+        """Give no id. A producer without a name has no coordinator to look for."""
+        if code is KafkaErrorCode.NOT_COORDINATOR and self.request.transactional_id is None:
+            code = KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS
         return init_producer_id.InitProducerIdResponse(0, code, -1, -1)
 
 

@@ -1,0 +1,25 @@
+"""A broker without a quorum told an idempotent Kafka producer to look for its coordinator.
+
+Such a producer has none. Java's looked for that of the name null, and its thread raised.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_protocol.kafka import KafkaErrorCode as Code
+from streambus_protocol.kafka.messages.init_producer_id import InitProducerIdRequest
+from tests.cluster.conftest import running_cluster
+from tests.cluster.test_kafka_clients import connect
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+def test_the_producer_is_told_to_ask_again(tmp_path: Path) -> None:
+    with running_cluster(tmp_path, kafka_listen="127.0.0.1:0") as cluster:
+        cluster.stop(2)
+        cluster.stop(3)
+        with connect(cluster, 1) as client:
+            answer = client.ask(InitProducerIdRequest(None, 60_000), 4)
+            assert answer.error_code == Code.COORDINATOR_LOAD_IN_PROGRESS
