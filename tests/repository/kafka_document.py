@@ -130,6 +130,7 @@ later parts fail too, because they use settings of brokers or groups.
   records of an unknown type.
 - Compaction appends such control records, too. The `Reader` of segmentio's kafka-go 0.4 skips no
   control record: on a compacted topic, ignore its messages with the key `00 00 ff ff`.
+  Empty batches in their place would make kafka-go repeat records, and KafkaJS spin.
 - Settings of brokers and groups cannot be changed through Kafka's APIs. Quotas apply to Kafka's
   clients, but only `streambus quota` shows and changes them.
 - Share groups (KIP-932), streams groups (KIP-1071), two-phase commit (KIP-939), client telemetry
