@@ -75,7 +75,8 @@ class Compactor:
         stored, leading = replica.stored, replica.leading
         assert leading is not None
         log = stored.log
-        stop = log.stable_offset
+        # Not `log.stable_offset`: a deleted beginning moves that into an open transaction.
+        stop = log.transactions.stable_offset(log.high_watermark)
         if self._node.state.backup is not None:
             aged = self._aged.end(log.partition_id, log.high_watermark, self._node.steady_s())
             stop = min(stop, aged)
