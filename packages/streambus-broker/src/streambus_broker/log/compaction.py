@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING
 
 import msgpack
 
+from streambus_broker.log.producers import ProducerStates
 from streambus_protocol import BatchFlags, BatchHeader, NamedTuple, decode_columns, encode_batch
 
 if TYPE_CHECKING:
@@ -164,6 +165,30 @@ def read_mark(batch: bytes | memoryview) -> tuple[Mark, bytes] | None:
         return None  # written by a newer leader; this broker cannot apply it
     clean_to, forget_to, history, producers = fields
     return Mark(columns.header.base_offset, clean_to, forget_to, history), producers
+
+
+def check_mark(batch: bytes | memoryview) -> None:
+    """Check a control batch from outside: a log with a senseless mark cannot be recovered.
+
+    Raises:
+        ValueError: It is a mark that no leader has made.
+        BatchError: Its columns are damaged.
+    """
+    try:
+        found = read_mark(batch)
+        if found is None:
+            return
+        mark, producers = found
+        numbers = [mark.clean_to, mark.forget_to]
+        for time_ms, clean_to in mark.history:
+            numbers += time_ms, clean_to
+        if set(map(type, numbers)) != {int}:
+            raise ValueError("its offsets and times are not all integers")
+        if not 0 <= mark.forget_to <= mark.clean_to <= mark.offset:
+            raise ValueError("its offsets are out of order")
+        ProducerStates().load(producers)
+    except (TypeError, msgpack.UnpackException) as exc:
+        raise ValueError(str(exc)) from exc
 
 
 class Copies:

@@ -17,6 +17,8 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
+from streambus_broker.log.compaction import check_mark, is_control
+from streambus_broker.log.transactions import is_marker
 from streambus_broker.partitions.appending import check_living, leading_of
 from streambus_broker.partitions.committing import appended, call_when_committed
 from streambus_broker.partitions.shortening import shorten
@@ -44,6 +46,7 @@ if TYPE_CHECKING:
 
 _END_KEY = b"end"
 _FORBIDDEN = int(BatchFlags.TRANSACTIONAL | BatchFlags.CONTROL)
+_END_OFFSET_MAX = 2**62  # offsets have 63 bits, and producers write behind an import
 _STALL_RETRY_S = 0.002
 _TURN_BYTES = 256 * 1024  # appended between yields to the event loop
 
@@ -64,7 +67,7 @@ def read_import(request: ImportRequest) -> list[ImportedBatch]:
             that cannot be imported.
     """
     position = request.start_offset
-    if not 0 <= position <= request.end_offset:
+    if not 0 <= position <= request.end_offset <= _END_OFFSET_MAX:
         problem = f"an import from {position} to {request.end_offset}"
         raise RefusedError(ErrorCode.INVALID_REQUEST, problem)
     found = []
@@ -82,6 +85,12 @@ def read_import(request: ImportRequest) -> list[ImportedBatch]:
                 " use detach_batch, and leave control batches out"
             )
             raise RefusedError(ErrorCode.INVALID_REQUEST, problem)
+        if is_control(header) and not is_marker(header):
+            try:
+                check_mark(batch)
+            except ValueError as error:
+                problem = f"the compaction mark at {header.base_offset} is invalid: {error}"
+                raise RefusedError(ErrorCode.INVALID_REQUEST, problem) from error
         position = header.next_offset
         found.append(ImportedBatch(header, batch))
     return found
