@@ -136,7 +136,6 @@ class Broker:
     schemas: Registry
     conductor: Conductor
     links: LinksApi
-    jobs: Jobs
     history: History
     scrubber: Scrubber | None = None
     data_tree: LSMTree
@@ -162,6 +161,7 @@ class Broker:
         self._directory = DataDirectory(config, self._doors)
         self._sink = LogSink(log_stream, self._doors.clock_ms)
         self._logger = self.logger("broker")
+        self.jobs = Jobs(self._logger, self._fail)
         self._stack: contextlib.AsyncExitStack
 
     # --- life ----------------------------------------------------------------------------------
@@ -210,6 +210,7 @@ class Broker:
         with self._directory.errors(), self._group_errors():
             await self._make_parts(server)
         stack.callback(self.schemas.close)
+        self.started_s = time.monotonic()
         self.address = await server.listen()
         stack.callback(server.stop_listening)
         listener = None
@@ -219,8 +220,7 @@ class Broker:
         self.node.advertised = split_address(config.advertise or self.address)
         if config.kafka_listen not in ("", OFF):
             await self._listen_for_kafka(server)
-        self.started_s = time.monotonic()
-        self.jobs = await stack.enter_async_context(Jobs(self._logger, self._fail))
+        await stack.enter_async_context(self.jobs)
         self.node.stir = self.jobs.stir
         self.serving = True
         with self._group_errors():
