@@ -330,8 +330,12 @@ class KafkaConnection(Connection):
                     self._pipeline.find(call, found)
                 elif found is not None:
                     call.frame = call.answered(found)
+            elif not translation.check():
+                self._pipeline.count_time(self, began_s)
+                self.pending += 1
+                self.hold_requests()
+                self.server.loop.call_soon(self._check_on, call, stats)
             else:
-                translation.check()
                 self._pipeline.count_time(self, began_s)
                 call.frame = self._pipeline.pass_on(call, translation.native, translation.named)
                 if call.api in _RECORD_APIS and not (refused or is_renamed or call.meter):
@@ -341,6 +345,25 @@ class KafkaConnection(Connection):
         except Exception as error:  # noqa: BLE001 - one bad request costs nobody else anything
             self._refuse(call, error, stats)
         return stats
+
+    def _check_on(self, call: KafkaCall, stats: ApiStats) -> None:
+        """Continue a check that takes several turns; then serve the request, and the held ones."""
+        translation, began_s = call.translation, perf_counter()
+        try:
+            is_done = translation.check()
+            self._pipeline.count_time(self, began_s)
+            if not is_done:
+                self.server.loop.call_soon(self._check_on, call, stats)
+                return
+            call.frame = self._pipeline.pass_on(call, translation.native, translation.named)
+            if call.frame is None:
+                translation.release()
+        except Exception as error:  # noqa: BLE001 - one bad request costs nobody else anything
+            self._refuse(call, error, stats)
+        self.pending -= 1
+        self.server.dirty.append(self)
+        self.release_requests()
+        self.server.flush_soon()
 
     def _refuse(self, call: KafkaCall, error: Exception, stats: ApiStats) -> None:
         """Answer a request that has failed as a whole."""

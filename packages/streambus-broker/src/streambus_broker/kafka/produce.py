@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
@@ -9,6 +10,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.first_batches import FirstBatches, Stream
 from streambus_broker.kafka.successors import Successors
 from streambus_broker.kafka.translation import Translation, kafka_code
+from streambus_broker.network.calls import TURN_S
 from streambus_protocol import (
     ACKS_LEADER,
     ACKS_NONE,
@@ -56,33 +58,44 @@ class ProduceTranslation(Translation):
         self.is_silent = request.acks == ACKS_NONE
         self._refused: dict[tuple[int, int], tuple[KafkaErrorCode, str]] = {}
         self._firsts: dict[tuple[str, int], Stream] = {}
+        self._partitions: list[ProducePartition] = []
+        self._unchecked = deque(
+            (place, number, topic.name, data)
+            for place, topic in enumerate(request.topic_data)
+            for number, data in enumerate(topic.partition_data)
+        )
 
     @property
     def is_plain(self) -> bool:
         """Whether the answer follows from the native one alone; known after `check`."""
         return not (self._refused or self._firsts or self.is_silent)
 
-    def check(self) -> None:
+    def check(self) -> bool:
         """Unpack and validate the batches, now that the caller may write to their topics."""
-        request, partitions = self.request, []
-        for place, topic in enumerate(request.topic_data):
-            for number, data in enumerate(topic.partition_data):
-                try:
-                    batch = self._stored(topic.name, data.partition_index, data.records)
-                except BatchError as error:
-                    unknown = isinstance(error, UnsupportedBatchError)
-                    code = KafkaErrorCode.INVALID_RECORD if unknown else kafka_code_of(error.code)
-                    self._refused[place, number] = (code, str(error))
-                except RefusedError as error:
-                    self._refused[place, number] = (kafka_code(error.code), error.detail)
-                else:
-                    partitions.append(ProducePartition(topic.name, data.partition_index, batch))
+        request, partitions, steady_s = self.request, self._partitions, self.node.steady_s
+        stop_s = steady_s() + TURN_S
+        while self._unchecked:
+            place, number, topic, data = self._unchecked.popleft()
+            try:
+                batch = self._stored(topic, data.partition_index, data.records)
+            except BatchError as error:
+                unknown = isinstance(error, UnsupportedBatchError)
+                code = KafkaErrorCode.INVALID_RECORD if unknown else kafka_code_of(error.code)
+                self._refused[place, number] = (code, str(error))
+            except RefusedError as error:
+                self._refused[place, number] = (kafka_code(error.code), error.detail)
+            else:
+                partitions.append(ProducePartition(topic, data.partition_index, batch))
+            if self._unchecked and steady_s() >= stop_s:
+                return False
         # A producer with acks=0 learns of a failure when the connection closes.
         acks = ACKS_LEADER if self.is_silent else request.acks
         self.native = ProduceRequest(acks, max(0, request.timeout_ms), tuple(partitions))
         if self._refused:  # only authorised producers learn why a batch is invalid
             named = tuple(ProducePartition(topic.name, 0, b"") for topic in request.topic_data)
             self.named = self.native._replace(partitions=named)
+        partitions.clear()  # only `native` holds the batches: see `release`
+        return True
 
     def _stored(self, topic: str, partition: int, records: memoryview | None) -> bytes:
         """Validate a partition's batch, and prepend StreamBus's header.

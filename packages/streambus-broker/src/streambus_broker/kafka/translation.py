@@ -53,12 +53,16 @@ class Translation:
             return _NOT_ASKED
         return authorized_operations(self.node.state.grants, self.caller, kind, name)
 
-    def check(self) -> None:
+    def check(self) -> bool:
         """Validate a request whose parts the caller may use; most requests need nothing.
+
+        Returns:
+            Whether it is done. If not, call it again after other requests have had their turn.
 
         Raises:
             RefusedError: The request as a whole is refused.
         """
+        return True
 
     def release(self) -> None:
         """Free what the answer does not need; called when the answer has to wait."""

@@ -14,6 +14,8 @@ if TYPE_CHECKING:
     from streambus_protocol import ApiKey
 
 
+TURN_S = 0.01
+"""A handler that opens many batches lets other requests have their turn after so long."""
 REST_MS_MAX = 1_000
 """The longest pause in reading from a throttled client: its group must not take it for dead."""
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.coordinators.topic import refuse_clients
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.transactions import TRANSACTIONAL
-from streambus_broker.network.calls import Call, Later
+from streambus_broker.network.calls import TURN_S, Call, Later
 from streambus_broker.network.connection import response_frame
 from streambus_broker.partitions.appending import append, is_unannounced
 from streambus_broker.partitions.committing import call_when_committed
@@ -288,12 +288,13 @@ class ProduceApi:
         """Append a request's remaining batches; False if it must continue later.
 
         There are two reasons to continue later. The storage is behind with flushing; or the request
-        is so large that other requests get a turn in between.
+        is so large or costly that other requests get a turn in between.
         """
         results = pending.results
-        size_bytes = 0
+        size_bytes, steady_s = 0, self._node.steady_s
+        stop_s = steady_s() + TURN_S
         for topic, partition, batch in pending.request.partitions[len(results) :]:
-            if size_bytes >= _TURN_BYTES:
+            if size_bytes >= _TURN_BYTES or (size_bytes and steady_s() >= stop_s):
                 return False
             size_bytes += len(batch)
             try:
