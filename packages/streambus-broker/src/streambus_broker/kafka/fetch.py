@@ -9,6 +9,7 @@ from streambus_broker.kafka.successors import Successors
 from streambus_broker.kafka.translation import READ_COMMITTED, Translation, kafka_code
 from streambus_protocol import (
     COORDINATION_TOPIC,
+    KAFKA_MAGIC,
     ApiKey,
     BatchFlags,
     FetchPartition,
@@ -30,6 +31,9 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_protocol import ErrorCode
 
+TRANSLATED_BYTES_MAX = 16 * 1024 * 1024
+"""An answer ends with the native batch that reaches this size, counted without compression."""
+_RECORD_BYTES = 50  # translating a record costs about as much as so many bytes
 _LEADERS_FROM = 16
 _CONTROL = int(BatchFlags.CONTROL)
 _CODES = {KafkaErrorCode.LEADER_NOT_AVAILABLE: KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
@@ -72,7 +76,7 @@ class FetchTranslation(Translation):
         outcomes = iter(found)
         # Aborted batches are already filtered out. Null means that they were not searched for.
         aborted = () if self.native.committed else None
-        topics = []
+        topics, room_bytes = [], TRANSLATED_BYTES_MAX
         successors = Successors(self.node)
         for topic in self.request.topics:
             answers = []
@@ -82,8 +86,9 @@ class FetchTranslation(Translation):
                 try:
                     if offsets is not None:
                         batches, next_offset = offsets.translate(batches)
-                    records = kafka_records(batches)
-                    if next_offset >= 0:
+                    leading, room_bytes = translatable(batches, room_bytes)
+                    records = kafka_records(leading)
+                    if next_offset >= 0 and len(leading) == len(batches):
                         records += kafka_records(_skip_to(next_offset))
                 except BatchError as damage:
                     error, records = damage.code, b""
@@ -127,6 +132,28 @@ def _bytes_max(topic: str, asked: int) -> int:
 def _skip_to(next_offset: int) -> bytes:
     """An empty batch that moves a consumer's position past omitted batches."""
     return encode_batch([b""], base_timestamp_ms=0, flags=_CONTROL, base_offset=next_offset - 1)
+
+
+def translatable(batches: bytes, room_bytes: int) -> tuple[bytes, int]:
+    """Cut stored batches where an answer has translated enough; Kafka's own cost nothing.
+
+    A compressed batch of a few hundred bytes may hold a million records. A consumer fetches the
+    omitted batches next.
+
+    Returns:
+        The leading batches, and the room that is left for other partitions.
+
+    Raises:
+        BatchError: One of them is damaged.
+    """
+    size_bytes = 0
+    for header, _ in iterate_batches(batches):
+        if header.magic != KAFKA_MAGIC:
+            if room_bytes <= 0:
+                return batches[:size_bytes], room_bytes
+            room_bytes -= header.columns_length + _RECORD_BYTES * header.record_count
+        size_bytes += header.length
+    return batches, room_bytes
 
 
 def kafka_records(batches: bytes) -> bytes:
