@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import asyncio
+from typing import TYPE_CHECKING, Any
 
+from streambus_broker.errors import RefusedError
+from streambus_broker.network.calls import TURN_S
 from streambus_protocol import (
     EARLIEST,
     LATEST,
@@ -20,6 +23,8 @@ from streambus_protocol import (
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:
+    from collections.abc import Coroutine
+
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
@@ -36,10 +41,40 @@ class OffsetsApi:
     def __init__(self, node: Node) -> None:
         self._node = node
 
-    def find(self, call: Call, request: ListOffsetsRequest) -> ListOffsetsResponse:
-        """LIST_OFFSETS: earliest, latest, by timestamp, and the largest timestamp."""
-        del call
-        found = (self._find(query, committed=request.committed) for query in request.partitions)
+    def find(
+        self, call: Call, request: ListOffsetsRequest
+    ) -> ListOffsetsResponse | Coroutine[Any, Any, ListOffsetsResponse]:
+        """LIST_OFFSETS: earliest, latest, by timestamp, and the largest timestamp.
+
+        Each search by time opens a batch, so many of them take several turns.
+        """
+        found: list[FoundOffset] = []
+        if self._find_more(request, found):
+            return ListOffsetsResponse(tuple(found))
+        return self._find_rest(call, request, found)
+
+    def _find_more(self, request: ListOffsetsRequest, found: list[FoundOffset]) -> bool:
+        """Answer further queries for one turn; return whether all are answered."""
+        queries, steady_s = request.partitions, self._node.steady_s
+        stop_s = steady_s() + TURN_S
+        while len(found) < len(queries):
+            found.append(self._find(queries[len(found)], committed=request.committed))
+            if steady_s() >= stop_s:
+                break
+        return len(found) == len(queries)
+
+    async def _find_rest(
+        self, call: Call, request: ListOffsetsRequest, found: list[FoundOffset]
+    ) -> ListOffsetsResponse:
+        """Answer the remaining queries in turns.
+
+        Raises:
+            RefusedError: The client has left.
+        """
+        while not self._find_more(request, found):
+            await asyncio.sleep(0)
+            if call.connection.transport.is_closing():
+                raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, "the client has left")
         return ListOffsetsResponse(tuple(found))
 
     def epoch_ends(
