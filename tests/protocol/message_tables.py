@@ -27,7 +27,10 @@ later version stands at the end and is marked with it: a body of an earlier vers
 A receiver refuses a body with too few or too many fields for its version, a field of another type,
 or an int out of its range.
 It also refuses an array or map of more than 100,000 entries, and a body of more than
-500,000 objects in all. Answers about several
+500,000 objects in all.
+
+A broker refuses a fetch or a description that repeats its topics or partitions more than 16 times.
+Answers about several
 topics or partitions stand in the request's order. This file is written from the declarations in
 `_messages.py` of `streambus-protocol`; what the fields mean is said there. Bodies of an API in all
 its versions: [vectors/message.json](vectors/message.json).

@@ -21,7 +21,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group_requests import GroupRequest
 from streambus_broker.kafka.lanes import ID_FROM, ID_TO, make_lane
 from streambus_broker.kafka.offsets_topic import may_name_it, renamed
-from streambus_broker.kafka.parts import Refused, split
+from streambus_broker.kafka.parts import Refused, refuse_repeated_parts, split
 from streambus_broker.kafka.produce import has_failed
 from streambus_broker.kafka.sasl import (
     SASL_HANDSHAKE,
@@ -319,6 +319,7 @@ class KafkaConnection(Connection):
         try:
             if isinstance(refused, RefusedError):
                 raise refused
+            refuse_repeated_parts(key, request)
             if refused is not None:
                 call.refusals = self._refusals(served, refused, version)
             if isinstance(translation, GroupRequest):

@@ -46,13 +46,15 @@ class MetadataTranslation(Translation):
             self.native = MetadataRequest(None)
             return
         by_id = names_by_id(node)
+        once: dict[str | bytes, tuple[str | None, bytes]] = {}  # as Kafka answers
         for topic in request.topics:
             name = topic.name or by_id.get(topic.topic_id)
-            self._names.append((name, topic.topic_id))
+            once.setdefault(name or topic.topic_id, (name, topic.topic_id))
+        self._names = list(once.values())
         wanted = [name for name, _ in self._names if name is not None]
         self.named = MetadataRequest(tuple(wanted))
         create = request.allow_auto_topic_creation
-        self.native = MetadataRequest(tuple(dict.fromkeys(wanted)), create)
+        self.native = MetadataRequest(tuple(wanted), create)
 
     def answer(self, found: Any, throttle_ms: int) -> metadata.MetadataResponse:
         """Report the partitions' leaders, and the brokers' addresses for Kafka's clients."""

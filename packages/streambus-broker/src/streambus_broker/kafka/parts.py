@@ -9,11 +9,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.kafka.configs import TOPIC
+from streambus_broker.network.repeats import refuse_repeats
 from streambus_broker.requests.rules import CLUSTER, Resource
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Hashable, Sequence
 
     from streambus_broker.controller.state import ClusterState
     from streambus_broker.errors import RefusedError
@@ -98,6 +99,17 @@ def split(
     return half(False), Refused(half(True), first, places, parts.answered)
 
 
+def refuse_repeated_parts(key: int, request: Any) -> None:
+    """Refuse a request that keeps asking for the description of the same group or resource.
+
+    Raises:
+        RefusedError: It repeats too many names.
+    """
+    named = _DESCRIBED.get(key)
+    if named is not None:
+        refuse_repeats(named(request))
+
+
 def _topic(item: Any, _: ClusterState) -> Resource:
     """A topic by the name of an item, whichever field it is in."""
     name = item.topic if hasattr(item, "topic") else item.name
@@ -125,6 +137,14 @@ def _named(item: str, _: ClusterState) -> Resource:
 def _group(item: Any, _: ClusterState) -> Resource:
     return Resource("group", item if isinstance(item, str) else item.group_id)
 
+
+_DESCRIBED: dict[int, Callable[[Any], Sequence[Hashable]]] = {
+    9: lambda request: [each.group_id for each in request.groups if each.topics is None],
+    15: lambda request: request.groups,
+    32: lambda request: [(each.resource_type, each.resource_name) for each in request.resources],
+    69: lambda request: request.group_ids,
+}
+"""Kafka's number of an API → the names in its request that each get a long answer."""
 
 _PARTS: dict[int, tuple[Parts, ...]] = {
     0: (Parts("topic_data", "responses", _topic),),

@@ -15,6 +15,7 @@ from streambus_broker.links.continuity import common_offset
 from streambus_broker.links.planning import check_patterns, matches
 from streambus_broker.log.transactions import committed_only
 from streambus_broker.log.waits import Wait
+from streambus_broker.network.repeats import refuse_repeated_partitions
 from streambus_broker.partitions.appending import leading_of
 from streambus_broker.partitions.committing import committed
 from streambus_protocol import (
@@ -156,6 +157,7 @@ class Serving:
 
     async def fetch(self, call: Call, request: LinkFetchRequest) -> LinkFetchResponse:
         """LINK_FETCH; a link that is far over its quota learns only where the logs end."""
+        refuse_repeated_partitions(request.partitions, self._node.logs)
         if call.withholds_records:
             request = request._replace(bytes_max=0)
         found = await self._read_all(request)

@@ -17,6 +17,7 @@ from streambus_broker.log.transactions import committed_only
 from streambus_broker.log.waits import Wait
 from streambus_broker.network.calls import Later
 from streambus_broker.network.connection import response_frame
+from streambus_broker.network.repeats import refuse_repeated_partitions
 from streambus_broker.partitions.closest import InSyncReplica, closest_replica
 from streambus_broker.requests.lanes import remember_fetch
 from streambus_protocol import (
@@ -70,7 +71,12 @@ class FetchApi:
         node.server.answer_waits = self.answer_waits
 
     def handle(self, call: Call, request: FetchRequest) -> list[FetchResult] | None:
-        """Serve one request."""
+        """Serve one request.
+
+        Raises:
+            RefusedError: It repeats its partitions.
+        """
+        refuse_repeated_partitions(request.partitions, self._node.logs)
         call.connection.fetch_lane = None
         if len(request.partitions) == 1 and request.rack in (None, self._node.config.rack):
             [wanted] = request.partitions

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker._version import __version__
 from streambus_broker.controller.grants import may_also
 from streambus_broker.errors import RefusedError
+from streambus_broker.network.repeats import refuse_repeats
 from streambus_broker.security.principal import BROKER
 from streambus_protocol import (
     COORDINATION_TOPIC,
@@ -111,7 +112,8 @@ class MetadataApi:
         the broker first tries to bring that copy up to date.
 
         Raises:
-            RefusedError: The copy may be old for as long as this broker is cut off.
+            RefusedError: The copy may be old for as long as this broker is cut off. Or the request
+                repeats its topics.
         """
         if request.topics is None:
             known = not self._quorum.has_quorum
@@ -149,6 +151,7 @@ class MetadataApi:
     ) -> MetadataResponse:
         state = self._node.state
         names = sorted(state.topics) if request.topics is None else request.topics
+        refuse_repeats([name for name in request.topics or () if name in state.topics])
         topics = tuple(
             self._topic(state.topics[name])
             if name in state.topics

@@ -14,6 +14,7 @@ from streambus_broker.config.topics import parse_topic_settings
 from streambus_broker.controller.commands import AlterTopic, CreateTopic, DeleteTopic
 from streambus_broker.coordinators.topic import creation, refuse_clients
 from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.network.repeats import refuse_repeats
 from streambus_protocol import (
     AlterTopicsRequest,
     AlterTopicsResponse,
@@ -84,8 +85,13 @@ class TopicsApi:
         return DeleteTopicsResponse(await self._outcomes(changes, request.timeout_ms))
 
     def describe(self, call: Call, request: DescribeTopicsRequest) -> DescribeTopicsResponse:
-        """Say which settings are in force for topics."""
+        """Say which settings are in force for topics.
+
+        Raises:
+            RefusedError: The request repeats its topics.
+        """
         del call
+        refuse_repeats([name for name in request.topics if name in self._node.state.topics])
         return DescribeTopicsResponse(tuple(self._describe(name) for name in request.topics))
 
     async def create_coordination(self) -> None:
