@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
@@ -38,9 +39,9 @@ class CreateTopicsTranslation(Translation):
         self._refused: dict[int, tuple[KafkaErrorCode, str]] = {}
         self._ids: list[bytes] = []
         topics = []
-        names = [topic.name for topic in request.topics]
+        counts = Counter(topic.name for topic in request.topics)
         for place, topic in enumerate(request.topics):
-            if names.count(topic.name) > 1:
+            if counts[topic.name] > 1:
                 self._refused[place] = (KafkaErrorCode.INVALID_REQUEST, "it is named twice")
             elif topic.assignments and not self._is_natural(topic.assignments):
                 detail = "replicas are placed by the cluster: create the topic, then reassign it"

@@ -5,6 +5,7 @@ The topics of one request are changed one after the other. The metadata log orde
 
 from __future__ import annotations
 
+import asyncio
 import math
 from typing import TYPE_CHECKING, Any
 
@@ -14,6 +15,7 @@ from streambus_broker.config.topics import parse_topic_settings
 from streambus_broker.controller.commands import AlterTopic, CreateTopic, DeleteTopic
 from streambus_broker.coordinators.topic import creation, refuse_clients
 from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.network.calls import TURN_S
 from streambus_broker.network.repeats import refuse_repeats
 from streambus_protocol import (
     AlterTopicsRequest,
@@ -37,6 +39,8 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_protocol import NewTopic, TopicAlteration
+
+_SETTINGS_MAX = 100
 
 
 class TopicsApi:
@@ -207,7 +211,14 @@ class TopicsApi:
         changed the topic again since.
         """
         ends_s = self._node.loop.time() + timeout_ms / 1000
-        return tuple([await self._outcome(change, ends_s) for change in changes])
+        results, steady_s = [], self._node.steady_s
+        turn_ends_s = steady_s() + TURN_S
+        for change in changes:
+            results.append(await self._outcome(change, ends_s))
+            if steady_s() >= turn_ends_s:  # a refused or validated change waits for nothing
+                await asyncio.sleep(0)
+                turn_ends_s = steady_s() + TURN_S
+        return tuple(results)
 
     async def _outcome(
         self, change: Coroutine[Any, Any, None], ends_s: float = math.inf
@@ -226,6 +237,9 @@ class TopicsApi:
 
 
 def _parsed(config: Mapping[str, str]) -> dict[str, int | bool | str]:
+    if len(config) > _SETTINGS_MAX:  # each unknown one is compared with all known ones
+        detail = f"{len(config)} settings; a topic has {len(settings_of(EffectiveSettings))}"
+        raise RefusedError(ErrorCode.INVALID_CONFIG, detail)
     good, bad = parse_topic_settings(config)
     if bad:
         detail = "; ".join(str(problem) for problem in bad)
