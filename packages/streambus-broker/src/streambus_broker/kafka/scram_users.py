@@ -6,6 +6,7 @@ no old password stays good beside a new one. Grants stay where a password goes.
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -79,6 +80,12 @@ class AlterScramUsers(GroupRequest):
         super().__init__(request, version, node)
         said = (*request.deletions, *request.upsertions)
         self._names = tuple(dict.fromkeys(each.name for each in said))
+        self._given: dict[str, list[Any]] = {name: [] for name in self._names}
+        self._deleted: dict[str, set[int]] = {name: set() for name in self._names}
+        for upsertion in request.upsertions:
+            self._given[upsertion.name].append(upsertion)
+        for deletion in request.deletions:
+            self._deleted[deletion.name].add(deletion.mechanism)
         self.native = _EVERYBODY
         if len(self._names) == 1:
             self.native = AlterUserRequest("password", self._names[0], ())
@@ -87,6 +94,7 @@ class AlterScramUsers(GroupRequest):
         """Change one user after the other; each has a result of its own."""
         results = []
         for name in self._names:
+            await asyncio.sleep(0)  # a refused change waits for nothing else
             code, text = KafkaErrorCode.NONE, None
             native = AlterUserRequest("password", name, ())
             try:
@@ -107,8 +115,7 @@ class AlterScramUsers(GroupRequest):
         """
         kept = dict(self.node.state.users.passwords.get(name, {}))
         is_new = not kept
-        given = [each for each in self.request.upsertions if each.name == name]
-        deleted = {each.mechanism for each in self.request.deletions if each.name == name}
+        given, deleted = self._given[name], self._deleted[name]
         if not {*deleted, *(each.mechanism for each in given)} <= set(_MECHANISMS):
             detail = "a password is kept for SCRAM-SHA-256 or SCRAM-SHA-512"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
