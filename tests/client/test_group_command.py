@@ -93,10 +93,13 @@ def test_what_cannot_be_done_is_said_and_changes_nothing(
 ) -> None:
     wrong = tmp_path / "wrong"
     wrong.write_text(f"{group},0,5\n")
+    endless = tmp_path / "endless"
+    endless.write_text('{"topic": "t", "partition": 0, "offset": 1e400}')
     for arguments, expected in (
         (("reset", group), "either --to or --from-file"),
         (("reset", group, "--to=11", "-y"), "has the offsets 0 to 10, not 11"),
         (("reset", group, "--from-file", str(wrong), "-y"), "group offsets -o json"),
+        (("reset", group, "--from-file", str(endless), "-y"), "group offsets -o json"),
         (("reset", group, "--from-file", str(tmp_path / "none"), "-y"), "No such file"),
         (("reset", group, "--to=start", "-t", f"{group}:7", "-y"), "does not exist"),
         (("reset", "nobody", "--to=start", "-y"), "has read nothing yet"),

@@ -285,7 +285,7 @@ def _read(path: Path, topics: list[str] | None) -> dict[TopicPartition, int | No
         }
     except OSError as error:
         raise typer.BadParameter(f"{path}: {error.strerror}") from None
-    except (ValueError, KeyError, TypeError) as error:
+    except (ValueError, KeyError, TypeError, OverflowError, RecursionError) as error:
         raise typer.BadParameter(
             f"{path} is not what `streambus group offsets -o json` writes: {error}"
         ) from None
