@@ -85,7 +85,7 @@ def test_a_page_that_follows_a_topic_ends_with_its_callers_access(
         producer = held.enter_context(Producer(target.address, security=target.root))
         page = held.enter_context(closing(target.get("/console/live?name=secret", caller)))
         stream = held.enter_context(page.getresponse())
-        assert stream.readline().startswith(b"retry")
+        assert any(line.startswith(b"id:") for line in stream)  # it has looked once
         if name == "password":
             target.admin.change_password(name, "new")
         else:
