@@ -86,10 +86,9 @@ class FetchTranslation(Translation):
                 try:
                     if offsets is not None:
                         batches, next_offset = offsets.translate(batches)
-                    leading, room_bytes = translatable(batches, room_bytes)
-                    records = kafka_records(leading)
-                    if next_offset >= 0 and len(leading) == len(batches):
-                        records += kafka_records(_skip_to(next_offset))
+                    records, room_bytes = kafka_records(batches, room_bytes)
+                    if next_offset >= 0 and room_bytes > 0:  # else batches may be omitted
+                        records += kafka_records(_skip_to(next_offset))[0]
                 except BatchError as damage:
                     error, records = damage.code, b""
                 stable_offset = watermark
@@ -134,11 +133,11 @@ def _skip_to(next_offset: int) -> bytes:
     return encode_batch([b""], base_timestamp_ms=0, flags=_CONTROL, base_offset=next_offset - 1)
 
 
-def translatable(batches: bytes, room_bytes: int) -> tuple[bytes, int]:
-    """Cut stored batches where an answer has translated enough; Kafka's own cost nothing.
+def kafka_records(batches: bytes, room_bytes: int = TRANSLATED_BYTES_MAX) -> tuple[bytes, int]:
+    """Turn stored batches into Kafka's, until an answer has translated enough.
 
-    A compressed batch of a few hundred bytes may hold a million records. A consumer fetches the
-    omitted batches next.
+    Kafka's own batches take no room. A compressed native batch of a few hundred bytes may hold a
+    million records. A consumer fetches the omitted batches next.
 
     Returns:
         The leading batches, and the room that is left for other partitions.
@@ -146,23 +145,11 @@ def translatable(batches: bytes, room_bytes: int) -> tuple[bytes, int]:
     Raises:
         BatchError: One of them is damaged.
     """
-    size_bytes = 0
-    for header, _ in iterate_batches(batches):
+    pieces = []
+    for header, view in iterate_batches(batches):
         if header.magic != KAFKA_MAGIC:
             if room_bytes <= 0:
-                return batches[:size_bytes], room_bytes
+                break
             room_bytes -= header.columns_length + _RECORD_BYTES * header.record_count
-        size_bytes += header.length
-    return batches, room_bytes
-
-
-def kafka_records(batches: bytes) -> bytes:
-    """Turn stored batches into Kafka's.
-
-    Raises:
-        BatchError: One of them is damaged.
-    """
-    if not batches:
-        return b""
-    pieces = [unwrap_record_batch(view, verify=False) for _, view in iterate_batches(batches)]
-    return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        pieces.append(unwrap_record_batch(view, verify=False))
+    return pieces[0] if len(pieces) == 1 else b"".join(pieces), room_bytes

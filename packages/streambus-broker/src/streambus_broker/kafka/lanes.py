@@ -17,12 +17,7 @@ import struct
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.kafka.fetch import (
-    TRANSLATED_BYTES_MAX,
-    FetchTranslation,
-    kafka_records,
-    translatable,
-)
+from streambus_broker.kafka.fetch import FetchTranslation, kafka_records
 from streambus_broker.kafka.produce import ProduceTranslation, checked_batch
 from streambus_broker.requests.fetch import NO_REPLICA
 from streambus_protocol import (
@@ -217,7 +212,7 @@ class FetchLane(Lane):
         if error or replica != NO_REPLICA or next_offset >= 0 or self._log.transactions.matters:
             return None
         try:
-            records = kafka_records(translatable(batches, TRANSLATED_BYTES_MAX)[0])
+            records, _ = kafka_records(batches)
         except BatchError:
             return None
         before, between = self._stencil
