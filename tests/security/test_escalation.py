@@ -11,7 +11,7 @@ from streambus_broker.backup.format import DATA
 from streambus_broker.controller.grants import parse_grant
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.http.console.query import Compare, parse
-from streambus_client import Admin
+from streambus_client import Admin, Consumer
 from streambus_client.errors import BrokerError, NotAllowedError
 from streambus_protocol import (
     COORDINATION_PARTITIONS,
@@ -34,6 +34,7 @@ from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
 )
+from streambus_protocol.kafka.messages.consumer_group_describe import ConsumerGroupDescribeRequest
 from streambus_protocol.kafka.messages.elect_leaders import ElectLeadersRequest
 from streambus_protocol.kafka.messages.find_coordinator import FindCoordinatorRequest
 from streambus_protocol.kafka.messages.init_producer_id import InitProducerIdRequest
@@ -279,3 +280,26 @@ def test_a_refused_election_of_all_leaders_names_no_topic(target: Target) -> Non
         answer = client.ask(ElectLeadersRequest(0, None), 2)
     assert answer.error_code == KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED
     assert not answer.replica_election_results
+
+
+def test_a_group_names_no_topic_that_the_caller_may_not_see(target: Target) -> None:
+    member = Consumer(target.address, ["mine", "secret"], group="both", security=target.root)
+    bob = Admin(target.address, security=target.bob)
+    with member, bob, target.kafka() as client:
+
+        def has_both() -> bool:
+            member.poll(timeout=0.05)
+            return len(target.admin.describe_group("both").partitions) == 2
+
+        wait_until(has_both)
+        target.grant("read group:both", "read mine")
+        group = bob.describe_group("both")
+        assert "secret" not in repr(group)
+        assert [(one.topic, one.latest is None) for one in group.partitions] == [("mine", False)]
+        (told,) = client.ask(ConsumerGroupDescribeRequest(("both",)), 1).groups
+        assert told.error_code == KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED
+        assert "secret" not in repr(told)
+
+        target.grant("read group:both", "read mine", "read secret")
+        assert "secret" in repr(bob.describe_group("both"))
+        assert "secret" in repr(client.ask(ConsumerGroupDescribeRequest(("both",)), 1))

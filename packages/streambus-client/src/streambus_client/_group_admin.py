@@ -149,7 +149,7 @@ class GroupInfo:
         state: ``active``, or ``empty`` without members.
         empty_since_ms: when the last member left; None while there are some.
         members: its members, ordered by id.
-        partitions: its partitions, ordered by topic and number.
+        partitions: its partitions that the caller may see, ordered by topic and number.
     """
 
     name: str

@@ -227,6 +227,9 @@ class DescribeConsumerGroups(GroupRequest):
         if known is None or not known.members:  # tools ask for one of the older protocol then
             detail = f"group {name!r} has no members whose coordinator deals the partitions"
             return kind(KafkaErrorCode.GROUP_ID_NOT_FOUND, detail, name)
+        if not self._may_see_topics(known):  # KAFKA-18813
+            detail = f"group {name!r} reads a topic that you may not see"
+            return kind(KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED, detail, name)
         epoch = epoch_of(known)
         attendance = group.coordinator.attendance(name)
         state = "Reconciling" if attendance.asked_back else State.STABLE
@@ -234,6 +237,13 @@ class DescribeConsumerGroups(GroupRequest):
             0, None, name, state, epoch, epoch, _RANGE if attendance.by_range else _UNIFORM,
             tuple(self._member(known, member_id, epoch) for member_id in known.members),
         )  # fmt: skip
+
+    def _may_see_topics(self, group: Group) -> bool:
+        """Whether the caller may see every topic that a member reads, or subscribes to."""
+        topics = {topic for member in group.members.values() for topic in member.topics}
+        topics |= {claim.topic for claim in group.claims.values() if claim.owner in group.members}
+        grants = self.node.state.grants
+        return all(may_also(grants, self.caller, "describe", "topic", each) for each in topics)
 
     def _member(self, group: Group, member_id: str, epoch: int) -> consumer_group_describe.Member:
         member = group.members[member_id]

@@ -28,6 +28,8 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from streambus_broker.controller.state import ClusterState
     from streambus_broker.coordinators.coordinator import Coordinator
     from streambus_broker.coordinators.office import Coordinators
@@ -114,6 +116,24 @@ class GroupsApi:
         if offset < -1:
             raise RefusedError(ErrorCode.INVALID_REQUEST, f"offset {offset} is below -1")
         return NewOffset(placed[number].partition_id, topic, number, offset)
+
+
+def without_hidden_topics(
+    group: GroupDescription, is_shown: Callable[[str], bool]
+) -> GroupDescription:
+    """Remove the topics that a caller may not see from a group's members and partitions.
+
+    A member that works on a hidden record shows none: the visible ones would get all the blame.
+    """
+    members = tuple(
+        member._replace(
+            topics=tuple(filter(is_shown, member.topics)),
+            busy_at=member.busy_at if all(is_shown(one.topic) for one in member.busy_at) else (),
+        )
+        for member in group.members
+    )
+    partitions = tuple(one for one in group.partitions if is_shown(one.topic))
+    return group._replace(members=members, partitions=partitions)
 
 
 def _missing(name: str) -> GroupDescription:

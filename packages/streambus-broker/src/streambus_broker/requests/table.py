@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.requests.audit import AuditApi
@@ -11,7 +11,7 @@ from streambus_broker.requests.certificates import CertificatesApi
 from streambus_broker.requests.changed import tell_changes
 from streambus_broker.requests.fetch import FetchApi, encode_fetched
 from streambus_broker.requests.grants import GrantsApi
-from streambus_broker.requests.groups import GroupsApi
+from streambus_broker.requests.groups import GroupsApi, without_hidden_topics
 from streambus_broker.requests.imports import ImportsApi
 from streambus_broker.requests.joining import JoiningApi
 from streambus_broker.requests.metadata import MetadataApi
@@ -302,6 +302,7 @@ def _groups(request: Any) -> Iterator[Resource]:
 
 
 def _groups_shown(answer: Any, shows: Callable[[Resource], bool]) -> Any:
-    """Those groups that the caller may see."""
-    seen = tuple(each for each in answer.groups if shows(Resource("group", each.group)))
-    return answer._replace(groups=seen)
+    """Those groups that the caller may see, with those of their topics that it may see."""
+    is_shown = cache(lambda topic: shows(Resource("topic", topic)))
+    seen = (each for each in answer.groups if shows(Resource("group", each.group)))
+    return answer._replace(groups=tuple(without_hidden_topics(each, is_shown) for each in seen))

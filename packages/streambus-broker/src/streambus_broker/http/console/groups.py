@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerError
+from streambus_broker.requests.groups import without_hidden_topics
 from streambus_protocol import (
     COORDINATION_TOPIC,
     OFFSET_EXPIRED,
@@ -22,7 +23,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Iterable
 
     from streambus_broker.http.console.reading import Extent
     from streambus_broker.http.console.visit import Visit
@@ -92,7 +93,7 @@ class Group(NamedTuple):
     """A group.
 
     Attributes:
-        known: The state that the coordinator reports.
+        known: The state that the coordinator reports, without hidden topics.
         partitions: Its partitions that the caller may see, the furthest behind first.
     """
 
@@ -107,7 +108,7 @@ class Group(NamedTuple):
     @property
     def unknown_count(self) -> int:
         """Partitions whose lag is unknown: their topic is hidden, or their leader is silent."""
-        return len(self.known.partitions) - sum(each.lag is not None for each in self.partitions)
+        return self.known.partition_count - sum(each.lag is not None for each in self.partitions)
 
     @property
     def lag_ms(self) -> int | None:
@@ -191,13 +192,8 @@ async def with_progress(
         topic: Only what they read of this topic; groups that do not read it are left out.
     """
     is_shown = cache(partial(visit.may, "describe", "topic"))
-    chosen = [
-        (
-            group._replace(members=tuple(_masked(each, is_shown) for each in group.members)),
-            [e for e in group.partitions if topic in (None, e.topic) and is_shown(e.topic)],
-        )
-        for group in groups
-    ]
+    shown = (without_hidden_topics(group, is_shown) for group in groups)
+    chosen = [(group, [e for e in group.partitions if topic in (None, e.topic)]) for group in shown]
     wanted: dict[str, set[int]] = {}
     for _, partitions in chosen:
         for each in partitions:
@@ -219,13 +215,6 @@ async def with_progress(
             rows.sort(key=lambda row: (-(row.lag or 0), row.known.topic, row.known.partition))
             found.append(Group(group, tuple(rows)))
     return await _with_ages(visit, found, ends)
-
-
-def _masked(member: GroupMember, is_shown: Callable[[str], bool]) -> GroupMember:
-    """Drop a member's records in hand if one is hidden: the others would get all the blame."""
-    if all(is_shown(each.topic) for each in member.busy_at):
-        return member
-    return member._replace(busy_at=())
 
 
 def _unused_ms(visit: Visit, group: GroupDescription, topic: str) -> int | None:
@@ -302,7 +291,8 @@ def _goes_on(known: GroupPartition, now_ms: int) -> bool:
 def _excused(group: Group, now_ms: int) -> Group:
     """Blame no partition of a member that works off a backlog: it may stay there for minutes.
 
-    A topic's page reads no other topics. So any commit in one of those counts as such work.
+    A topic's page reads no other topics. So any commit in one of those counts as such work. If a
+    topic is hidden from the caller, any member may be at work there.
     """
     ages = {(each.known.topic, each.known.partition): each.lag_ms for each in group.partitions}
     slow = {
@@ -311,6 +301,8 @@ def _excused(group: Group, now_ms: int) -> Group:
         if _goes_on(each, now_ms)
         and (ages.get((each.topic, each.partition), BEHIND_MS) or 0) >= BEHIND_MS
     }
+    if len(group.known.partitions) < group.known.partition_count:
+        slow |= {each.member_id for each in group.known.members}
     rows = (
         each._replace(still_ms=0) if each.known.member_id in slow else each
         for each in group.partitions
