@@ -118,8 +118,11 @@ def test_json_is_one_document(option: list[str], timed: str, address: str) -> No
     assert json.loads(empty.stdout) == []
 
 
+@pytest.mark.parametrize(
+    ("stop", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, -signal.SIGTERM)]
+)
 def test_an_array_that_is_interrupted_is_a_document_nevertheless(
-    timed: str, address: str, tmp_path: Path
+    stop: int, code: int, timed: str, address: str, tmp_path: Path
 ) -> None:
     path = tmp_path / "records.json"
     command = [sys.executable, "-m", "streambus_client", "-b", address, "consume", timed]
@@ -129,9 +132,30 @@ def test_an_array_that_is_interrupted_is_a_document_nevertheless(
     while path.read_bytes().count(b"value") < 4:
         assert time.monotonic() < deadline
         time.sleep(0.01)
-    reader.send_signal(signal.SIGINT)
-    assert reader.wait(TIMEOUT_S) == 130
+    reader.send_signal(stop)
+    assert reader.wait(TIMEOUT_S) == code
     assert len(json.loads(path.read_bytes())) == 4
+
+
+def test_a_terminated_member_leaves_its_group(timed: str, address: str) -> None:
+    member = start("consume", timed, "-G", timed, address=address)
+    assert member.stdout is not None
+    assert member.stdout.readline()
+    member.terminate()
+    assert end(member).returncode == -signal.SIGTERM
+    with Admin(address) as admin:
+        assert admin.describe_group(timed).state == "empty"
+
+
+def test_sigterm_ends_a_command_whose_reader_stalls(address: str, new_topic: NewTopic) -> None:
+    topic = new_topic()
+    with Producer(address) as producer:
+        producer.send(topic, b"x" * 500_000)  # more than a pipe holds
+    with start("consume", topic, "-o", "json", address=address) as reader:
+        assert reader.stdout is not None
+        assert reader.stdout.read(1) == b"["
+        reader.terminate()
+        assert reader.wait(TIMEOUT_S) == -signal.SIGTERM
 
 
 def test_a_missing_value_may_be_written_as_null(address: str, new_topic: NewTopic) -> None:

@@ -32,6 +32,7 @@ from streambus_client._cli._reading import (
     tail_first,
 )
 from streambus_client._cli._running import say
+from streambus_client._cli._stopping import interrupted_by_sigterm
 from streambus_client._cli._topics import is_pattern, resolve
 from streambus_client._cli._writing import FormatOutput, JsonOutput, Output, Shape, ValueOutput
 from streambus_client._types import Timestamp
@@ -41,6 +42,7 @@ _NEW_TOPICS_S = 3.0
 """How often topics that match a pattern are looked for."""
 
 
+@interrupted_by_sigterm()
 def consume(
     topics: Annotated[
         list[str],
