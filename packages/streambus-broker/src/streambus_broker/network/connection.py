@@ -10,7 +10,8 @@ Rules:
   done, frames are limited to 64 KiB and nothing else is served.
 - A client that does not read its answers is not read from either: requests wait in the backlog. So
   do the requests behind a request that waits for the disk (`Connection.hold_requests`).
-- One client cannot starve the others: it yields to the event loop after `_BURST_BYTES_MAX`.
+- One client cannot starve the others: it yields to the event loop after `_BURST_BYTES_MAX`, and
+  after `_BURST_NS_MAX` of processor time.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections import deque
-from time import perf_counter_ns
+from time import perf_counter_ns, thread_time_ns
 from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from streambus_broker.errors import RefusedError
@@ -49,6 +50,8 @@ _unpack_head = _HEAD.unpack_from
 _UNCOUNTED_BYTES = 4  # the size of the length field itself
 _LONG_READ_BYTES = 64 * 1024  # shorter reads end libuv's row of reads by themselves
 _BURST_BYTES_MAX = 512 * 1024  # libuv reads up to 32 times in a row, before any timer fires
+_BURST_NS_MAX = 250_000_000  # more than a full read of produce requests takes
+_LOOK_NS = 10_000_000  # between readings of the processor time, which cost a system call each
 _COALESCED_BYTES_MAX = 16 * 1024
 _RESPONSE = int(FrameFlags.RESPONSE)
 _ERROR = int(FrameFlags.RESPONSE | FrameFlags.ERROR)
@@ -402,10 +405,15 @@ class Connection(asyncio.Protocol):
             vigil.begin()
 
     def _serve_all(self, frames: list[Frame]) -> None:
-        out = self._out
+        out, look_ns, stop_ns = self._out, perf_counter_ns() + _LOOK_NS, 0
         self._serving = True
         try:
             for index, frame in enumerate(frames):
+                if index and (now_ns := perf_counter_ns()) > look_ns:
+                    look_ns, used_ns = now_ns + _LOOK_NS, thread_time_ns()
+                    stop_ns = stop_ns or used_ns + _BURST_NS_MAX
+                    if used_ns > stop_ns:
+                        self.rest(1)
                 closing = not self.ready and self.transport.is_closing()
                 if self._write_paused or self._held or closing:
                     self._backlog.extend(frames[index:])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker._version import __version__
@@ -60,6 +61,7 @@ class MetadataApi:
         self._topics = topics
         self._health = health
         self._ranges: tuple[ApiRange, ...] = ()
+        self._listing = asyncio.Lock()
 
     def handshake(self, call: Call, request: HandshakeRequest) -> HandshakeResponse:
         """Say who this is; from here on the client may log in, and send requests.
@@ -132,7 +134,11 @@ class MetadataApi:
         """Answer from a copy that holds everything that was acknowledged before."""
         node = self._node
         fresh = await self._quorum.catch_up(LISTED_S if request.topics is None else FRESH_S)
-        missing = [name for name in request.topics or () if name not in node.state.topics]
+        if request.topics is None:
+            async with self._listing:  # one listing a turn: each walks through all partitions
+                await asyncio.sleep(0)
+                return self._describe(request)
+        missing = [name for name in request.topics if name not in node.state.topics]
         if COORDINATION_TOPIC in missing and not node.closing:
             missing.remove(COORDINATION_TOPIC)
             await self._topics.create_coordination()
