@@ -221,7 +221,10 @@ class KafkaConnection(Connection):
             return None
         if not self.ready:
             self.greet()
-        if len(self._order) >= _ANSWERS_MAX and not self._crowded:
+        order = self._order
+        if order and order[-1].frame == b"":  # acks=0: a TLS client may close right behind it
+            order.pop()
+        elif len(order) >= _ANSWERS_MAX and not self._crowded:
             self._crowded = True
             self.hold_requests()
         took_ns = perf_counter_ns() - started_ns
