@@ -265,13 +265,13 @@ class Background:
 
     def _exchange(self, call: ProduceCall) -> ProduceResponse | None:
         """One request and its answer; meanwhile the batch behind it is encoded."""
-        core, pool = self._core, self._runner.pool
+        core, answered = self._core, self._core.options.acks != 0
+        pool = self._runner.pool.for_requests(answered=answered)
         address = core.session.cluster.brokers.get(call.node_id)
         if address is None:
             raise ConnectionLostError(f"broker {call.node_id}", "it left the cluster")
         timeout_s = core.sender.patience_s(call, core.session.clock())
         connection = pool.take(address, min(timeout_s, core.sender.connect_patience_s(call)))
-        answered = core.options.acks != 0
         request = call.request(core.options.acks, core.ack_timeout_ms)
         correlation_id = connection.begin(request, answered=answered)
         if not answered:

@@ -67,7 +67,7 @@ class Runner:
             if isinstance(effect, Call):
                 look = effect.look
                 try:
-                    reply = self.pool.call(
+                    reply = self.pool.for_requests(answered=effect.answered).call(
                         effect, None if look is None else partial(self.look, look)
                     )
                 except ClientError as error:

@@ -64,6 +64,7 @@ class Lanes:
         core: The producer's pure core.
 
     Attributes:
+        pool: The connections that carry the records.
         single: The lanes of topics with one partition, by topic: there is nothing to choose.
         expire_at: When the metadata behind all lanes is too old; monotonic, seconds.
     """
@@ -72,6 +73,7 @@ class Lanes:
         self._runner = runner
         self._session = runner.session
         self._core = core
+        self.pool = runner.pool.for_requests(answered=core.options.acks != 0)
         self._lanes: dict[TopicPartition, Lane] = {}
         self.single: dict[str, Lane] = {}
         self.expire_at = 0.0
@@ -112,7 +114,7 @@ class Lanes:
         except IndexError:  # other threads use them
             pass
         try:
-            return self._runner.pool.take(lane.address, connect_patience_s(0))
+            return self.pool.take(lane.address, connect_patience_s(0))
         except (ConnectionLostError, RequestTimedOutError):
             if self._core.options.retries_max == 0:
                 self._doubt(lane.where, lane.address)
@@ -141,11 +143,10 @@ class Lanes:
             repeatable = options.repeatable
             look = look_for(self._session, lane.address, (lane.where,), 0, repeatable=repeatable)
             gives_up, left_s = partial(self._runner.look, look), timeout_s - OVERDUE_S
-        pool = self._runner.pool
-        return pool.finish(connection, correlation_id, left_s, gives_up, overdue_s=0.0)
+        return self.pool.finish(connection, correlation_id, left_s, gives_up, overdue_s=0.0)
 
     def _prepare(self, where: TopicPartition) -> Lane:
-        options, pool = self._core.options, self._runner.pool
+        options, pool = self._core.options, self.pool
         address = self._runner.run(leader(self._session, where, self._deadline()))
         backoff = self._session.backoff()
         deadline = self._deadline()

@@ -8,6 +8,8 @@ Rules:
     3. When a connection turns out to be dead, the idle connections beside it are closed too: the
        same firewall may have forgotten them.
     4. A broker that keeps failing is left alone for a moment (``_circuit``).
+    5. Requests without an answer (``acks=0``) have a pool of their own. Only their connection keeps
+       them in order, so no other request may take it or close it.
 """
 
 from __future__ import annotations
@@ -40,19 +42,25 @@ class ConnectionPool:
 
     Args:
         session: the client's session.
+        is_one_way: whether this is the pool of rule 5.
 
     Attributes:
         closed: whether the pool is closed.
     """
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, *, is_one_way: bool = False) -> None:
         self._session = session
+        self._one_way = None if is_one_way else ConnectionPool(session, is_one_way=True)
         self._lock = threading.RLock()
         self.closed = False
         self._waiting: deque[threading.Lock] = deque()
         self._living: list[weakref.ref[BlockingConnection]] = []
         self._idle: defaultdict[Address, list[BlockingConnection]] = defaultdict(list)
         self._troubled = session.circuits.troubled
+
+    def for_requests(self, *, answered: bool) -> ConnectionPool:
+        """The pool for requests with an answer, or the pool for those without: rule 5."""
+        return self if answered or self._one_way is None else self._one_way
 
     def idle(self, address: Address) -> list[BlockingConnection]:
         """The connections to an address that nobody uses: ``pop`` takes one, if it is usable.
@@ -174,6 +182,8 @@ class ConnectionPool:
         self.closed = True
         for connection in self._all():
             connection.shut()
+        if self._one_way is not None:
+            self._one_way.close()
 
     def forsake(self) -> None:
         """Close this process's copies of the sockets: the parent's stay open.
@@ -183,9 +193,13 @@ class ConnectionPool:
         self.closed = True
         for connection in self._all():
             connection.close()
+        if self._one_way is not None:
+            self._one_way.forsake()
 
     def used(self) -> bool:
         """Whether a connection is open."""
+        if self._one_way is not None and self._one_way.used():
+            return True
         return any(not connection.closed for connection in self._all())
 
     def _all(self) -> list[BlockingConnection]:

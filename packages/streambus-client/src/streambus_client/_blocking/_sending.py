@@ -243,7 +243,7 @@ class SendingClient(Client):
         Raises:
             ClientError: a final refusal, or a failure while no retries are allowed.
         """
-        pool = self._pool
+        pool = self._lanes.pool
         try:
             if self._options.acks == 0:
                 connection.send_bytes(frame)
