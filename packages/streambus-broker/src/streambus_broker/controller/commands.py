@@ -175,10 +175,12 @@ class ElectLeaders:
         partitions: (topic, partition); None for all.
         unclean: Take any live replica for a partition without a leader, and accept that
             acknowledged records may be lost.
+        fullest: (topic, partition, broker id) of the replicas that an unclean election prefers.
     """
 
     partitions: tuple[tuple[str, int], ...] | None
     unclean: bool
+    fullest: tuple[tuple[str, int, int], ...] = field(default=(), metadata={"level": 2})
 
 
 @_kind(12)

@@ -314,6 +314,7 @@ class ClusterState:
         chosen = None if command.partitions is None else set(command.partitions)
         for name, number in command.partitions or ():
             self.partition(name, number)
+        fullest = {(name, number): broker_id for name, number, broker_id in command.fullest}
         warnings: list[str] = []
         elected = 0
 
@@ -325,8 +326,9 @@ class ClusterState:
                 return record
             leader = election.choose_leader(record, electable)
             if command.unclean and leader < 0 and record.leader < 0:
-                fullest = (*reassignment.settled(record), *record.adding)
-                leader = next((each for each in fullest if each in living), -1)
+                ranked = [*reassignment.settled(record), *record.adding]
+                ranked.sort(key=lambda each: each != fullest.get((name, placed.number)))
+                leader = next((each for each in ranked if each in living), -1)
                 if leader >= 0:
                     record = record._replace(in_sync=(leader,))
                     warnings.append(

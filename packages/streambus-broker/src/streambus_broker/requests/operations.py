@@ -17,6 +17,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.comparing import PIECE_BYTES, digest_of
 from streambus_broker.partitions.copying import is_copied, progress_of
+from streambus_broker.partitions.ranking import fullest_replicas
 from streambus_broker.quorum.describe import describe_cluster
 from streambus_broker.requests.metadata import LISTED_S
 from streambus_protocol import (
@@ -55,6 +56,8 @@ if TYPE_CHECKING:
 
 _RESTART_S = 5.0
 """How long a broker may take to say that it is going to restart."""
+_RANKING_LEVEL = 2
+"""The level that brought `ElectLeaders.fullest`."""
 
 
 class OperationsApi:
@@ -190,9 +193,14 @@ class OperationsApi:
         partitions = (
             None if chosen is None else tuple((each.topic, each.partition) for each in chosen)
         )
+        node = self._node
+        fullest: tuple[tuple[str, int, int], ...] = ()
         try:
+            if request.unclean and node.state.cluster.level >= _RANKING_LEVEL:
+                await self._quorum.catch_up(LISTED_S)
+                fullest = await fullest_replicas(node, self._quorum.transport.link, partitions)
             elected, warnings = await self._quorum.propose_warned(
-                c.ElectLeaders(partitions, request.unclean)
+                c.ElectLeaders(partitions, request.unclean, fullest)
             )
         except RefusedError as error:
             return ElectLeadersResponse(error.code, error.detail, 0, ())

@@ -305,7 +305,7 @@ class Admin(UserAdmin, TransactionAdmin, SchemaAdmin, BackupAdmin, LinkAdmin):
 
         Args:
             partitions: the partitions to elect leaders for; None for all.
-            unclean: for partitions without a leader, take any replica that is alive, although it
+            unclean: for partitions without a leader, take the fullest live replica, although it
                 was not in sync. Acknowledged records may be lost; the warnings name the partitions.
 
         Raises:

@@ -253,7 +253,7 @@ def elect_unclean(
 ) -> None:
     """Elect a leader that is not in sync.
 
-    Gives a partition without a leader to any live replica: acknowledged records may be lost.
+    Gives a leaderless partition to the fullest live replica: acknowledged records may be lost.
     """
     where = TopicPartition(topic, partition)
     confirm(f"Accept that acknowledged records of {where} may be lost?", yes=yes)

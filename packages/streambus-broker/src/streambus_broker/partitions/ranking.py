@@ -1,0 +1,84 @@
+"""Ranks the replicas of a leaderless partition by their logs, for an unclean election.
+
+The log whose last record has the newest leader epoch comes first, and among those the longest
+(KIP-966: unclean recovery compares logs). The other replicas truncate their logs to the winner's.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.errors import RefusedError
+from streambus_broker.network.peers import PeerError
+from streambus_broker.partitions.comparing import digest_of
+from streambus_broker.partitions.epochs import NO_EPOCH
+from streambus_protocol import ErrorCode, ReplicaDigestRequest, ReplicaDigestResponse
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from streambus_broker.network.peers import PeerConnection
+    from streambus_broker.partitions.node import Node
+
+_ANSWER_S = 1.0
+
+
+async def fullest_replicas(
+    node: Node,
+    link_to: Callable[[int], PeerConnection | None],
+    partitions: Iterable[tuple[str, int]] | None,
+) -> tuple[tuple[str, int, int], ...]:
+    """Find the best live replica of each leaderless partition whose live replicas differ.
+
+    Args:
+        node: This broker.
+        link_to: Gives the connection to another broker.
+        partitions: (topic, partition); None for all.
+
+    Returns:
+        (topic, partition, broker id).
+
+    Raises:
+        RefusedError: A live replica has not answered; it may be the fullest.
+    """
+    chosen = None if partitions is None else set(partitions)
+    living = node.state.living
+    leaderless = [
+        (topic.name, number, [each for each in record.replicas if each in living])
+        for topic in node.state.topics.values()
+        for number, record in enumerate(topic.partitions)
+        if record.leader < 0 and (chosen is None or (topic.name, number) in chosen)
+    ]
+    found = []
+    for name, number, candidates in leaderless:
+        if len(candidates) > 1:
+            request = ReplicaDigestRequest(name, number, 0, 0, 1)  # reads no batch
+            ends = {each: _end_of(await _ask(node, link_to, each, request)) for each in candidates}
+            if len(set(ends.values())) > 1:
+                found.append((name, number, max(ends, key=ends.__getitem__)))
+    return tuple(found)
+
+
+async def _ask(
+    node: Node,
+    link_to: Callable[[int], PeerConnection | None],
+    broker_id: int,
+    request: ReplicaDigestRequest,
+) -> ReplicaDigestResponse:
+    if broker_id == node.config.node_id:
+        return await digest_of(node, request)
+    problem = f"the log of broker {broker_id} cannot be compared; try again, or stop that broker"
+    link = link_to(broker_id)
+    if link is None:
+        raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, f"{problem} (it is not connected)")
+    try:
+        return await link.request(request, ReplicaDigestResponse, _ANSWER_S)
+    except PeerError as error:
+        raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, f"{problem} ({error})") from error
+
+
+def _end_of(log: ReplicaDigestResponse) -> tuple[int, int]:
+    """The epoch of a log's last record, and its end offset; the lowest pair for a missing log."""
+    end = log.log_end_offset
+    written = (each.leader_epoch for each in log.epochs if each.start_offset < end)
+    return max(written, default=NO_EPOCH), end

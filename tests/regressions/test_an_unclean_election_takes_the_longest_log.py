@@ -1,0 +1,57 @@
+"""An unclean election took the first live replica; a fuller one then dropped its records."""
+
+from __future__ import annotations
+
+from functools import partial
+from random import Random
+
+import pytest
+
+from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
+from tests.cluster.calm import CalmCluster, calm
+
+CONTROLLER = 2
+
+
+@pytest.mark.parametrize("longer", [CONTROLLER, 5])
+def test_the_replica_that_left_last_leads(longer: int) -> None:
+    cluster = CalmCluster(3, calm(voters=3, joined=3))
+    hosts, where = cluster.hosts, TopicPartition("t", 0)
+    shorter, lost = 4, 6
+    replicas = (shorter, longer, lost)
+
+    async def script() -> None:
+        await cluster.ready()
+        node = hosts.hosts[1].node
+        assert node is not None
+        state = node.state
+
+        def is_fenced(number: int) -> bool:
+            return number not in state.living
+
+        async with (
+            AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin,
+            AsyncProducer(hosts.bootstrap, random=Random(2)) as producer,
+        ):
+            await admin.create_topic("t", config={"min_insync_replicas": 1})
+            await admin.reassign({where: replicas})
+            await cluster.until(
+                lambda: "t" in state.topics and state.partition(*where).in_sync == replicas,
+                "the move",
+            )
+            for number in replicas:
+                await producer.send("t", b"")
+                hosts.kill(hosts.hosts[number], power_loss=False)
+                await cluster.until(partial(is_fenced, number), "the fence")
+        for number in (shorter, longer):
+            hosts.start(hosts.hosts[number])
+        await cluster.until(lambda: {shorter, longer} <= state.living, "the return")
+        async with AsyncAdmin(hosts.bootstrap, random=Random(3)) as admin:
+            await admin.alter_member(CONTROLLER, "transfer")
+            assert (await admin.elect_leaders([where], unclean=True)).elected == 1
+        await cluster.until(lambda: state.partition(*where).leader >= 0, "the election")
+        assert state.partition(*where).leader == longer
+        async with AsyncProducer(hosts.bootstrap, random=Random(4)) as producer:
+            assert (await producer.send("t", b"")).offset == 2
+
+    cluster.run(script)
