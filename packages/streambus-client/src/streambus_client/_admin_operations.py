@@ -17,6 +17,7 @@ from streambus_client._operations import (
     Session,
     answer_timeout_s,
     ask_any,
+    ask_one,
     refresh,
 )
 from streambus_client._types import (
@@ -255,7 +256,7 @@ def broker_health(session: Session, deadline: float) -> Operation[list[BrokerHea
         address = Address(broker.host, broker.port)
         circuit = session.circuits.state(address, session.clock())
         try:
-            answer = yield Call(address, HealthRequest(), left_s)
+            answer = yield from ask_one(session, address, HealthRequest(), left_s)
         except ClientError as error:
             lost = ComponentStatus("connection", "failed", str(error))
             healths.append(BrokerHealth(broker.node_id, False, False, 0, (lost,), circuit))

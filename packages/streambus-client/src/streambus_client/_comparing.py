@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import nodes_of, partitions_of
-from streambus_client._operations import Call
+from streambus_client._operations import ask_one
 from streambus_client.errors import ClientError
 from streambus_protocol import ReplicaDigestRequest
 
@@ -66,7 +66,7 @@ def compare_replicas(
             )
             left_s = max(0.001, min(ANSWER_S, deadline - session.clock()))
             try:
-                answer = yield Call(address, request, left_s)
+                answer = yield from ask_one(session, address, request, left_s)
             except ClientError as error:
                 problem = str(error)
             else:

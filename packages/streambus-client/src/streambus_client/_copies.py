@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._admin_operations import at_controller, cluster_info
 from streambus_client._arguments import flag_of, node_of, partitions_of
-from streambus_client._operations import Call
+from streambus_client._operations import ask_one
 from streambus_client._settings import alteration_text
 from streambus_client._types import TopicPartition
 from streambus_client.errors import BrokerUnreachableError, ConnectionLostError, error_for
@@ -124,7 +124,7 @@ def copy_progress(
             continue
         left_s = max(0.001, min(session.options.request_timeout_s, deadline - session.clock()))
         try:
-            answer = yield Call(address, DescribeReplicasRequest(named), left_s)
+            answer = yield from ask_one(session, address, DescribeReplicasRequest(named), left_s)
         except (BrokerUnreachableError, ConnectionLostError):
             continue  # it is going or gone, and leads nothing for long
         if answer.error:

@@ -274,6 +274,26 @@ def ask_any(
             yield patience.pause(BrokerUnreachableError(reasons))
 
 
+def ask_one(
+    session: Session, address: Address, request: tuple[Any, ...], timeout_s: float
+) -> Operation[Any]:
+    """Put a request that changes nothing to one broker, within ``timeout_s`` seconds.
+
+    After a lost connection the client asks once more: that connection may have died long before.
+
+    Raises:
+        ClientError: as for ``Call``.
+    """
+    deadline = session.clock() + timeout_s
+    try:
+        return (yield Call(address, request, timeout_s))
+    except ConnectionLostError:
+        left_s = deadline - session.clock()
+        if left_s <= _LAST_LOOK_S:
+            raise
+    return (yield Call(address, request, left_s))
+
+
 def refresh(
     session: Session, topics: Iterable[str] | None, deadline: float, attempt_s_min: float = 0.0
 ) -> Operation[MetadataResponse]:
