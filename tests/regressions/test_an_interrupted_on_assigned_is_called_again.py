@@ -13,10 +13,12 @@ import anyio
 from tests.client.stage import Stage, take, until
 
 if TYPE_CHECKING:
+    import pytest
+
     from streambus_client import TopicPartition
 
 
-def test_after_a_cancellation() -> None:
+def test_after_a_cancellation(caplog: pytest.LogCaptureFixture) -> None:
     scopes: list[anyio.CancelScope] = []
     consumers: list[Any] = []
 
@@ -32,6 +34,7 @@ def test_after_a_cancellation() -> None:
             scopes.append(scope)
             await take(consumer, 1)
         assert scope.cancelled_caught
+        assert "has to allow for it" in caplog.text, "a timeout that is too short would starve it"
         assert (await take(consumer, 1))[0].offset == 7
 
     with Stage() as stage:

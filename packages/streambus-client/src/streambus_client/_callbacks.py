@@ -38,4 +38,8 @@ def told_again_if_interrupted(
         raise
     except BaseException:
         untold[:] = dict.fromkeys((*told, *untold))
+        _log.warning(
+            "on_assigned or on_revoked was interrupted; no record comes until it has finished, so a"
+            " timeout around the consumer's call has to allow for it"
+        )
         raise
