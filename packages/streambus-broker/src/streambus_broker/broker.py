@@ -62,7 +62,7 @@ from streambus_broker.telemetry import check_tracing
 from streambus_broker.telemetry.health import Facts, judge
 from streambus_broker.telemetry.lag import LoopLag
 from streambus_broker.telemetry.logs import Logger, LogSink
-from streambus_raft.errors import QuarantinedError, RaftError, StorageFullError, TransferError
+from streambus_raft.errors import QuarantinedError, RaftError, StoppedError, StorageFullError
 from streambus_raft.errors import StorageError as RaftStorageError
 from streambus_storage import CorruptionError, StorageError
 
@@ -395,7 +395,7 @@ class Broker:
     async def _hand_over_control(self) -> None:
         for node_id in self.quorum.membership.voters:
             if node_id != self.config.node_id and self.quorum.transport.is_connected(node_id):
-                with contextlib.suppress(TransferError, RaftError, RefusedError):
+                with contextlib.suppress(RaftError, RefusedError):
                     await self.quorum.server.transfer_leadership(node_id)
                     return
 
@@ -455,7 +455,7 @@ class Broker:
             self._damaged(error.__cause__)
         elif isinstance(error, QuarantinedError):  # its log lost acknowledged entries
             self._damaged(error)
-        else:
+        elif not isinstance(error, StoppedError):  # else this broker is shutting down
             self._fail(error)
 
     def _met_damage(self, error: StorageError) -> bool:

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from streambus_raft._storage import LogStorage, SnapshotMeta
     from streambus_raft._transport import Transport
     from streambus_raft._watch import Watch
+    from streambus_raft.errors import RaftError
 
 
 class Engine:
@@ -159,6 +160,13 @@ class Engine:
                     raise TransferError(f"node {target} did not take over in time")
                 with anyio.move_on_after(self._tick_seconds):
                     await watcher.wait()
+
+    async def wait_for_end(self) -> RaftError | None:
+        """Wait until this node has failed or is stopped; return the failure, if there is one."""
+        with self._watch.watcher(self.loop) as watcher:
+            while self._is_running and self.driver.failure is None:
+                await watcher.wait()
+        return self.driver.failure
 
     async def _drive(self) -> None:
         """Run the driver's turns, one after another."""

@@ -509,12 +509,12 @@ class RaftServer:
         return await self._engine.snapshotting.save()
 
     async def wait_failed(self) -> RaftError:
-        """Wait until this node takes no part any more, and return the reason; for supervisors."""
-        driver = self._engine.driver
-        with self._watch.watcher(self._engine.loop) as watcher:
-            while driver.failure is None:
-                await watcher.wait()
-            return driver.failure
+        """Wait until this node takes no part any more, and return the reason; for supervisors.
+
+        The reason is a ``StoppedError`` after an orderly stop, and before the start.
+        """
+        failure = await self._engine.wait_for_end() if self._made else None
+        return failure or StoppedError(self._stopped or "it was stopped")
 
     @property
     def full(self) -> str | None:
