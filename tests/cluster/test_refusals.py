@@ -116,17 +116,13 @@ def test_a_broker_of_another_cluster_is_refused(
 ) -> None:
     with running_cluster(tmp_path / "another", count=1) as another:
         (address,) = another.addresses
-        config = joining(another, 4, address, broker_timeout_ms=4000)
-        stranger = another.start(4, config)
-        another.wait_ready()
-        stranger.stop()
-        del another.brokers[4]
-        told = joining(another, 4, cluster.addresses[0])
-        error = wait_for_failure(another, 4, told)
-        assert isinstance(error, JoinError)
-        assert "belongs to another one; join that one, or choose an empty directory" in str(error)
         with RawClient(address) as client:
             other_id = client.handshake.cluster_id
+        another.stop(1)
+        told = another.config(1, voters="", join=cluster.addresses[0])
+        error = wait_for_failure(another, 1, told)
+        assert isinstance(error, JoinError)
+        assert "belongs to another one; join that one, or choose an empty directory" in str(error)
     with RawClient(cluster.addresses[0], handshake=False) as client:
         answer = client.call(HandshakeRequest("raw", "0", other_id))
         assert answer.error == ErrorCode.WRONG_CLUSTER

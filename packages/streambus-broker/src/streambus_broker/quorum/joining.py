@@ -37,8 +37,11 @@ async def be_taken_in(
     its own log still calls it a member. The quorum takes it in once more. After that it registers,
     or reads in the metadata that it was removed.
 
+    Another cluster may answer at the address by now. A broker with fellow members logs that and
+    stays with them: they may need its vote.
+
     Raises:
-        JoinError: The data directory belongs to another cluster.
+        JoinError: The data directory belongs to another cluster, and has no fellow members.
     """
     host, port = node.advertised
     request = AlterMemberRequest("add", node.config.node_id, host, port)
@@ -83,17 +86,20 @@ async def _ask(
         Where to ask next.
 
     Raises:
-        JoinError: The data directory belongs to another cluster.
-        PeerError: No broker answers there.
+        JoinError: The data directory belongs to another cluster, and has no fellow members.
+        PeerError: No broker of this cluster answers there.
     """
     async with ask_member(address, node.server.credentials) as (link, found):
         if found.raft_group != quorum.name:
-            raise JoinError(
+            foreign = JoinError(
                 f"{address[0]}:{address[1]}",
                 f"it is cluster {found.cluster_id!r}, and data directory"
                 f" {node.config.data_dir} belongs to another one; join that one, or choose an"
                 " empty directory",
             )
+            if _is_member(node, quorum) and len(quorum.membership.members()) > 1:
+                raise PeerError(f"this broker stays in its own cluster: {foreign}")
+            raise foreign
         answer = AlterMemberResponse(0, None)
         if not _is_member(node, quorum) or _is_forgotten(node, quorum, found):
             answer = await link.request(request, AlterMemberResponse, JOIN_TIMEOUT_S)
