@@ -117,15 +117,23 @@ def _check_renewed(authority: Authority, servers: str, timeout_s: float) -> None
     """See that every broker shows a certificate that this authority alone accepts.
 
     Raises:
-        typer.Exit: One does not, and would be cut off.
+        typer.Exit: One does not, or does not answer, and would be cut off.
         ClientError: No broker can be asked.
-        OSError: One of them does not answer.
     """
     from streambus_broker.security.presented import is_accepted
 
     with Admin(servers, security=Security.chosen(), request_timeout_ms=timeout_s * 1000) as admin:
-        known = admin.cluster().brokers
-    late = [str(each.node_id) for each in known if not is_accepted(authority, each.host, each.port)]
+        known = admin.describe_cluster().members  # also the brokers that are down
+    late = []
+    for each in known:
+        try:
+            if not is_accepted(authority, each.host, each.port):
+                late.append(str(each.node_id))
+        except OSError as exc:
+            _fail(
+                f"nothing was changed: broker {each.node_id} does not answer ({exc}), and may be"
+                " cut off; start it, or use --force and `streambus security issue` for it"
+            )
     if late:
         _fail(
             f"nothing was changed: broker {', '.join(late)} still has a certificate of the old"
