@@ -100,6 +100,12 @@ def rotate(
     folder = data_dir / "security"
     try:
         former = Authority.load(folder)
+        if former.has_predecessor and not drop:  # a certificate carries one bridge, not two
+            _fail(
+                "nothing was changed: the last rotation is not finished, and another one would cut"
+                " off all who have the old authority's files; `streambus security rotate --drop`"
+                " first"
+            )
         authority = former.alone() if drop else former.succeeded()
         if drop and not force:
             _check_renewed(authority, brokers, timeout_s)

@@ -113,6 +113,16 @@ class Authority:
             _authority(name, key, name, key), key, _pem(self._certificate), _pem(bridge)
         )
 
+    @property
+    def has_predecessor(self) -> bool:
+        """Whether an earlier rotation is unfinished: a former authority still counts."""
+        return bool(self._bridge and self._lasting_older())
+
+    def _lasting_older(self) -> bytes:
+        """The other trusted certificates that have not ended, as PEM."""
+        older = x509.load_pem_x509_certificates(self._older) if self._older else []
+        return b"".join(_pem(each) for each in older if each.not_valid_after_utc > self._clock())
+
     def alone(self) -> Authority:
         """This authority without its predecessors, whose certificates are then rejected."""
         return Authority(self._certificate, self._key)
