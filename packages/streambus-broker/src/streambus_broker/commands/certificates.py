@@ -48,7 +48,8 @@ def found_authority(certificate: Path | None, key: Path | None) -> Authority:
     """Make a new authority, or take over a company's own one.
 
     Raises:
-        AuthorityError: Only one of both files is named, or they are no authority's.
+        AuthorityError: Only one of both files is named, they are no authority's, or the root
+            certificate is missing.
     """
     from streambus_broker.security.authority import Authority, AuthorityError, read_authority
 
@@ -56,7 +57,11 @@ def found_authority(certificate: Path | None, key: Path | None) -> Authority:
         return Authority.found()
     if certificate is None or key is None:
         raise AuthorityError("--ca-cert and --ca-key belong together")
-    return read_authority(certificate, key)
+    authority = read_authority(certificate, key)
+    if not authority.has_root:
+        problem = "is an intermediate authority; append the certificates above it, up to the root"
+        raise AuthorityError(f"{certificate} {problem}")
+    return authority
 
 
 def renew(data_dir: DataDir = DEFAULT_DATA_DIR, profile: Profile = "default") -> None:

@@ -109,14 +109,19 @@ class Authority:
         key = ec.generate_private_key(ec.SECP256R1())
         name = self._certificate.subject
         bridge = _authority(name, key, name, self._key)
-        return Authority(
-            _authority(name, key, name, key), key, _pem(self._certificate), _pem(bridge)
-        )
+        older = _pem(self._certificate) + self._lasting_older()  # an intermediate needs its root
+        return Authority(_authority(name, key, name, key), key, older, _pem(bridge))
 
     @property
     def has_predecessor(self) -> bool:
         """Whether an earlier rotation is unfinished: a former authority still counts."""
         return bool(self._bridge and self._lasting_older())
+
+    @property
+    def has_root(self) -> bool:
+        """Whether a trusted certificate is self-issued; TLS accepts no chain without one."""
+        trusted = x509.load_pem_x509_certificates(self.trusted)
+        return any(each.issuer == each.subject for each in trusted)
 
     def _lasting_older(self) -> bytes:
         """The other trusted certificates that have not ended, as PEM."""

@@ -1,0 +1,60 @@
+"""A company's intermediate authority counts only beside its root certificate.
+
+``init`` took it without the root, and no broker started. ``rotate`` left the root out, and cut off
+every other broker and every user.
+"""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.commands.certificates import found_authority, rotate
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.security.authority import AuthorityError, write_files
+from streambus_client import Admin
+from tests.broker.conftest import config_for
+from tests.broker.secured import Certificates
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+@pytest.fixture
+def company(tmp_path: Path) -> Path:
+    """A folder with ``mid.key``, ``mid.crt``, and ``chain.crt``, which has the root as well."""
+    key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+    use = "keyUsage=keyCertSign"
+    (tmp_path / "uses").write_text(f"basicConstraints=critical,CA:TRUE,pathlen:0\n{use}\n")
+    for command in (
+        f"req -x509 {key} -keyout root.key -out root.crt -subj /CN=Root -addext {use}",
+        f"req {key} -keyout mid.key -out mid.csr -subj /CN=Mid",
+        "x509 -req -in mid.csr -CA root.crt -CAkey root.key -out mid.crt -extfile uses",
+    ):
+        arguments = ["openssl", *command.split()]
+        subprocess.run(arguments, cwd=tmp_path, capture_output=True, timeout=60, check=True)
+    chain = [(tmp_path / name).read_bytes() for name in ("mid.crt", "root.crt")]
+    (tmp_path / "chain.crt").write_bytes(b"".join(chain))
+    return tmp_path
+
+
+def test_it_is_refused_without_its_root(company: Path) -> None:
+    with pytest.raises(AuthorityError, match="up to the root"):
+        found_authority(company / "mid.crt", company / "mid.key")
+
+
+def test_a_rotation_cuts_nobody_off(company: Path) -> None:
+    certificates, data = Certificates(company / "certificates"), company / "data"
+    certificates.authority = found_authority(company / "chain.crt", company / "mid.key")
+    shutil.copytree(certificates.broker(1), data / "security")
+    write_files(data / "security", certificates.authority.files())
+    old = certificates.user("admin")
+    rotate(data)
+    with (
+        EmbeddedBroker(config_for(data)) as broker,
+        Admin(broker.address, security=old, request_timeout_ms=5000) as admin,
+    ):
+        assert admin.list_topics() == []
