@@ -80,6 +80,8 @@ def init(
         authority.check_valid()
     except AuthorityError as exc:
         _fail(str(exc), EXIT_USAGE)
+    for each in (data_dir, folder):  # as mere parents they would be open to everybody
+        each.mkdir(mode=0o700, parents=True, exist_ok=True)
     first, *others = places
     for node_id in others:
         _write_broker(authority, folder / f"broker-{node_id}", node_id, places[node_id][0])
@@ -87,7 +89,6 @@ def init(
             f"broker {node_id}: move {folder}/broker-{node_id} to its machine, and name it"
             " there with --security"
         )
-    data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     _write_user(authority, home, "admin")
     write_files(folder, authority.files())
     _write_broker(authority, folder, first, places[first][0])
