@@ -139,6 +139,7 @@ def upgrade(
 
     Every broker gets the new release first, one after the other, and may go back. The release's new
     features are used once the upgrade is final: by --finalize, or by itself a day later.
+    --finalize ends with 8 if a broker's release holds the upgrade up.
     """
     with admin_of(brokers, timeout_s) as admin:
         cluster = admin.describe_cluster()
@@ -166,6 +167,8 @@ def upgrade(
         say(verdict)
     else:
         write_one({"level": cluster.level, "verdict": verdict, "brokers": rows}, output)
+    if finalize and not 0 < max(each.level_max for each in cluster.members) <= cluster.level:
+        raise typer.Exit(int(ExitCode.CHECK_FAILED))
 
 
 def _verdict(cluster: ClusterDescription) -> str:
