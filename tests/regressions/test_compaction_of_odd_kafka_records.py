@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_client import Consumer
+from streambus_client import Admin, Consumer
 from streambus_protocol import HEADERS_MAX, Codec, kafka
 from streambus_protocol.kafka._batches import seal_record_batch
 from streambus_protocol.kafka._records import encode_records
@@ -48,10 +48,12 @@ def test_the_rest_stays_readable(
         tmp_path, kafka_listen="127.0.0.1:0", retention_check_ms=100, kafka_check_records=False
     )
     with EmbeddedBroker(config) as broker, KafkaClient(broker.kafka_address or "") as client:
-        client.create("t", 1, {"cleanup.policy": "compact", "max.compaction.lag.ms": "1"})
+        client.create("t", 1, {"retention.ms": "-1", "max.compaction.lag.ms": "1"})
         first = kafka.encode_record_batch([b"first"], [b"a"], base_timestamp_ms=0)
         for batch in (first, batch_of(base_ms, delta_ms, header_count)):
             assert not client.produce("t", batch).error_code
+        with Admin(broker.address) as admin:  # only now: a compaction's mark takes an offset
+            admin.alter_topic("t", config={"cleanup_policy": "compact"})
         assert broker.broker is not None
         log = broker.broker.node.logs["t", 0]
         wait_until(lambda: log.compaction.cleaned_to >= 4, "compaction", 20)
