@@ -75,7 +75,7 @@ class Stamps:
         if me is None or not has_witnesses or tree.last_sequence == self._stamped:
             return STAMP_S
         self._due_s = node.steady_s() + STAMP_S
-        stamp = self._stamp = max(self._stamp + 1, next_stamp(node))
+        stamp = self._stamp = next_stamp(node, self._stamp)
         try:
             sequence = tree.put(STAMP_KEY, stamp.to_bytes(8))
             await node.durability.durable(sequence)

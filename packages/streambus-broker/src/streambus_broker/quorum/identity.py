@@ -130,9 +130,9 @@ def mark_of(storage_id: bytes) -> tuple[bytes, bytes]:
     return _DATA_KEY, storage_id
 
 
-def next_stamp(node: Node) -> int:
-    """A stamp above the noted one: the time in milliseconds, unless the clock went back."""
-    return max(node.clock_ms(), node.state.stamps.get(node.config.node_id, 0) + 1)
+def next_stamp(node: Node, stored: int = 0) -> int:
+    """A stamp above the noted and the stored one: the time in ms, unless the clock went back."""
+    return max(node.clock_ms(), node.state.stamps.get(node.config.node_id, 0) + 1, stored + 1)
 
 
 def note_scrub(meta: LSMTree, time_ms: int) -> None:
