@@ -118,27 +118,33 @@ class Stretch(NamedTuple):
     is_exact: bool
 
 
-async def stretches(place: Place) -> list[Stretch]:
-    """List the times that can be restored.
+async def stretches(place: Place) -> tuple[list[Stretch], DamagedObjectError | None]:
+    """List the times that can be restored, and the damage that ends them; None for no damage.
 
     Raises:
-        DamagedObjectError, OSError: As for `history`.
+        OSError: The store fails.
     """
     found: list[Stretch] = []
-    async for manifest, counts in history(place):
-        if not counts:
-            continue
+    try:
+        async for manifest, counts in history(place):
+            if counts:
+                _extend(found, manifest)
+    except DamagedObjectError as damage:
+        return found, damage
+    return found, None
+
+
+def _extend(found: list[Stretch], manifest: Manifest) -> None:
+    """Add the moments and the bytes of the next manifest."""
+    for moment in manifest.moments:
+        follows = found and moment.time_ms - found[-1].last_ms <= STRETCH_MS
+        if not follows or moment.is_exact != found[-1].is_exact:
+            found.append(Stretch(moment.time_ms, moment.time_ms, 0, 0, moment.is_exact))
+        last = found[-1]
+        found[-1] = last._replace(last_ms=moment.time_ms, moments=last.moments + 1)
+    if found:
         saved_bytes = sum(each.size_bytes for each in manifest.objects)
-        for moment in manifest.moments:
-            follows = found and moment.time_ms - found[-1].last_ms <= STRETCH_MS
-            if not follows or moment.is_exact != found[-1].is_exact:
-                found.append(Stretch(moment.time_ms, moment.time_ms, 0, 0, moment.is_exact))
-            last = found[-1]
-            found[-1] = last._replace(last_ms=moment.time_ms, moments=last.moments + 1)
-        if found:
-            last = found[-1]
-            found[-1] = last._replace(saved_bytes=last.saved_bytes + saved_bytes)
-    return found
+        found[-1] = found[-1]._replace(saved_bytes=found[-1].saved_bytes + saved_bytes)
 
 
 class Verified(NamedTuple):

@@ -139,19 +139,24 @@ def list_moments(
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = _TIMEOUT_S,
 ) -> None:
-    """List the times that can be restored; between them there was no backup."""
+    """List the times that can be restored; between them there was no backup.
+
+    A damaged or missing manifest ends the list, and the command ends with 8.
+    """
     place = open_backup(url, key, brokers, timeout_s)
     with reading(place):
-        found = asyncio.run(stretches(place))
+        found, damage = asyncio.run(stretches(place))
     if output is not Output.table:
         write_json([each._asdict() for each in found], output)
-        return
-    if not found:
+    elif not found and damage is None:
         typer.echo("streambus backup: it has no whole moment yet", err=True)
-    for each in found:
-        saved = f"{each.saved_bytes / 1024**2:10.1f} MiB saved"
-        flaw = "" if each.is_exact else "  inexact: a partition was offline or stuck"
-        typer.echo(f"{when(each.first_ms)}  to  {when(each.last_ms)}  {saved}{flaw}")
+    else:
+        for each in found:
+            saved = f"{each.saved_bytes / 1024**2:10.1f} MiB saved"
+            flaw = "" if each.is_exact else "  inexact: a partition was offline or stuck"
+            typer.echo(f"{when(each.first_ms)}  to  {when(each.last_ms)}  {saved}{flaw}")
+    if damage is not None:
+        _fail(f"{damage}; no moment behind it can be restored", EXIT_CHECK_FAILED)
 
 
 @app.command(name="verify")

@@ -1,0 +1,44 @@
+"""The commands that read a backup, where somebody or something has changed its folder."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.backup.format import OWNER, manifest_name
+from streambus_broker.backup.place import opener
+from streambus_broker.commands.backup import EXIT_CHECK_FAILED, when
+from tests.broker.test_backup_history import STEP_MS, write_history
+from tests.client.test_command_line import streambus
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+MANIFESTS = 4
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    """A backup with one moment in each manifest."""
+    place = opener("", None)(str(tmp_path))
+    asyncio.run(place.create(OWNER, b'{"cluster_id": "old"}'))
+    asyncio.run(write_history(place, MANIFESTS))
+    return tmp_path
+
+
+@pytest.mark.parametrize("is_missing", [False, True], ids=["damaged", "missing"])
+def test_the_moments_before_a_damaged_manifest_are_listed(folder: Path, is_missing: bool) -> None:
+    (folder / manifest_name(2)).write_bytes(b"damaged")
+    if is_missing:
+        (folder / manifest_name(2)).unlink()
+    table, document = (streambus("backup", "list", str(folder), "-o", o) for o in ("table", "json"))
+    for done in (table, document):
+        assert done.returncode == EXIT_CHECK_FAILED
+        assert manifest_name(2) in done.stderr.decode()
+    assert len(table.stdout.splitlines()) == 2
+    assert [each["last_ms"] for each in json.loads(document.stdout)] == [STEP_MS, 2 * STEP_MS]
+    planned = streambus("restore", str(folder), "--at", when(2 * STEP_MS), "--dry-run")
+    assert planned.returncode == 0, planned.stderr
