@@ -42,3 +42,15 @@ def test_the_moments_before_a_damaged_manifest_are_listed(folder: Path, is_missi
     assert [each["last_ms"] for each in json.loads(document.stdout)] == [STEP_MS, 2 * STEP_MS]
     planned = streambus("restore", str(folder), "--at", when(2 * STEP_MS), "--dry-run")
     assert planned.returncode == 0, planned.stderr
+
+
+@pytest.mark.parametrize("stray", [".DS_Store", "000000000002.bak", "old/000000000001"])
+def test_a_stray_file_among_the_manifests_is_ignored(folder: Path, stray: str) -> None:
+    path = (folder / manifest_name(0)).parent / stray
+    path.parent.mkdir(exist_ok=True)
+    path.write_bytes(b"stray")
+    asyncio.run(write_history(opener("", None)(str(folder)), MANIFESTS + 1))
+    listed = streambus("backup", "list", str(folder))
+    assert (listed.returncode, len(listed.stdout.splitlines())) == (0, MANIFESTS + 1)
+    assert streambus("backup", "verify", str(folder)).returncode == 0
+    assert streambus("restore", str(folder), "--dry-run").returncode == 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import (
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 
 _THREAD_BYTES = 64 * 1024
 """Smaller objects are hashed at once: a thread would take longer."""
+_MANIFEST = re.compile(rf"{MANIFESTS}/([0-9]{{12}})")
 
 
 def load_key(path: str) -> bytes | None:
@@ -190,12 +192,14 @@ class Place:
     async def manifest_numbers(self, first: int) -> list[int]:
         """The numbers of single manifests from one on, in order.
 
+        Other names are ignored: file managers and editors leave files in folders.
+
         Raises:
             OSError: The store fails.
         """
         after = manifest_name(first - 1) if first else ""
         names = await self.store.names(MANIFESTS, after)
-        return [int(name.rpartition("/")[2]) for name in names]
+        return [int(found[1]) for name in names if (found := _MANIFEST.fullmatch(name))]
 
     async def read_volume(self, mark: Mark) -> list[tuple[Manifest, bytes]]:
         """Give the manifests of a volume, with their digests.
