@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from streambus_broker.backup.format import PackedObjects
+from streambus_broker.backup.format import DamagedObjectError, PackedObjects
+from streambus_broker.backup.reading import history
 from streambus_broker.backup.restoring import restore_records
 from streambus_broker.config.table import setting_text
 from streambus_broker.controller.backup import marked, other_moment, source_of
@@ -78,10 +80,31 @@ async def restore_cluster(
     """
     saved = ClusterState()
     saved.load(plan.metadata)
+    await _skip_later_ids(place, saved)
     await admin.begin_restore(marked(saved, plan.time_ms))
     names = {part.topic: part.topic for part in plan.parts.values()}
     await restore_records(place, plan, importer, names, whole=True, told=told)
     await admin.end_restore(plan.metadata)
+
+
+async def _skip_later_ids(place: Place, saved: ClusterState) -> None:
+    """Raise the counters of ids and leader epochs to those of the backup's newest moment.
+
+    The controller adds a fixed margin. An old moment, or an import of schemas, can exceed it.
+    """
+    encoded = b""
+    with suppress(DamagedObjectError, OSError):  # later damage must not prevent this restore
+        async for manifest, _ in history(place, volumes_max=1):
+            if manifest.standing is not None:
+                encoded = manifest.standing.state or encoded
+            for moment in manifest.moments:
+                encoded = moment.state or encoded
+    if encoded:
+        newest = ClusterState()
+        newest.load(encoded)
+        saved.index = max(saved.index, newest.index)
+        saved.next_producer_id = max(saved.next_producer_id, newest.next_producer_id)
+        saved.schemas.next_id = max(saved.schemas.next_id, newest.schemas.next_id)
 
 
 async def restore_topics(
