@@ -22,7 +22,7 @@ class Ends:
     """Looks up end offsets, and caches those of other brokers' partitions.
 
     Args:
-        node: This broker, which knows the ends of what it holds.
+        node: This broker, which knows the ends of its in-sync replicas.
         coordinators: This broker's coordinators; their groups decide which partitions are asked
             for.
         transport: The connections to other brokers.
@@ -36,18 +36,27 @@ class Ends:
 
     def of(self, topic: str, partition: int) -> int | None:
         """The offset that the next readable record will have; None where it is not known."""
-        log = self._node.logs.get((topic, partition))
-        if log is not None:
-            return log.high_watermark
+        if self._is_in_sync(topic, partition):
+            return self._node.logs[topic, partition].high_watermark
         return self._elsewhere.get((topic, partition))
 
+    def _is_in_sync(self, topic: str, partition: int) -> bool:
+        """Whether this broker has an in-sync replica; any other replica may be hours behind."""
+        known = self._node.state.topics.get(topic)
+        return (
+            (topic, partition) in self._node.logs
+            and known is not None
+            and partition < len(known.partitions)
+            and self._node.config.node_id in known.partitions[partition].in_sync
+        )
+
     async def ask(self) -> None:
-        """Ask the leaders of partitions that this broker does not hold."""
+        """Ask the leaders of partitions that this broker does not hold in sync."""
         queries: dict[int, list[OffsetQuery]] = {}
         for coordinator in await self._coordinators.all():
             for group in coordinator.shard.groups.values():
                 for claim in group.claims.values():
-                    if (claim.topic, claim.partition) in self._node.logs:
+                    if self._is_in_sync(claim.topic, claim.partition):
                         continue
                     topic = self._node.state.topics.get(claim.topic)
                     if topic is not None and claim.partition < len(topic.partitions):

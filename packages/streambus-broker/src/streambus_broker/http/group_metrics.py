@@ -17,7 +17,7 @@ _PREFIX = "kafka_consumergroup_"
 
 
 def group_metrics(broker: BrokerView) -> Iterator[Metric]:
-    """Read every group."""
+    """Read every group. A topic has no lag sum while the end of one partition is unknown."""
     partition = ["consumergroup", "topic", "partition"]
     offsets = GaugeMetricFamily(
         f"{_PREFIX}current_offset", "Next offset to be read.", None, partition
@@ -30,17 +30,21 @@ def group_metrics(broker: BrokerView) -> Iterator[Metric]:
     for group in broker.coordinators.groups():
         members.add_metric([group.name], len(group.members))
         sums: dict[str, tuple[int, int]] = {}
+        unknown: set[str] = set()
         for claim in group.claims.values():
             if claim.offset < 0:
                 continue
             key = [group.name, claim.topic, str(claim.partition)]
             offsets.add_metric(key, claim.offset)
             lag = lag_of(broker.ends, claim)
-            if lag is not None:
+            if lag is None:
+                unknown.add(claim.topic)
+            else:
                 lags.add_metric(key, lag)
             offset_sum, lag_sum = sums.get(claim.topic, (0, 0))
             sums[claim.topic] = offset_sum + claim.offset, lag_sum + (lag or 0)
         for name, (offset_sum, lag_sum) in sums.items():
             offset_sums.add_metric([group.name, name], offset_sum)
-            lag_sums.add_metric([group.name, name], lag_sum)
+            if name not in unknown:  # a false zero would keep the alert silent for two hours
+                lag_sums.add_metric([group.name, name], lag_sum)
     yield from (offsets, lags, offset_sums, lag_sums, members)
