@@ -136,7 +136,7 @@ groups:
           summary: "{{ $labels.instance }} met errors that should not be."
           description: "Run streambus diagnose, and report them."
       - alert: StreambusJobFails
-        expr: "increase(streambus_job_failures_total[15m]) > 3"
+        expr: "increase(streambus_job_failures_total[15m]) > 3 and increase(streambus_job_failures_total[5m]) > 0"
         for: 15m
         labels: {severity: warning}
         annotations:

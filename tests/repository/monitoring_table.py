@@ -269,7 +269,9 @@ TABLE = (
             ),
             Alarm(
                 "StreambusJobFails",
-                "increase(streambus_job_failures_total[15m]) > 3", "15m", False,
+                # The first part stays true for 15 minutes after the last failure.
+                "increase(streambus_job_failures_total[15m]) > 3"
+                " and increase(streambus_job_failures_total[5m]) > 0", "15m", False,
                 "Background work of {{ $labels.instance }} keeps failing: {{ $labels.work }}.",
                 "streambus cluster health says why.",
             ),

@@ -46,6 +46,20 @@ tests:
               summary: "2 partition(s) have no leader: nobody can use them."
               description: >-
                 Bring back the brokers that hold them: streambus cluster check names them.
+  - interval: 30s
+    input_series:
+      - series: 'streambus_job_failures_total{instance="a", work="recovered"}'
+        values: 0+10x6 60x60
+      - series: 'streambus_job_failures_total{instance="a", work="backup"}'
+        values: 0+10x66
+    alert_rule_test:
+      - eval_time: 17m
+        alertname: StreambusJobFails
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, work: backup}
+            exp_annotations:
+              summary: "Background work of a keeps failing: backup."
+              description: streambus cluster health says why.
 """
 
 
