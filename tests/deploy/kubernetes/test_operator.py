@@ -11,7 +11,7 @@ import pytest
 from streambus_broker.security.authority import write_files
 from streambus_client import Admin, Producer, Security, TopicPartition
 from streambus_client.errors import ClientError, NotAllowedError
-from streambus_operator.access import files_of
+from streambus_operator.access import files_of, secret_of
 from streambus_operator.resources import CLUSTER, GRANT, GROUP, TOPIC, USER, VERSION, plural
 from tests.cluster import loading
 from tests.deploy.kubernetes.control_plane import CORE, NAMESPACE, ControlPlane, eventually
@@ -164,6 +164,13 @@ def test_a_user_follows_its_secret_and_its_grants(site: Site, admin: Admin) -> N
         send(site.profile("shop"))
     site.delete(USER, "shop")
     assert "shop" not in {each.name for each in admin.list_users()}
+
+
+def test_a_password_that_is_no_text_blocks_its_user(site: Site) -> None:
+    site.plane.call("POST", f"{CORE}/secrets", secret_of("raw-streambus", {"password": b"\xff"}))
+    site.create(USER, "raw")
+    site.reaches("Blocked: the password in secret raw-streambus is no text", USER, "raw")
+    site.delete(USER, "raw")
 
 
 def test_cluster_settings_are_kept_and_a_typo_stops_nothing_else(site: Site, admin: Admin) -> None:

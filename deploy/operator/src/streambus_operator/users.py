@@ -20,7 +20,8 @@ def reconcile(api: Kubernetes, admin: Admin, cluster: Document, resource: Docume
     """Create the Secret and the user; change the password after the Secret has changed.
 
     Raises:
-        BlockedError: The cluster is insecure, or an existing user would lose its password.
+        BlockedError: The cluster is insecure, an existing user would lose its password, or the
+            password is no text.
         KubernetesError: The API server refuses a request.
         ClientError: The brokers refuse, or do not answer.
 
@@ -44,7 +45,10 @@ def reconcile(api: Kubernetes, admin: Admin, cluster: Document, resource: Docume
     else:  # the version makes the patch fail if a person has just changed the password
         profile["metadata"]["resourceVersion"] = secret["metadata"]["resourceVersion"]
         secret = api.patch("Secret", name, profile)
-    text = password.decode().rstrip("\r\n")  # as clients read the file
+    try:
+        text = password.decode().rstrip("\r\n")  # as clients read the file
+    except UnicodeDecodeError:
+        raise BlockedError(f"the password in secret {name} is no text: use UTF-8") from None
     version = secret["metadata"]["resourceVersion"]
     if not exists:
         admin.add_user(user, text)
