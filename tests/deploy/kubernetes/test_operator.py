@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -39,6 +40,9 @@ class Site:
         return next(
             each for name, each in dict(self._nodes.containers).items() if "operator" in name
         )
+
+    def container(self, pod: str) -> Container:
+        return self._nodes.containers[pod]
 
     def follow(self, heading: str) -> None:
         (script,) = commands("kubernetes-operator", heading)
@@ -260,14 +264,23 @@ def test_a_lost_volume_is_replaced_unless_it_has_the_last_copy(site: Site, admin
 
 
 def test_no_topic_is_created_after_the_loss_of_all_volumes(site: Site) -> None:
+    def owner_logs_in() -> bool:
+        with suppress(ClientError), Admin(SERVICE, security=site.profile("owner")) as admin:
+            return bool(admin.list_topics())
+        return False
+
     site.follow("Restore a lost cluster")
     site.reaches("Blocked: the brokers have founded a new, empty cluster")
     site.change(TOPIC, "orders", config={"retention_ms": "31d"})
     site.reaches("Blocked: the brokers have founded a new, empty cluster", TOPIC, "orders")
+    # A restore brings back the password of its moment, which the secret may have replaced since.
+    add = "echo former | streambus user add owner --password-file -"
+    assert site.container("bus-0").execute(["sh", "-c", add]).wait() == 0
     (condition,) = site.plane.items(_path(CLUSTER))["bus"]["status"]["conditions"]
     site.plane.run(f"kubectl annotate {CLUSTER} bus {condition['message'].split()[-1]}")
     site.reaches("Ready", TOPIC, "orders")
     site.reaches("Ready")
+    eventually(owner_logs_in, "the password of the secret")
 
 
 def test_the_volumes_outlive_the_resource(site: Site) -> None:

@@ -19,6 +19,8 @@ _PASSWORD_BYTES = 16
 def reconcile(api: Kubernetes, admin: Admin, cluster: Document, resource: Document) -> Outcome:
     """Create the Secret and the user; change the password after the Secret has changed.
 
+    The password is also set in a restored cluster, which has the password of the restored moment.
+
     Raises:
         BlockedError: The cluster is insecure, an existing user would lose its password, or the
             password is no text.
@@ -50,11 +52,13 @@ def reconcile(api: Kubernetes, admin: Admin, cluster: Document, resource: Docume
     except UnicodeDecodeError:
         raise BlockedError(f"the password in secret {name} is no text: use UTF-8") from None
     version = secret["metadata"]["resourceVersion"]
+    cluster_id = cluster["status"]["clusterId"]
+    is_restored = resource.get("status", {}).get("clusterId", cluster_id) != cluster_id
     if not exists:
         admin.add_user(user, text)
-    elif version != applied:
+    elif version != applied or is_restored:
         admin.change_password(user, text)
-    api.report(resource, {"secretVersion": version})
+    api.report(resource, {"secretVersion": version, "clusterId": cluster_id})
     return Outcome(message=f"the profile is in secret {name}")
 
 
