@@ -9,7 +9,7 @@ imagePullPolicy: "IfNotPresent"
 # Credentials for the image's registry: [{name: SECRET}].
 imagePullSecrets: []
 
-# Number of brokers. Before you lower it, remove the last brokers.
+# Number of brokers, at least `voters`. To lower it, remove some first.
 replicas: 3
 
 # Number of brokers that found the cluster. Never change it afterwards.

@@ -26,7 +26,7 @@ CHOICES: dict[str, Choice] = {
     ),
     "imagePullPolicy": Choice("IfNotPresent", "When a node pulls the image."),
     "imagePullSecrets": Choice([], "Credentials for the image's registry: [{name: SECRET}]."),
-    "replicas": Choice(3, "Number of brokers. Before you lower it, remove the last brokers."),
+    "replicas": Choice(3, "Number of brokers, at least `voters`. To lower it, remove some first."),
     "voters": Choice(3, "Number of brokers that found the cluster. Never change it afterwards."),
     "settings": Choice("", "Settings of the brokers, as lines of TOML."),
     "securitySecret": Choice(
