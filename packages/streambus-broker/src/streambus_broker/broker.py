@@ -415,7 +415,7 @@ class Broker:
             server.close_connections()
             await _until(lambda: not server.connections)
         for connection in list(server.connections):
-            connection.transport.abort()
+            connection.abort()
         with contextlib.suppress(StorageError):
             for replica in node.replicas.values():
                 replica.stored.checkpoint_if_moved()

@@ -140,6 +140,7 @@ class Connection(asyncio.Protocol):
         "fetch_lane",
         "frame_began_tick",
         "heard_tick",
+        "is_dismissed",
         "is_greeted",
         "is_judged",
         "keys",
@@ -159,6 +160,7 @@ class Connection(asyncio.Protocol):
         self.address = ""  # empty until admitted
         self.principal: Principal | None = None  # who the client has proven to be
         self.allowed: Set[Any] = frozenset()  # cached permissions: see `requests.rules`
+        self.is_dismissed = False  # the broker has ended the connection, not the client
         self.is_greeted = False  # the handshake was done
         self.ready = False  # the login is done too, or not needed
         self.login: Any = None  # the login in progress: see `requests.logins`
@@ -267,7 +269,7 @@ class Connection(asyncio.Protocol):
                 self.take(b"")
             except Exception as error:  # noqa: BLE001 - as after a read, only this client suffers
                 self.server.unexpected(api, error)
-                self.transport.abort()
+                self.abort()
 
     def eof_received(self) -> bool:
         """Close when the client has closed its side."""
@@ -285,6 +287,17 @@ class Connection(asyncio.Protocol):
         self._write_paused = False
         self._go_on()
 
+    def abort(self) -> None:
+        """End the connection at once, and drop its requests and answers."""
+        self.is_dismissed = True
+        self.transport.abort()
+
+    def close(self) -> None:
+        """End the connection after its buffered answers, and drop its requests."""
+        self.is_dismissed = True
+        self.flush()
+        self.transport.close()
+
     def end_session(self) -> None:
         """Serve nothing more until the client has logged in again, for which it has a moment."""
         self.ready = False
@@ -292,6 +305,16 @@ class Connection(asyncio.Protocol):
         self.opened_tick = self.server.tick
 
     # --- pauses --------------------------------------------------------------------------------
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether decoded requests wait to be served."""
+        return bool(self._backlog)
+
+    @property
+    def is_write_paused(self) -> bool:
+        """Whether the client has stopped reading its answers."""
+        return self._write_paused
 
     def hold_requests(self) -> None:
         """Serve and read nothing further until each call has its `release_requests`."""

@@ -6,6 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_broker.network.connection import error_frame
+from streambus_broker.network.remainder import end_after_requests
 from streambus_broker.network.tls_port import TlsPort
 from streambus_protocol import ApiKey, ErrorCode
 
@@ -45,8 +46,13 @@ class Buffered(asyncio.BufferedProtocol):
         uvloop's TLS transport refers to this object for ever. Letting go of the connection, which
         refers to the transport, frees 36 KB at once instead of when garbage is collected.
         """
-        self._connection.connection_lost(exc)
+        connection = self._connection
         del self._connection
+        has_left = not connection.is_dismissed and (exc is None or isinstance(exc, ConnectionError))
+        if has_left and connection.ready and not connection.is_write_paused:
+            end_after_requests(connection)
+        else:
+            connection.connection_lost(exc)
 
     def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 - the interface's
         """Give the shared buffer: it is emptied before anybody else reads."""

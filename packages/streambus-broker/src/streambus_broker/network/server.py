@@ -168,8 +168,7 @@ class DataServer:
     def close_connections(self) -> None:
         """Close every connection; buffered answers are still sent."""
         for connection in list(self.connections):
-            connection.flush()
-            connection.transport.close()
+            connection.close()
 
     @property
     def pending(self) -> int:
@@ -184,7 +183,7 @@ class DataServer:
             peer = connection.transport.get_extra_info("peername")
             address = str(peer[0]) if peer else "unknown"
             if not self.admit(address):
-                connection.transport.abort()
+                connection.abort()
                 return
             connection.address = address
         if self.credentials is not None:
@@ -294,7 +293,7 @@ class DataServer:
         self._logger.info(
             "close_connection", detail, reason=reason, address=connection.address, sparse=True
         )
-        connection.transport.abort()
+        connection.abort()
 
     def unexpected(self, api: int, error: Exception) -> None:
         """Log an error that no request should be able to cause."""

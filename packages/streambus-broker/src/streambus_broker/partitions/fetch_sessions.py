@@ -313,7 +313,7 @@ class FetchSessions:
             each for each, session in self._sessions.items() if session.broker_id == broker_id
         ]:
             self._end(connection)
-            connection.transport.abort()
+            connection.abort()
 
     def brokers_changed(self, brokers: Iterable[BrokerRecord]) -> None:
         """Discard the reported progress of brokers that have registered again.
@@ -325,7 +325,7 @@ class FetchSessions:
         for connection, session in list(self._sessions.items()):
             if epochs.get(session.broker_id, session.broker_epoch) != session.broker_epoch:
                 self._end(connection)
-                connection.transport.abort()
+                connection.abort()
 
     def close(self) -> None:
         """Answer everybody: this broker shuts down."""

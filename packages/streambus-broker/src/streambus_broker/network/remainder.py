@@ -1,0 +1,92 @@
+"""The requests that a TLS client sent before it closed, and that the broker has not served yet.
+
+A plain transport reports the end of the stream only after all bytes, and not while it is paused.
+A TLS transport reads ahead. It reports the end at once, and drops the bytes that it has buffered.
+A producer with ``acks=0`` closes right behind its last request, so it would lose those records.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ssl
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from streambus_broker.network.connection import Connection
+
+_PIECE_BYTES = 64 * 1024
+
+
+def end_after_requests(connection: Connection) -> None:
+    """End a connection that its TLS client has closed, once its last requests are served."""
+    tls: ssl.SSLObject = connection.transport.get_extra_info("ssl_object")
+    pieces = []
+    with contextlib.suppress(ssl.SSLError):  # no whole record is left
+        while piece := tls.read(_PIECE_BYTES):
+            pieces.append(piece)
+    if pieces or connection.has_backlog:
+        connection.hold_requests()
+        connection.transport = Remainder(connection, b"".join(pieces))
+        connection.server.loop.call_soon(connection.release_requests)
+    else:
+        connection.connection_lost(None)
+
+
+class Remainder(asyncio.Transport):
+    """Replaces a closed transport, and delivers its last bytes. It begins paused.
+
+    Args:
+        connection: The connection, still with its closed transport.
+        data: The decrypted bytes that the connection has not received yet.
+    """
+
+    def __init__(self, connection: Connection, data: bytes) -> None:
+        super().__init__()
+        self._connection = connection
+        self._closed = connection.transport
+        self._data = data
+        self._is_paused = True
+        self._is_closing = False
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        """Ask the closed transport."""
+        return self._closed.get_extra_info(name, default)
+
+    def is_closing(self) -> bool:
+        """Whether the connection serves nothing further."""
+        return self._is_closing
+
+    def pause_reading(self) -> None:
+        """Deliver nothing until `resume_reading`."""
+        self._is_paused = True
+
+    def resume_reading(self) -> None:
+        """Deliver the bytes, and then the end of the stream."""
+        self._is_paused = False
+        self._connection.server.loop.call_soon(self._deliver)
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:  # noqa: ARG002 - the interface's
+        """End the connection, as a reset would: a client that expected answers has given up."""
+        self.close()
+
+    def abort(self) -> None:
+        """See `close`."""
+        self.close()
+
+    def close(self) -> None:
+        """End the connection, and drop its remaining requests."""
+        if not self._is_closing:
+            self._is_closing = True
+            self._connection.server.loop.call_soon(self._connection.connection_lost, None)
+
+    def _deliver(self) -> None:
+        if self._is_paused or self._is_closing:
+            return
+        data, self._data = self._data, b""
+        if data:
+            self._connection.server.loop.call_soon(self._deliver)
+            self._connection.data_received(data)
+        else:
+            self._connection.eof_received()
+            self.close()
