@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -135,6 +136,29 @@ def test_an_array_that_is_interrupted_is_a_document_nevertheless(
     reader.send_signal(stop)
     assert reader.wait(TIMEOUT_S) == code
     assert len(json.loads(path.read_bytes())) == 4
+
+
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+@pytest.mark.parametrize(
+    ("stop", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, -signal.SIGTERM)]
+)
+def test_a_signal_cuts_no_record_that_a_slow_reader_takes(
+    stop: int, code: int, unbuffered: str, address: str, new_topic: NewTopic
+) -> None:
+    topic = new_topic()
+    with Producer(address) as producer:
+        producer.send(topic, b"x" * 500_000)  # more than a pipe holds
+    command = [sys.executable, "-m", "streambus_client", "-b", address, "consume", topic]
+    environment = os.environ | {"PYTHONUNBUFFERED": unbuffered}
+    with subprocess.Popen(
+        [*command, "-o", "json"], stdout=subprocess.PIPE, bufsize=0, env=environment
+    ) as reader:
+        assert reader.stdout is not None
+        first = reader.stdout.read(1)
+        reader.send_signal(stop)
+        (record,) = json.loads(first + reader.communicate(timeout=TIMEOUT_S)[0])
+    assert len(record["value"]) == 500_000
+    assert reader.returncode == code
 
 
 def test_a_terminated_member_leaves_its_group(timed: str, address: str) -> None:
