@@ -201,6 +201,16 @@ def test_unclean_election_takes_anybody_and_says_so() -> None:
     assert (part(state).leader, part(state).in_sync) == (first, (first,))
 
 
+def test_unclean_election_is_refused_if_the_fullest_replica_was_fenced_meanwhile() -> None:
+    state = cluster()
+    first, second, third = part(state).replicas
+    fence(state, first)
+    fence(state, second, third)
+    apply(state, register(first))
+    with pytest.raises(RefusedError, match=f"broker {second} has the fullest log"):
+        apply(state, c.ElectLeaders(None, unclean=True, fullest=(("t", 0, second),)))
+
+
 # --- in-sync sets --------------------------------------------------------------------------------
 
 

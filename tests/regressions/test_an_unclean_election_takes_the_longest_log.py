@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
 from random import Random
 
 import pytest
 
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
+from streambus_client.errors import BrokerError
 from tests.cluster.calm import CalmCluster, calm
 
 CONTROLLER = 2
 
 
-@pytest.mark.parametrize("longer", [CONTROLLER, 5])
-def test_the_replica_that_left_last_leads(longer: int) -> None:
+@pytest.mark.parametrize(("longer", "stall_s"), [(CONTROLLER, 0.0), (5, 0.0), (5, 1.9), (5, 10.0)])
+def test_the_replica_that_left_last_leads(longer: int, stall_s: float) -> None:
+    """If it stalls until it is fenced, the election must fail instead of taking the other one."""
     cluster = CalmCluster(3, calm(voters=3, joined=3))
     hosts, where = cluster.hosts, TopicPartition("t", 0)
     shorter, lost = 4, 6
@@ -48,6 +51,14 @@ def test_the_replica_that_left_last_leads(longer: int) -> None:
         await cluster.until(lambda: {shorter, longer} <= state.living, "the return")
         async with AsyncAdmin(hosts.bootstrap, random=Random(3)) as admin:
             await admin.alter_member(CONTROLLER, "transfer")
+            if stall_s:
+                process = hosts.hosts[longer].process
+                assert process is not None
+                process.pause()
+                asyncio.get_running_loop().call_later(stall_s, process.resume)
+                with pytest.raises(BrokerError, match=f"broker {longer}"):
+                    await admin.elect_leaders([where], unclean=True)
+                await asyncio.sleep(stall_s + 5)  # virtual time
             assert (await admin.elect_leaders([where], unclean=True)).elected == 1
         await cluster.until(lambda: state.partition(*where).leader >= 0, "the election")
         assert state.partition(*where).leader == longer

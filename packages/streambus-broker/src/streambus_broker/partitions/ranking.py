@@ -6,6 +6,7 @@ The log whose last record has the newest leader epoch comes first, and among tho
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
@@ -20,7 +21,9 @@ if TYPE_CHECKING:
     from streambus_broker.network.peers import PeerConnection
     from streambus_broker.partitions.node import Node
 
-_ANSWER_S = 1.0
+_ANSWER_S = 3.0
+_LINK_LOOKS, _LINK_LOOK_S = 20, 0.05
+"""A broker that has just started may be live before this one has connected to it."""
 
 
 async def fullest_replicas(
@@ -39,7 +42,8 @@ async def fullest_replicas(
         (topic, partition, broker id).
 
     Raises:
-        RefusedError: A live replica has not answered; it may be the fullest.
+        RefusedError: A live replica has not answered; it may be the fullest. The error is not
+            retriable: a retry would find that broker fenced, and elect a shorter log unasked.
     """
     chosen = None if partitions is None else set(partitions)
     living = node.state.living
@@ -68,13 +72,14 @@ async def _ask(
     if broker_id == node.config.node_id:
         return await digest_of(node, request)
     problem = f"the log of broker {broker_id} cannot be compared; try again, or stop that broker"
-    link = link_to(broker_id)
-    if link is None:
-        raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, f"{problem} (it is not connected)")
-    try:
-        return await link.request(request, ReplicaDigestResponse, _ANSWER_S)
-    except PeerError as error:
-        raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, f"{problem} ({error})") from error
+    for _ in range(_LINK_LOOKS):
+        if link := link_to(broker_id):
+            try:
+                return await link.request(request, ReplicaDigestResponse, _ANSWER_S)
+            except PeerError as error:
+                raise RefusedError(ErrorCode.INVALID_REQUEST, f"{problem} ({error})") from error
+        await asyncio.sleep(_LINK_LOOK_S)
+    raise RefusedError(ErrorCode.INVALID_REQUEST, f"{problem} (it is not connected)")
 
 
 def _end_of(log: ReplicaDigestResponse) -> tuple[int, int]:
