@@ -223,7 +223,13 @@ def _offsets_of(admin: Admin, name: str) -> dict[TopicPartition, int | None]:
 def _chosen(admin: Admin, name: str, topics: list[str] | None) -> Iterable[TopicPartition]:
     """The partitions that are named; all that the group reads where none are."""
     if not topics:
-        return _offsets_of(admin, name)
+        count = sum(each.partition_count for each in admin.list_groups() if each.name == name)
+        seen = _offsets_of(admin, name)
+        if len(seen) < count:
+            raise typer.BadParameter(
+                f"group {name!r} reads a topic that you may not see: name topics with --topic"
+            )
+        return seen
     chosen: dict[TopicPartition, None] = {}
     for text in topics:
         topic, colon, number = text.partition(":")
