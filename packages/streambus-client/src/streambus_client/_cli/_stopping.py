@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import threading
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
 if TYPE_CHECKING:
@@ -34,36 +35,50 @@ def interrupted_by_sigterm() -> Iterator[None]:
             _terminate()
 
 
-@contextmanager
-def uninterrupted() -> Iterator[None]:
-    """Delay the `KeyboardInterrupt` of Ctrl-C or SIGTERM until the block has ended.
+class Delay:
+    """Within ``with``, the `KeyboardInterrupt` of a signal waits for the end of the block.
 
     A second signal is not delayed, and neither is the end of `GRACE_S`.
     """
-    handlers: dict[int, Callable[[int, FrameType | None], Any]] = {}
-    delayed: list[KeyboardInterrupt] = []
 
-    def delay(number: int, frame: FrameType | None) -> None:
+    def __init__(self) -> None:
+        self._is_on = False
+        self._delayed: KeyboardInterrupt | None = None
+
+    def __enter__(self) -> None:
+        self._is_on = True
+
+    def __exit__(self, *_: object) -> None:
+        self._is_on = False
+        if self._delayed is not None:
+            raise self._delayed
+
+    def handle(self, handler: Callable[..., Any], number: int, frame: FrameType | None) -> None:
+        """Call a signal's handler, and keep its interrupt if that has to wait."""
         try:
-            handlers[number](number, frame)
+            handler(number, frame)
         except KeyboardInterrupt as interrupt:
-            if delayed:
+            if not self._is_on or self._delayed is not None:
                 raise
-            delayed.append(interrupt)
+            self._delayed = interrupt
 
+
+@contextmanager
+def delaying_interrupts() -> Iterator[Delay]:
+    """Route Ctrl-C and SIGTERM through a `Delay`: setting handlers for each block costs 60 µs."""
+    delay, replaced = Delay(), []
     try:
         if threading.current_thread() is threading.main_thread():
-            for stop in (signal.SIGINT, signal.SIGTERM):
-                if callable(found := signal.getsignal(stop)):
-                    handlers[stop] = found
-                    signal.signal(stop, delay)
-        yield
+            for number in (signal.SIGINT, signal.SIGTERM):
+                if callable(found := signal.getsignal(number)):
+                    own = partial(delay.handle, found)
+                    replaced.append((number, found, own))
+                    signal.signal(number, own)
+        yield delay
     finally:
-        for number, handler in handlers.items():
-            if signal.getsignal(number) is delay:  # `_interrupt` replaces it
-                signal.signal(number, handler)
-        if delayed:
-            raise delayed[0]
+        for number, found, own in replaced:
+            if signal.getsignal(number) is own:  # `_interrupt` replaces it
+                signal.signal(number, found)
 
 
 def _interrupt(*_: object) -> NoReturn:

@@ -32,7 +32,7 @@ from streambus_client._cli._reading import (
     tail_first,
 )
 from streambus_client._cli._running import say
-from streambus_client._cli._stopping import interrupted_by_sigterm, uninterrupted
+from streambus_client._cli._stopping import delaying_interrupts, interrupted_by_sigterm
 from streambus_client._cli._topics import is_pattern, resolve
 from streambus_client._cli._writing import FormatOutput, JsonOutput, Output, Shape, ValueOutput
 from streambus_client._types import Timestamp
@@ -240,12 +240,13 @@ def _say_if_beyond(start: int, ends: dict[TopicPartition, int]) -> None:
 def _print(batches: Iterable[RecordColumns], writer: Output) -> None:
     out = sys.stdout.buffer
     try:
-        for columns in batches:
-            with uninterrupted():  # a reader would take a part of a record for a whole one
-                data = memoryview(writer.records(columns))
-                while data:  # a signal shortens a write if the output is unbuffered
-                    data = data[out.write(data) :]
-                out.flush()
+        with delaying_interrupts() as delay:
+            for columns in batches:
+                with delay:  # a reader would take a part of a record for a whole one
+                    data = memoryview(writer.records(columns))
+                    while data:  # a signal shortens a write if the output is unbuffered
+                        data = data[out.write(data) :]
+                    out.flush()
     finally:  # an array is closed also where Ctrl-C ends it
         out.write(writer.end())
         out.flush()
