@@ -204,16 +204,19 @@ def test_no_message_lets_a_stranger_in_or_causes_another_error(
             continue
 
 
-@given(st.data())
-def test_no_changed_byte_of_a_right_login_is_accepted(data: st.DataObject) -> None:
-    client, server = ScramClient(SCRAM_SHA_256, "ann", "pencil", "c" * 24), server_of()
-    proof = bytearray(client.final(server.step(client.first())))
-    at = data.draw(st.integers(0, len(proof) - 1))
-    proof[at] ^= data.draw(st.integers(1, 255))
-    if bytes(proof).rstrip(b"=") == client.final(server_of().step(client.first())).rstrip(b"="):
-        return
-    with pytest.raises(SaslError):
-        server.step(bytes(proof))
+def test_no_changed_bit_of_a_right_login_is_accepted() -> None:
+    """That includes the spare bits of base64, which a lenient decoder ignores."""
+    client = ScramClient(SCRAM_SHA_256, "ann", "pencil", "c" * 24)
+    right = client.final(server_of().step(client.first()))
+    for bit in range(8 * len(right)):
+        changed, server = bytearray(right), server_of()
+        changed[bit // 8] ^= 1 << bit % 8
+        server.step(client.first())
+        with pytest.raises(SaslError):
+            server.step(bytes(changed))
+    server = server_of()
+    server.step(client.first())
+    assert server.step(right)
 
 
 @given(st.binary(max_size=200))

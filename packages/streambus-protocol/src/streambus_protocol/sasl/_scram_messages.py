@@ -43,15 +43,18 @@ def attributes_of(text: str, *names: str) -> list[str]:
 
 
 def unpack(text: str) -> bytes:
-    """Read base64.
+    """Read base64 in its canonical form (RFC 5802, section 2.1): the spare bits are zero.
 
     Raises:
         SaslError: It is none.
     """
     try:
-        return base64.b64decode(text, validate=True)
+        data = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):
-        raise SaslError("a login message has a part that is no base64") from None
+        data = None
+    if data is None or pack(data) != text:
+        raise SaslError("a login message has a part that is no base64")
+    return data
 
 
 def pack(data: bytes) -> str:
