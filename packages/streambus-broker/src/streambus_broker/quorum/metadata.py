@@ -58,6 +58,7 @@ HEARTBEAT_TICKS = 3
 QUORUM_TICKS = 48
 """How long a controller waits for late answers of a majority. Its lease ends long before."""
 SNAPSHOT_LOG_BYTES = 4 * 1024 * 1024
+_PROMOTE_TICKS = 100  # a broker that has just joined may not have answered the controller yet
 _GREET_S = 2.0
 _FOUNDING_BYTES = 1024 * 1024
 """The command that forms the cluster lies within so much of the log's beginning."""
@@ -368,8 +369,12 @@ class MetadataQuorum:
     async def _wish_vote(self, node_id: int, *, wanted: bool) -> None:
         """Request a broker's promotion or demotion; the controller does it (`next_step`)."""
         self.state.broker(node_id)
-        kind = ChangeKind.VOTER if wanted else ChangeKind.LEARNER
-        self._check_harm(Change(kind, NodeId(node_id)))
+        change = Change(ChangeKind.VOTER if wanted else ChangeKind.LEARNER, NodeId(node_id))
+        for _ in range(_PROMOTE_TICKS if wanted else 0):
+            if votes.harm(self.server.metrics().status, [change]) is None:
+                break
+            await asyncio.sleep(TICK_S)
+        self._check_harm(change)
         if wanted and node_id not in self.membership.members():
             raise RefusedError(
                 ErrorCode.INVALID_REQUEST,
