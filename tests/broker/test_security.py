@@ -237,6 +237,10 @@ def test_a_connection_that_has_ended_leaves_no_garbage(
         before = left()
         for _ in range(5):
             RawClient(secure.address, tls=alice.context()).socket.close()
+        server = secure.broker.node.server
+        with RawClient(secure.address, tls=alice.context()):
+            tick = server.tick
+            wait_until(lambda: server.tick > tick + 1, "a sweep has seen the connection")
         wait_until(lambda: left() <= before)
     finally:
         gc.enable()

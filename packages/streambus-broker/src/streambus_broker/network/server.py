@@ -349,29 +349,32 @@ class DataServer:
 
     async def watch(self) -> None:
         """Count the ticks and close connections that exceed a time limit, for ever."""
+        while True:
+            await asyncio.sleep(TICK_S)
+            self.tick += 1
+            self.coalescing.look(self.routes.values())
+            await self._sweep(self.tick)
+
+    async def _sweep(self, tick: int) -> None:
+        """Check each connection's time limits; in `watch`, a local would keep the last alive."""
         config = self._config
         idle = max(1, config.idle_timeout_ms // 1000)
         handshake = max(1, config.handshake_timeout_ms // 1000)
         frame = max(1, config.frame_timeout_ms // 1000)
-        while True:
-            await asyncio.sleep(TICK_S)
-            self.tick += 1
-            tick = self.tick
-            self.coalescing.look(self.routes.values())
-            for index, connection in enumerate(list(self.connections)):
-                if index % _SWEEP_SLICE == _SWEEP_SLICE - 1:
-                    await asyncio.sleep(0)
-                began = connection.frame_began_tick
-                if connection.ready and tick >= connection.ends_tick:
-                    if connection.keys is None:
-                        self.close_for(connection, "certificate", "its certificate has ended")
-                    else:
-                        connection.end_session()
-                if not connection.ready and tick - connection.opened_tick > handshake:
-                    detail = "no login in time" if connection.is_greeted else "no handshake in time"
-                    self.close_for(connection, "handshake_timeout", detail)
-                elif began >= 0 and tick - began > frame:
-                    self.close_for(connection, "frame_timeout", "a frame was not finished in time")
-                elif tick - connection.heard_tick > idle and not connection.pending:
-                    self.close_for(connection, "idle_timeout", "nothing was heard for too long")
-            self.admission.forget_idle(self._loop.time())
+        for index, connection in enumerate(list(self.connections)):
+            if index % _SWEEP_SLICE == _SWEEP_SLICE - 1:
+                await asyncio.sleep(0)
+            began = connection.frame_began_tick
+            if connection.ready and tick >= connection.ends_tick:
+                if connection.keys is None:
+                    self.close_for(connection, "certificate", "its certificate has ended")
+                else:
+                    connection.end_session()
+            if not connection.ready and tick - connection.opened_tick > handshake:
+                detail = "no login in time" if connection.is_greeted else "no handshake in time"
+                self.close_for(connection, "handshake_timeout", detail)
+            elif began >= 0 and tick - began > frame:
+                self.close_for(connection, "frame_timeout", "a frame was not finished in time")
+            elif tick - connection.heard_tick > idle and not connection.pending:
+                self.close_for(connection, "idle_timeout", "nothing was heard for too long")
+        self.admission.forget_idle(self._loop.time())
