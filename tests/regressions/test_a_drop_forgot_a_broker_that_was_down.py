@@ -1,4 +1,4 @@
-"""``rotate --drop`` asked the live brokers alone, and cut off one that was down, for good."""
+"""``rotate --drop`` asked only the live brokers, so a stopped broker could never rejoin."""
 
 from __future__ import annotations
 
