@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller import commands as c
 from streambus_broker.controller import replacing
 from streambus_broker.controller.balancing import rebalance
+from streambus_broker.controller.command_kinds import LATER_FIELDS
 from streambus_broker.controller.settings import (
     LEVEL,
     list_in_force,
@@ -56,7 +57,7 @@ if TYPE_CHECKING:
 
 _RESTART_S = 5.0
 """How long a broker may take to say that it is going to restart."""
-_RANKING_LEVEL = 2
+_RANKING_LEVEL = LATER_FIELDS[c.ElectLeaders][0].metadata["level"]
 """The level that brought `ElectLeaders.fullest`."""
 
 
