@@ -150,6 +150,7 @@ class GroupInfo:
         empty_since_ms: when the last member left; None while there are some.
         members: its members, ordered by id.
         partitions: its partitions that the caller may see, ordered by topic and number.
+        partition_count: the number of its partitions, with those that the caller may not see.
     """
 
     name: str
@@ -158,6 +159,7 @@ class GroupInfo:
     empty_since_ms: int | None
     members: tuple[MemberInfo, ...]
     partitions: tuple[GroupPartitionInfo, ...]
+    partition_count: int
 
     @property
     def lag(self) -> int:
@@ -266,6 +268,7 @@ def describe_group(
             )
             for each in group.partitions
         ),
+        partition_count=group.partition_count,
     )  # fmt: skip
 
 

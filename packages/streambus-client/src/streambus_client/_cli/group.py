@@ -24,6 +24,7 @@ from streambus_client._cli._output import lasting, write_one, write_rows
 from streambus_client._cli._places import Last, parse_place
 from streambus_client._cli._running import say
 from streambus_client._types import Timestamp
+from streambus_client.errors import GroupNotFoundError
 
 app = typer.Typer(
     help="List, describe, reset and delete consumer groups.",
@@ -179,16 +180,20 @@ def reset(
     if (to is None) == (from_file is None):
         raise typer.BadParameter("give either --to or --from-file")
     with admin_of(brokers, timeout_s) as admin:
+        before, is_whole = _offsets_of(admin, name)
         if from_file is not None:
             wanted = _read(from_file, topic)
+        elif topic or is_whole:
+            wanted = _find(admin, str(to), _named(admin, topic) if topic else before)
         else:
-            wanted = _find(admin, str(to), _chosen(admin, name, topic))
+            raise typer.BadParameter(
+                f"group {name!r} reads a topic that you may not see: name topics with --topic"
+            )
         if not wanted:
             raise typer.BadParameter(
                 f"group {name!r} has read nothing yet: name topics with --topic to say where it is"
                 " to begin"
             )
-        before = _offsets_of(admin, name)
         admin.reset_group(name, wanted, validate_only=True)
         write_rows(
             [
@@ -210,26 +215,18 @@ def reset(
     say(f"group {name} reset")
 
 
-def _offsets_of(admin: Admin, name: str) -> dict[TopicPartition, int | None]:
-    """A group's offsets; empty if the group does not exist."""
-    if all(each.name != name for each in admin.list_groups()):
-        return {}
-    return {
-        TopicPartition(each.topic, each.partition): each.offset
-        for each in admin.describe_group(name).partitions
-    }
+def _offsets_of(admin: Admin, name: str) -> tuple[dict[TopicPartition, int | None], bool]:
+    """A group's offsets, and whether the caller may see them all; a new group has none."""
+    try:
+        group = admin.describe_group(name)
+    except GroupNotFoundError:
+        return {}, True
+    seen = {TopicPartition(each.topic, each.partition): each.offset for each in group.partitions}
+    return seen, len(seen) == group.partition_count
 
 
-def _chosen(admin: Admin, name: str, topics: list[str] | None) -> Iterable[TopicPartition]:
-    """The partitions that are named; all that the group reads where none are."""
-    if not topics:
-        count = sum(each.partition_count for each in admin.list_groups() if each.name == name)
-        seen = _offsets_of(admin, name)
-        if len(seen) < count:
-            raise typer.BadParameter(
-                f"group {name!r} reads a topic that you may not see: name topics with --topic"
-            )
-        return seen
+def _named(admin: Admin, topics: list[str]) -> Iterable[TopicPartition]:
+    """The partitions that the values of ``--topic`` name."""
     chosen: dict[TopicPartition, None] = {}
     for text in topics:
         topic, colon, number = text.partition(":")
