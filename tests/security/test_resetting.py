@@ -34,5 +34,10 @@ def test_a_group_with_a_hidden_topic_is_reset_only_for_named_topics(
     assert b"secret" not in done.stdout + done.stderr
     assert offsets() == [1, 1]
 
+    for verb in ("describe", "offsets"):
+        shown = streambus("group", verb, "both", address=target.address)
+        assert b"left out" in shown.stderr
+        assert b"secret" not in shown.stdout + shown.stderr
+
     assert streambus(*command, "--topic", "mine", address=target.address).returncode == 0
     assert offsets() == [0, 1]

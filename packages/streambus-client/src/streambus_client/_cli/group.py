@@ -66,7 +66,7 @@ def describe(
 ) -> None:
     """Show the members of a group, what each reads, and how far it is."""
     with admin_of(brokers, timeout_s) as admin:
-        group = admin.describe_group(name)
+        group = _described(admin, name)
     members = [
         {
             "member": each.member_id,
@@ -109,8 +109,16 @@ def offsets(
 ) -> None:
     """Show a group's offset in each partition; `reset --from-file` reads this as JSON."""
     with admin_of(brokers, timeout_s) as admin:
-        rows = _rows(admin.describe_group(name), with_member=False)
+        rows = _rows(_described(admin, name), with_member=False)
     write_rows(_for_people(rows) if output is Output.table else rows, output)
+
+
+def _described(admin: Admin, name: str) -> GroupInfo:
+    """Describe a group, and warn if its offsets and its lag are incomplete."""
+    group = admin.describe_group(name)
+    if len(group.partitions) < group.partition_count:
+        say(f"group {name} also reads a topic that you may not see; that topic is left out")
+    return group
 
 
 def _rows(group: GroupInfo, *, with_member: bool) -> list[dict[str, Any]]:
