@@ -6,6 +6,7 @@ The Hypothesis profile is bounded so that the whole suite stays within minutes o
 
 import gc
 import os
+import signal
 
 from hypothesis import HealthCheck, settings
 
@@ -18,6 +19,15 @@ settings.register_profile(
 )
 settings.register_profile("deep", parent=settings.get_profile("default"), max_examples=4000)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
+
+
+def pytest_configure() -> None:
+    """Let the programs that tests start receive Ctrl-C.
+
+    A script's background job ignores SIGINT, and its children inherit that.
+    """
+    if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_collection_finish() -> None:
