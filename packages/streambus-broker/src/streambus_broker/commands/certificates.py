@@ -99,7 +99,7 @@ def rotate(
     The old one counts, too, until `--drop`. By then every user needs a new certificate. Brokers get
     theirs by themselves within ten minutes; `--drop` is refused while one of them has an old one.
     """
-    from streambus_broker.security.authority import Authority, write_files
+    from streambus_broker.security.authority import Authority
     from streambus_broker.security.renewal import renew_folder
 
     folder = data_dir / "security"
@@ -114,8 +114,7 @@ def rotate(
         authority = former.alone() if drop else former.succeeded()
         if drop and not force:
             _check_renewed(authority, brokers, timeout_s)
-        write_files(folder, authority.files())
-        renew_folder(authority, folder)
+        renew_folder(authority, folder, is_new=True)
     except (BrokerError, ClientError, OSError) as exc:
         _fail(str(exc))
     what = "counts alone" if drop else "signs from now on; the old one counts, too"

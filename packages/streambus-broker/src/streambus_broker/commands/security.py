@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import shutil
 import socket
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, NoReturn
@@ -64,34 +65,43 @@ def init(
     administrator's certificate becomes this user's client profile, which `streambus` uses from
     then on. Each further broker has a folder of its own there, to be moved to its machine.
     """
-    folder = data_dir / "security"
+    folder, draft = data_dir / "security", data_dir / "security.new"
     home = Security.folder_of(profile)
-    for taken in (folder, home):
-        if taken.exists():
-            _fail(f"{taken} exists; nothing was changed", EXIT_EXISTS)
+    if folder.exists() or (home.exists() and not _is_left_over(home, draft)):
+        _fail(f"{folder if folder.exists() else home} exists; nothing was changed", EXIT_EXISTS)
     try:
         places = parse_voters(brokers) if brokers else {1: (socket.gethostname(), 9092)}
     except ValueError as exc:
         _fail(f"--brokers {exc}", EXIT_USAGE)
-    from streambus_broker.security.authority import AuthorityError, write_files
+    from streambus_broker.security.authority import AuthorityError, sync_folder, write_files
 
     try:
         authority = found_authority(ca_cert, ca_key)
         authority.check_valid()
     except AuthorityError as exc:
         _fail(str(exc), EXIT_USAGE)
-    for each in (data_dir, folder):  # as mere parents they would be open to everybody
+    # The draft gets its name last, so a killed command can be repeated. The profile of that
+    # command goes first, while the old draft still shows whose it is.
+    for name in ("client.key", "client.crt", "ca.crt"):
+        (home / name).unlink(missing_ok=True)
+    shutil.rmtree(draft, ignore_errors=True)
+    for each in (data_dir, draft):  # as mere parents they would be open to everybody
         each.mkdir(mode=0o700, parents=True, exist_ok=True)
     first, *others = places
     for node_id in others:
-        _write_broker(authority, folder / f"broker-{node_id}", node_id, places[node_id][0])
+        _write_broker(authority, draft / f"broker-{node_id}", node_id, places[node_id][0])
+    write_files(draft, authority.files())
+    _write_broker(authority, draft, first, places[first][0])
+    sync_folder(data_dir)
+    _write_user(authority, home, "admin")
+    sync_folder(home.parent)
+    draft.rename(folder)
+    sync_folder(data_dir)
+    for node_id in others:
         typer.echo(
             f"broker {node_id}: move {folder}/broker-{node_id} to its machine, and name it"
             " there with --security"
         )
-    _write_user(authority, home, "admin")
-    write_files(folder, authority.files())
-    _write_broker(authority, folder, first, places[first][0])
     typer.echo(f"broker {first}: `streambus serve --data-dir {data_dir}` speaks TLS from now on")
     typer.echo(f"client profile {profile!r}: {home}; `streambus` uses it")
     typer.echo(f"keep {folder}/ca.key safe: it can sign any certificate")
@@ -126,7 +136,7 @@ def issue(
     try:
         authority = Authority.load(folder)
         authority.check_valid()
-    except BrokerError as exc:
+    except (BrokerError, OSError) as exc:
         _fail(str(exc), EXIT_FAILED)
     target = to or folder / f"{kind}-{number}"
     if is_broker:
@@ -177,6 +187,19 @@ app.command()(renew)
 app.command()(revoke)
 app.command()(token)
 app.command()(rotate)
+
+
+def _is_left_over(home: Path, draft: Path) -> bool:
+    """Whether a profile holds nothing but the files of a killed `init`, which left this draft."""
+    from streambus_broker.security.authority import finish_writing
+
+    try:
+        finish_writing(home)
+        if all(each.suffix == ".new" for each in home.iterdir()):
+            return True
+        return (home / "ca.crt").read_bytes() == (draft / "ca.crt").read_bytes()
+    except OSError:
+        return False
 
 
 def _write_broker(authority: Authority, folder: Path, node_id: int, hosts: str) -> None:

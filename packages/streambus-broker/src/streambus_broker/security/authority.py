@@ -11,6 +11,7 @@ import hashlib
 import ipaddress
 import os
 import secrets
+from contextlib import suppress
 from typing import TYPE_CHECKING, TypeAlias
 
 from cryptography import x509
@@ -36,6 +37,7 @@ USER_DAYS = 730
 _SLOW_CLOCKS = dt.timedelta(hours=1)
 _OURS = "StreamBus "
 CERTIFICATE_FILE, KEY_FILE, BRIDGE_FILE = "ca.crt", "ca.key", "ca-bridge.crt"
+_COMMITTED = "committed-files"
 
 
 class AuthorityError(BrokerError):
@@ -95,11 +97,13 @@ class Authority:
 
     @classmethod
     def load(cls, folder: Path) -> Authority:
-        """Read one from its folder.
+        """Read one from its folder, after finishing a write that a crash has cut short.
 
         Raises:
             AuthorityError: There is none.
+            OSError: That write cannot be finished.
         """
+        finish_writing(folder)
         bridge = folder / BRIDGE_FILE
         crossing = bridge.read_bytes() if bridge.exists() else b""
         return read_authority(folder / CERTIFICATE_FILE, folder / KEY_FILE, crossing)
@@ -248,17 +252,47 @@ def make_request() -> Pair:
 
 
 def write_files(folder: Path, files: dict[str, bytes]) -> None:
-    """Write files into a folder, each at once or not at all; only their owner may read them."""
+    """Write files into a folder, all of them or none; only their owner may read them.
+
+    Each file is synced as ``NAME.new``. A list of the names then commits them: after a crash,
+    `finish_writing` renames the rest.
+    """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    for name, content in files.items():
+    finish_writing(folder)
+    for name, content in (files | {_COMMITTED: "\n".join(files).encode()}).items():
         new = folder / f"{name}.new"
         new.unlink(missing_ok=True)
         with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
-    for name in files:
-        (folder / f"{name}.new").replace(folder / name)
+    sync_folder(folder)
+    (folder / f"{_COMMITTED}.new").replace(folder / _COMMITTED)
+    sync_folder(folder)
+    finish_writing(folder)
+
+
+def finish_writing(folder: Path) -> bool:
+    """Put the files of a committed `write_files` in place; return whether there was one."""
+    if not os.path.exists(folder / _COMMITTED):
+        return False
+    with suppress(FileNotFoundError):  # a broker and a command may both be finishing
+        for name in map(os.path.basename, (folder / _COMMITTED).read_text().splitlines()):
+            with suppress(FileNotFoundError):
+                (folder / f"{name}.new").replace(folder / name)
+        sync_folder(folder)
+        (folder / _COMMITTED).unlink()
+    sync_folder(folder)  # a list that came back would commit the next, unfinished files
+    return True
+
+
+def sync_folder(folder: Path) -> None:
+    """Make the names in a folder survive a power cut."""
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def _authority(

@@ -49,23 +49,21 @@ def load_credentials(config: BrokerConfig) -> Credentials | None:
     try:
         return Credentials(folder, config.node_id, optional=config.security_optional)
     except CredentialsError as error:
-        if not (_renew(folder) if error.has_ended else _take_new_key(folder)):
+        if not (_finish(folder) or (error.has_ended and _renew(folder))):
             raise
     return Credentials(folder, config.node_id, optional=config.security_optional)
 
 
-def _take_new_key(folder: str) -> bool:
-    """Finish a renewal that a crash has cut short: its certificate is in place, its key is not."""
-    import ssl
+def _finish(folder: str) -> bool:
+    """Finish a renewal or a rotation that a crash has cut short; return whether there was one."""
     from pathlib import Path
 
-    new = Path(folder, "broker.key.new")
+    from streambus_broker.security.authority import finish_writing
+
     try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(Path(folder, "broker.crt"), new)
-        new.replace(Path(folder, "broker.key"))
-    except OSError:  # there is no such key, or it does not fit
+        return finish_writing(Path(folder))
+    except OSError:  # the caller reports the files that do not fit
         return False
-    return True
 
 
 def _renew(name: str) -> bool:

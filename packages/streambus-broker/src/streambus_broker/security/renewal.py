@@ -42,14 +42,20 @@ def owner_of(certificate: bytes) -> tuple[Principal, list[str]]:
     return owner, [*hosts, *map(str, names.get_values_for_type(x509.IPAddress))]
 
 
-def renew_folder(authority: Authority, folder: Path) -> list[str]:
+def renew_folder(authority: Authority, folder: Path, *, is_new: bool = False) -> list[str]:
     """Make new certificates for the owners of those in a folder; gives the owners.
+
+    Args:
+        authority: Signs the certificates.
+        folder: Gets all new files, or none.
+        is_new: Whether the authority replaces the folder's own one, in the same write.
 
     Raises:
         AuthorityError: A certificate is damaged, or of another cluster.
         OSError: The folder cannot be written.
     """
     renewed = []
+    files = authority.files() if is_new else {}
     for stem in STEMS:
         path = folder / f"{stem}.crt"
         if not path.exists():
@@ -58,7 +64,9 @@ def renew_folder(authority: Authority, folder: Path) -> list[str]:
         if owner.domain != authority.domain:
             raise AuthorityError(f"{path} is of another cluster's authority")
         pair = authority.issue(owner.kind, owner.name, hosts)
-        files = {f"{stem}.crt": pair.certificate, f"{stem}.key": pair.key}
-        write_files(folder, {CERTIFICATE_FILE: authority.trusted} | files)
+        files[CERTIFICATE_FILE] = authority.trusted
+        files |= {f"{stem}.crt": pair.certificate, f"{stem}.key": pair.key}
         renewed.append(str(owner))
+    if files:
+        write_files(folder, files)
     return renewed
