@@ -39,6 +39,11 @@ class Electable(NamedTuple):
     able: Collection[int]
     spare: Collection[int] = ()
 
+    @property
+    def live(self) -> set[int]:
+        """The brokers that are neither fenced nor shutting down."""
+        return {*self.able, *self.spare}
+
     @classmethod
     def of(cls, brokers: Iterable[BrokerRecord]) -> Self:
         """Judge brokers by their records."""

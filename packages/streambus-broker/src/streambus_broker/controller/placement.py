@@ -99,11 +99,16 @@ def extend(
 
 
 def reduce(
-    replicas: tuple[int, ...], factor: int, leader: int, in_sync: Collection[int] = ()
+    replicas: tuple[int, ...],
+    factor: int,
+    leader: int,
+    in_sync: Collection[int] = (),
+    live: Collection[int] = (),
 ) -> tuple[int, ...]:
     """Take replicas away from the end, down to ``factor``; the leader stays.
 
-    Replicas outside ``in_sync`` go first: the move would wait for them, and they may be dead.
+    Replicas outside ``live`` go first, even if they are in sync: they would block every commit.
+    Replicas outside ``in_sync`` go next: the move would wait for them.
     """
-    kept = sorted(replicas, key=lambda each: (each != leader, each not in in_sync))[:factor]
-    return tuple(each for each in replicas if each in kept)
+    ranked = sorted(replicas, key=lambda one: (one != leader, one not in live, one not in in_sync))
+    return tuple(each for each in replicas if each in ranked[:factor])

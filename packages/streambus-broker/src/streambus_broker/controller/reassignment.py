@@ -7,7 +7,8 @@ cancel the move, which drops the new replicas.
 
 No step leaves fewer than min_insync_replicas in the in-sync set: committed records would be on too
 few disks. The move waits for more replicas before it completes. An operator's order that would
-leave too few is refused.
+leave too few is refused. So is an order that would drop live replicas and leave too few live ones:
+a dead replica may still be in the in-sync set.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ def begin(
     """Move to ``target``; a reassignment that is in progress is redirected.
 
     Raises:
-        RefusedError: That would drop an added replica without which too few are in sync.
+        RefusedError: That would drop a replica without which too few are in sync, or too few live.
     """
     old = settled(record)
     adding = tuple(each for each in target if each not in old)
@@ -68,7 +69,10 @@ def begin(
     )
     moved = election.with_in_sync(moved, record.in_sync)
     _check_left(record, moved, overrides)
-    return finish(election.keep_led(moved, electable), electable, overrides)
+    moved = finish(election.keep_led(moved, electable), electable, overrides)
+    live = electable.live
+    _check_left(_only(record, live), _only(moved, live), overrides)
+    return moved
 
 
 def cancel(record: PartitionRecord, electable: Electable, overrides: Overrides) -> PartitionRecord:
@@ -105,6 +109,11 @@ def finish(record: PartitionRecord, electable: Electable, overrides: Overrides) 
     if _missing(record, done, overrides):
         return record  # too few of the remaining replicas are in sync
     return election.keep_led(done, electable)
+
+
+def _only(record: PartitionRecord, live: Collection[int]) -> PartitionRecord:
+    """The record as if dead replicas had left the in-sync set."""
+    return election.with_in_sync(record, [each for each in record.in_sync if each in live])
 
 
 def _missing(before: PartitionRecord, after: PartitionRecord, overrides: Overrides) -> int:

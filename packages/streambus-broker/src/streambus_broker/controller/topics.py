@@ -99,12 +99,13 @@ def set_factor(state: ClusterState, command: c.SetReplicationFactor) -> Changes:
     loads = [each for each in state.loads() if each.able]
     _check_factor(state, command.factor, loads)
     changed, electable = {}, state.electable()
+    live = electable.live
     for number, record in enumerate(topic.partitions):
         now = reassignment.target_of(record)
         if len(now) < command.factor:
             target = placement.extend(now, command.factor, loads, number)
         else:
-            target = placement.reduce(now, command.factor, record.leader, record.in_sync)
+            target = placement.reduce(now, command.factor, record.leader, record.in_sync, live)
         changed[number] = reassignment.begin(record, target, electable, topic.overrides)
     return Changes((with_partitions(topic, changed),))
 

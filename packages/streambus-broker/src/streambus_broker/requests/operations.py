@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
@@ -57,6 +58,8 @@ if TYPE_CHECKING:
 
 _RESTART_S = 5.0
 """How long a broker may take to say that it is going to restart."""
+_PROBE_S = 1.0
+"""How long a broker may take to show that it lives."""
 _RANKING_LEVEL = LATER_FIELDS[c.ElectLeaders][0].metadata["level"]
 """The level that brought `ElectLeaders.fullest`."""
 
@@ -180,12 +183,46 @@ class OperationsApi:
         return SetReplicationFactorResponse(*await self._proposed(command))
 
     async def _proposed(self, command: c.Command) -> tuple[int, str | None]:
-        """Propose a command; return the error code, 0 for none, and the detail."""
+        """Propose a move of replicas; return the error code, 0 for none, and the detail."""
         try:
+            keepers = sorted(self._keepers(command))
+            answers = await asyncio.gather(*map(self._answers, keepers))
+            if not all(answers):
+                silent = keepers[answers.index(False)]
+                detail = f"broker {silent} would keep a replica, and does not answer; try again"
+                raise RefusedError(ErrorCode.NOT_ENOUGH_REPLICAS, detail)
             await self._quorum.propose(command)
         except RefusedError as error:
             return error.code, error.detail
         return 0, None
+
+    def _keepers(self, command: c.Command) -> set[int]:
+        """The other brokers that keep a partition of which a command drops an in-sync replica.
+
+        They have to answer first. A broker that has just died counts as live until it is fenced.
+        """
+        state, keepers = self._node.state, set[int]()
+        try:
+            topics = state.plan(command).topics
+        except RefusedError:
+            return keepers  # the metadata here may be old: the log decides
+        for topic in topics:
+            pairs = zip(state.topics[topic.name].partitions, topic.partitions, strict=True)
+            for before, after in pairs:
+                if not set(before.in_sync) <= set(after.replicas):
+                    keepers.update(after.in_sync)
+        return (keepers & state.living) - {self._node.config.node_id}
+
+    async def _answers(self, broker_id: int) -> bool:
+        """Whether another broker answers now."""
+        link = self._quorum.transport.link(broker_id)
+        if link is None:
+            return False
+        try:
+            await link.probe(_PROBE_S)
+        except PeerError:
+            return False
+        return True
 
     async def elect(self, call: Call, request: ElectLeadersRequest) -> ElectLeadersResponse:
         """ELECT_LEADERS."""
