@@ -175,7 +175,8 @@ class ElectLeaders:
         partitions: (topic, partition); None for all.
         unclean: Take any live replica for a partition without a leader, and accept that
             acknowledged records may be lost.
-        fullest: (topic, partition, broker id) of the replicas that an unclean election prefers.
+        fullest: (topic, partition, broker id) of the replicas that an unclean election takes.
+            If it names any, other partitions get only clean elections.
     """
 
     partitions: tuple[tuple[str, int], ...] | None

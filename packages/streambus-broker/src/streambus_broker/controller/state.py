@@ -328,7 +328,8 @@ class ClusterState:
             if chosen is not None and (name, placed.number) not in chosen:
                 return record
             leader = election.choose_leader(record, electable)
-            if command.unclean and leader < 0 and record.leader < 0:
+            is_compared = not fullest or (name, placed.number) in fullest
+            if command.unclean and is_compared and leader < 0 and record.leader < 0:
                 ranked = [*reassignment.settled(record), *record.adding]
                 ranked.sort(key=lambda each: each != fullest.get((name, placed.number)))
                 leader = next((each for each in ranked if each in living), -1)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from streambus_broker.controller.reassignment import settled
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.comparing import digest_of
@@ -31,7 +32,7 @@ async def fullest_replicas(
     link_to: Callable[[int], PeerConnection | None],
     partitions: Iterable[tuple[str, int]] | None,
 ) -> tuple[tuple[str, int, int], ...]:
-    """Find the best live replica of each leaderless partition whose live replicas differ.
+    """Find the best live replica of each leaderless partition that has a live one.
 
     Args:
         node: This broker.
@@ -48,7 +49,11 @@ async def fullest_replicas(
     chosen = None if partitions is None else set(partitions)
     living = node.state.living
     leaderless = [
-        (topic.name, number, [each for each in record.replicas if each in living])
+        (
+            topic.name,
+            number,
+            [each for each in (*settled(record), *record.adding) if each in living],
+        )
         for topic in node.state.topics.values()
         for number, record in enumerate(topic.partitions)
         if record.leader < 0 and (chosen is None or (topic.name, number) in chosen)
@@ -58,8 +63,9 @@ async def fullest_replicas(
         if len(candidates) > 1:
             request = ReplicaDigestRequest(name, number, 0, 0, 1)  # reads no batch
             ends = {each: _end_of(await _ask(node, link_to, each, request)) for each in candidates}
-            if len(set(ends.values())) > 1:
-                found.append((name, number, max(ends, key=ends.__getitem__)))
+            found.append((name, number, max(ends, key=ends.__getitem__)))
+        elif candidates:  # name it too: a shorter log may return before the election is applied
+            found.append((name, number, candidates[0]))
     return tuple(found)
 
 

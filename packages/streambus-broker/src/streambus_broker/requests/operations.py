@@ -231,14 +231,15 @@ class OperationsApi:
         partitions = (
             None if chosen is None else tuple((each.topic, each.partition) for each in chosen)
         )
-        node = self._node
+        node, unclean = self._node, request.unclean
         fullest: tuple[tuple[str, int, int], ...] = ()
         try:
-            if request.unclean and node.state.cluster.level >= _RANKING_LEVEL:
+            if unclean and node.state.cluster.level >= _RANKING_LEVEL:
                 await self._quorum.catch_up(LISTED_S)
                 fullest = await fullest_replicas(node, self._quorum.transport.link, partitions)
+                unclean = bool(fullest)
             elected, warnings = await self._quorum.propose_warned(
-                c.ElectLeaders(partitions, request.unclean, fullest)
+                c.ElectLeaders(partitions, unclean, fullest)
             )
         except RefusedError as error:
             return ElectLeadersResponse(error.code, error.detail, 0, ())
