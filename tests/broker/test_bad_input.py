@@ -251,7 +251,7 @@ def test_unfinished_frames_keep_to_the_budget(tmp_path: Path) -> None:
         assert broker.broker is not None
         server = broker.broker.node.server
         wait_until(lambda: server.reading_paused > 0)
-        assert server.held_bytes < 4 << 20
+        assert server.held_bytes < 8 << 20  # the oldest frame is never paused
         wait_until(lambda: server.closed_for.get("frame_timeout") == 4)
         wait_until(lambda: server.held_bytes == 0)
         assert lives(broker)

@@ -143,6 +143,7 @@ class Connection(asyncio.Protocol):
         "is_dismissed",
         "is_greeted",
         "is_judged",
+        "is_peer",
         "keys",
         "login",
         "opened_tick",
@@ -162,6 +163,7 @@ class Connection(asyncio.Protocol):
         self.allowed: Set[Any] = frozenset()  # cached permissions: see `requests.rules`
         self.is_dismissed = False  # the broker has ended the connection, not the client
         self.is_greeted = False  # the handshake was done
+        self.is_peer = False  # the client is another broker
         self.ready = False  # the login is done too, or not needed
         self.login: Any = None  # the login in progress: see `requests.logins`
         self.is_judged = False  # a login message is being checked
@@ -249,13 +251,13 @@ class Connection(asyncio.Protocol):
             server.garbage(self, ProtocolError(_NO_TLS) if speaks_tls else error)
             return
         self._partial = bool(self._decoder.pending_bytes)
+        if self.frame_began_tick >= 0 and (frames or not self._partial):
+            self.frame_began_tick = -1
+            server.release(self)
         if self._partial:
-            if self.frame_began_tick < 0 or frames:
+            if self.frame_began_tick < 0:
                 self.frame_began_tick = server.tick
             server.hold(self, self._decoder.pending_bytes)
-        elif self.frame_began_tick >= 0:
-            self.frame_began_tick = -1
-            server.hold(self, 0)
         if self._backlog:
             self._backlog.extend(frames)
             return
@@ -337,9 +339,9 @@ class Connection(asyncio.Protocol):
             return
         frames, self._backlog = list(self._backlog), deque()
         self._serve_all(frames)
-        self._read_on()
+        self.read_on()
 
-    def _read_on(self) -> None:
+    def read_on(self) -> None:
         """Read again, unless there is a reason not to."""
         paused = self._write_paused or self._held or self.server.is_over_budget(self)
         if not (paused or self.transport.is_closing()):
@@ -350,7 +352,7 @@ class Connection(asyncio.Protocol):
         self._burst_bytes = 0
         if not (self._write_paused or self._held):
             self.transport.pause_reading()
-            self.server.loop.call_soon(self._read_on)
+            self.server.loop.call_soon(self.read_on)
 
     # --- answers -------------------------------------------------------------------------------
 

@@ -38,6 +38,8 @@ if TYPE_CHECKING:
     from streambus_broker.security.credentials import Credentials
     from streambus_protocol import Frame
 
+BROKER_NAME = "streambus-broker"
+"""The client name in a broker's handshake."""
 _ERROR = int(FrameFlags.ERROR)
 _ResponseT = TypeVar("_ResponseT", bound=tuple[Any, ...])
 _QUEUED_BYTES_MAX = 64 * 1024 * 1024
@@ -255,7 +257,7 @@ class PeerConnection(asyncio.Protocol):
 
 
 def _hello(cluster_id: str | None) -> HandshakeRequest:
-    return HandshakeRequest("streambus-broker", __version__, cluster_id)
+    return HandshakeRequest(BROKER_NAME, __version__, cluster_id)
 
 
 def _check_versions(answer: HandshakeResponse, versions: dict[int, int]) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import islice
 from time import perf_counter_ns
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -15,7 +16,7 @@ from streambus_broker.network.descriptors import descriptors_for_connections
 from streambus_broker.network.handshakes import Handshakes
 from streambus_broker.network.listener import bind
 from streambus_broker.network.vigil import Vigil, core_count
-from streambus_broker.security.principal import principal_of
+from streambus_broker.security.principal import BROKER, principal_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -113,7 +114,7 @@ class DataServer:
         self._backlog = min(_BACKLOG_MAX, max(1, descriptors // 4))  # as many are accepted at once
         self._flush_asked = False
         self._ports: list[Port] = []
-        self._held: dict[Connection, int] = {}
+        self._held: dict[Connection, int] = {}  # the oldest unfinished frame first
         self._full: dict[Connection, None] = {}
 
     def stay_awake(self) -> None:
@@ -225,6 +226,12 @@ class DataServer:
         credentials = self.credentials
         return credentials is not None and not credentials.optional and not connection.principal
 
+    def may_be_broker(self, connection: Connection) -> bool:
+        """Whether a client that calls itself a broker is believed."""
+        if connection.principal is not None:
+            return connection.principal.kind == BROKER
+        return self.credentials is None or self.credentials.optional
+
     def count_login(self, outcome: str) -> None:
         """Count a login that has ended."""
         self.logins[outcome] = self.logins.get(outcome, 0) + 1
@@ -279,8 +286,8 @@ class DataServer:
         if connection.address:
             del self.connections[connection]
             self.admission.leave(connection.address)
-            self.hold(connection, 0)
             self._full.pop(connection, None)
+            self.release(connection)
             self.when_closed(connection)
 
     def garbage(self, connection: Connection, error: ProtocolError) -> None:
@@ -303,19 +310,29 @@ class DataServer:
         )
 
     def hold(self, connection: Connection, size_bytes: int) -> None:
-        """Account for bytes that a connection makes the broker keep; pause it over the budget."""
-        self.held_bytes += size_bytes - self._held.pop(connection, 0)
-        if size_bytes:
-            self._held[connection] = size_bytes
-            if self.held_bytes > self._config.queued_bytes_max:
-                self.reading_paused += 1
-                self._full[connection] = None
-                connection.transport.pause_reading()
-        elif self._full and self.held_bytes <= self._config.queued_bytes_max:
-            resumed, self._full = self._full, {}
-            for paused in resumed:
-                if not paused.transport.is_closing():
-                    paused.transport.resume_reading()
+        """Account for a connection's unfinished frame; pause the connection over the budget.
+
+        The oldest frame is never paused: only a finished frame makes room. Other brokers are not
+        counted: a pause would cost them their registrations.
+        """
+        if connection.is_peer:
+            return
+        held = self._held
+        self.held_bytes += size_bytes - held.get(connection, 0)
+        held[connection] = size_bytes
+        if self.held_bytes > self._config.queued_bytes_max and connection is not next(iter(held)):
+            self.reading_paused += 1
+            self._full[connection] = None
+            connection.transport.pause_reading()
+
+    def release(self, connection: Connection) -> None:
+        """Forget a connection's unfinished frame, and resume the connections that may go on."""
+        self.held_bytes -= self._held.pop(connection, 0)
+        if self._full:
+            has_room = self.held_bytes <= self._config.queued_bytes_max
+            for paused in list(self._full if has_room else islice(self._held, 1)):
+                self._full.pop(paused, None)
+                paused.read_on()
 
     def is_over_budget(self, connection: Connection) -> bool:
         """Report whether a connection is paused because of the bytes that all of them hold."""

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker._version import __version__
 from streambus_broker.controller.grants import may_also
 from streambus_broker.errors import RefusedError
+from streambus_broker.network.peers import BROKER_NAME
 from streambus_broker.network.repeats import refuse_repeats
 from streambus_broker.security.principal import BROKER
 from streambus_protocol import (
@@ -85,7 +86,11 @@ class MetadataApi:
             error = ErrorCode.WRONG_CLUSTER
             detail = f"this broker belongs to cluster {cluster_id}, not {request.cluster_id!r:.100}"
         else:
-            call.connection.greet()
+            connection = call.connection
+            connection.greet()
+            connection.is_peer = request.client_name == BROKER_NAME and node.server.may_be_broker(
+                connection
+            )
         return HandshakeResponse(
             error,
             detail,

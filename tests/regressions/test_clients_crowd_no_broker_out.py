@@ -1,0 +1,89 @@
+"""Clients exhausted a broker's limits, and the limits then kept the other brokers out."""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from streambus_protocol import ApiKey, HandshakeRequest, encode_frame, encode_message
+from tests.cluster.calm import CalmCluster
+from tests.cluster.hosts import PORT, Host, Hosts
+
+if TYPE_CHECKING:
+    from random import Random
+
+    from streambus_broker.config import BrokerConfig
+
+MIB = 1 << 20
+CONNECTIONS_MAX = 20
+
+
+class TightHosts(Hosts):
+    """Brokers with low limits."""
+
+    def _config(self, host: Host, random: Random) -> BrokerConfig:
+        config = super()._config(host, random)
+        return replace(config, queued_bytes_max=MIB, connections_max=CONNECTIONS_MAX)
+
+
+def tight_cluster() -> CalmCluster:
+    cluster = CalmCluster(1)
+    cluster.hosts = TightHosts(cluster.simulation, cluster.shape)
+    return cluster
+
+
+async def greeted(host: Host) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    reader, writer = await asyncio.open_connection(host.name, PORT)
+    hello = encode_message(HandshakeRequest("raw", "0", None), 0)
+    writer.write(encode_frame(ApiKey.HANDSHAKE, 0, 0, 1, hello))
+    await reader.readexactly(int.from_bytes(await reader.readexactly(4)))
+    return reader, writer
+
+
+def head(size_bytes: int) -> bytes:
+    """The beginning of a frame with a body of this size."""
+    return struct.pack(">IHBBI", size_bytes + 8, ApiKey.PRODUCE, 0, 0, 2)
+
+
+def test_requests_that_exceed_the_budget_together_are_all_served() -> None:
+    """Every connection was paused in the middle of its frame, until the frames timed out."""
+    cluster = tight_cluster()
+
+    async def send() -> None:
+        reader, writer = await greeted(cluster.hosts.all[0])
+        writer.write(head(MIB // 2))
+        for _ in range(8):
+            writer.write(bytes(MIB // 16))
+            await asyncio.sleep(0.01)  # virtual time
+        assert await reader.readexactly(4)
+        writer.close()
+
+    async def script() -> None:
+        await cluster.ready()
+        async with asyncio.timeout(5):
+            await asyncio.gather(*(send() for _ in range(8)))
+
+    cluster.run(script)
+
+
+def test_unfinished_requests_of_clients_pause_no_broker() -> None:
+    """The simulated network splits some frames, as a real one does."""
+    cluster = tight_cluster()
+
+    async def script() -> None:
+        await cluster.ready()
+        controller = cluster.controller()
+        assert controller.node is not None
+        state, server = controller.node.state, controller.node.server
+        await cluster.until(lambda: len(state.living) == 3, "all registrations")
+        _, writer = await greeted(controller)
+        writer.write(head(4 * MIB) + bytes(2 * MIB))
+        before = state.registrations
+        await asyncio.sleep(10)  # virtual time
+        assert server.held_bytes > MIB
+        assert state.registrations == before
+        writer.close()
+
+    cluster.run(script)
