@@ -87,3 +87,24 @@ def test_unfinished_requests_of_clients_pause_no_broker() -> None:
         writer.close()
 
     cluster.run(script)
+
+
+def test_a_broker_returns_to_a_cluster_that_is_full_of_clients() -> None:
+    cluster = tight_cluster()
+    hosts = cluster.hosts
+
+    async def script() -> None:
+        await cluster.ready()
+        controller = cluster.controller()
+        assert controller.node is not None
+        state, admission = controller.node.state, controller.node.server.admission
+        away = next(each for each in hosts.all if each is not controller)
+        hosts.kill(away, power_loss=False)
+        await cluster.until(lambda: away.node_id not in state.living, "the fence")
+        clients = [await greeted(controller) for _ in range(CONNECTIONS_MAX - admission.open_count)]
+        hosts.start(away)
+        await cluster.until(lambda: away.node_id in state.living, "the return")
+        for _, writer in clients:
+            writer.close()
+
+    cluster.run(script)

@@ -293,6 +293,7 @@ class Broker:
             credentials=server.credentials,
         )
         quorum.use_node(node)
+        server.admission.peers = quorum.transport.reached_at
         quorum.machine.broken = self._fail
         self.control = control = Control(node, quorum)
         self.registration = Registration(node, quorum, control, identity.storage_id)

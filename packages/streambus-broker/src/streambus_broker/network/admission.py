@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+PEER_CONNECTIONS = 16
+"""The address of another broker may have so many connections, even beyond the limit in all."""
+
 
 @dataclass(slots=True, eq=False, repr=False)
 class _Address:
@@ -21,12 +24,14 @@ class Admission:
         per_address_max: Limit from one address; also how many may come in one burst.
         new_per_s_max: New connections per second from one address, in the long run.
         open_count: Connections that are open.
+        peers: The address at which each other broker was last reached, by node id.
     """
 
     connections_max: int
     per_address_max: int
     new_per_s_max: int
     open_count: int = 0
+    peers: dict[int, str] = field(default_factory=dict)
     _addresses: dict[str, _Address] = field(default_factory=dict)
 
     def arrive(self, address: str, now_s: float) -> str:
@@ -46,7 +51,9 @@ class Admission:
         refill = (now_s - known.filled_s) * self.new_per_s_max
         known.tokens = min(float(self.per_address_max), known.tokens + refill)
         known.filled_s = now_s
-        if self.open_count >= self.connections_max:
+        if self.open_count >= self.connections_max and (
+            known.open_count >= PEER_CONNECTIONS or address not in self.peers.values()
+        ):
             return "connections_max"
         if known.open_count >= self.per_address_max:
             return "connections_per_address_max"

@@ -150,6 +150,12 @@ class PeerConnection(asyncio.Protocol):
             self._transport.abort()
 
     @property
+    def address(self) -> str:
+        """The IP address of the other side; empty if the connection has ended."""
+        peer = self._transport.get_extra_info("peername")
+        return str(peer[0]) if peer else ""
+
+    @property
     def queued_bytes(self) -> int:
         """Bytes in the write buffer that are not sent yet."""
         return self._transport.get_write_buffer_size()

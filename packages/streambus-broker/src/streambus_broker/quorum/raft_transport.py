@@ -62,6 +62,7 @@ class RaftTransport:
     Attributes:
         metrics: Counters of messages and connections.
         problems: For each unreachable node, the reason.
+        reached_at: For each node, the IP address of the latest connection to it.
         was_removed: Whether a node has refused this one's certificate because it was removed.
         awake: Called when messages of another node have come: a moment at which this process is
             awake anyhow.
@@ -81,6 +82,7 @@ class RaftTransport:
     ) -> None:
         self.metrics = TransportMetrics()
         self.problems: dict[int, str] = {}
+        self.reached_at: dict[int, str] = {}
         self.was_removed = False
         self.awake: Callable[[], None] = lambda: None
         self._node_id = node_id
@@ -123,6 +125,7 @@ class RaftTransport:
     def forget_peer(self, node_id: int) -> None:
         """Stop connecting to a node."""
         self._addresses.pop(node_id, None)
+        self.reached_at.pop(node_id, None)
         self._gone.discard(node_id)
         self.problems.pop(node_id, None)
         task = self._tasks.pop(node_id, None)
@@ -261,6 +264,7 @@ class RaftTransport:
             pause_s = _PAUSE_S_MIN
             self.metrics.connects += 1
             self._links[node_id] = link
+            self.reached_at[node_id] = link.address
             self._gone.discard(node_id)
             self.problems.pop(node_id, None)
             try:
