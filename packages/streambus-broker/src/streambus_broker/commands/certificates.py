@@ -119,7 +119,9 @@ def rotate(
         _fail(str(exc))
     what = "counts alone" if drop else "signs from now on; the old one counts, too"
     typer.echo(f"the new authority {what}")
-    if not drop:
+    if drop:
+        typer.echo("keep this broker running: the others learn it here, within half a minute")
+    else:
         typer.echo("renew all users before `rotate --drop`; brokers get theirs within ten minutes")
 
 

@@ -30,7 +30,8 @@ if TYPE_CHECKING:
     from streambus_broker.security.credentials import Credentials
     from streambus_broker.telemetry.logs import Logger
 
-RENEW_S = 600.0
+RENEW_S = 590.0
+"""With the ten seconds between two calls of `Renewal.tend`, this makes ten minutes."""
 _SIGN_S = 10.0
 
 
@@ -103,6 +104,13 @@ class Renewal:
         self._quorum = quorum
         self._credentials = credentials
         self._logger = logger
+        self._due_s = node.steady_s() + RENEW_S
+
+    async def tend(self) -> None:
+        """Call `look` every `RENEW_S`; during a rotation each time, to notice its end soon."""
+        if self._credentials.is_rotating or self._node.steady_s() >= self._due_s:
+            await self.look()
+            self._due_s = self._node.steady_s() + RENEW_S
 
     async def look(self) -> None:
         """Renew the certificate if a third of its life is left, or the authority has changed."""

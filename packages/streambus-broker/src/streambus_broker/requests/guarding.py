@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.quorum.current import check_current
 from streambus_broker.requests.audit import NOTE_S, note_head
-from streambus_broker.requests.certificates import RENEW_S, Renewal
+from streambus_broker.requests.certificates import Renewal
 from streambus_broker.requests.rules import GrantRules
 from streambus_broker.security.audit import TEND_S
 from streambus_broker.security.loading import RELOAD_S
@@ -54,7 +54,7 @@ def begin_upkeep(jobs: Jobs, node: Node, quorum: MetadataQuorum, logger: Logger)
     if credentials is not None:
         jobs.every(RELOAD_S, "certificates", lambda: credentials.look(node.clock_ms(), logger))
         renewal = Renewal(node, quorum, credentials, logger)
-        jobs.every(RENEW_S, "renew_certificate", renewal.look)
+        jobs.every(RELOAD_S, "renew_certificate", renewal.tend)
     if audit is not None:
         jobs.every(TEND_S, "audit", audit.tend)
         jobs.every(NOTE_S, "audit_head", lambda: note_head(audit, node, quorum))

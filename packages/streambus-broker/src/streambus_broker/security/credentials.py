@@ -76,6 +76,7 @@ class Credentials:
         begins_s: From when the certificate counts, in seconds since 1970.
         expires_s: When the certificate ends, in seconds since 1970.
         authority_expires_s: When the last authority ends, likewise.
+        is_rotating: Whether two authorities of one name count, as between ``rotate`` and its drop.
         data: For clients and brokers that connect; those without a certificate have to log in.
         http: For HTTP, where a certificate may be missing.
         peer: For connections to other brokers.
@@ -89,6 +90,7 @@ class Credentials:
     begins_s: float
     expires_s: float
     authority_expires_s: float
+    is_rotating: bool
     data: ssl.SSLContext
     http: ssl.SSLContext
     peer: ssl.SSLContext
@@ -228,6 +230,7 @@ class Credentials:
         self.authority_expires_s = max(
             ssl.cert_time_to_seconds(str(each["notAfter"])) for each in data.get_ca_certs()
         )
+        self.is_rotating = len({each["subject"] for each in data.get_ca_certs()}) < len(authorities)
         names: Any = certificate["subjectAltName"]
         self.hosts = [name for kind, name in names if kind in ("DNS", "IP Address")]
 
