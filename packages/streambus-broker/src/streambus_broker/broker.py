@@ -45,7 +45,7 @@ from streambus_broker.partitions.in_sync_requests import CHECK_S, InSyncRequests
 from streambus_broker.partitions.node import Node
 from streambus_broker.partitions.throttle import Throttle
 from streambus_broker.partitions.upkeep import CHECKPOINT_S, Upkeep
-from streambus_broker.quorum.identity import keep_group, load_identity, note_damage
+from streambus_broker.quorum.identity import keep_group, load_identity, note_damage, note_repair
 from streambus_broker.quorum.joining import be_taken_in, withdraw
 from streambus_broker.quorum.metadata import MetadataQuorum
 from streambus_broker.quorum.origin import find_origin
@@ -274,6 +274,8 @@ class Broker:
         )
         origin = await find_origin(config, identity, random, server.credentials, self._logger)
         keep_group(self.meta_tree, self.data_tree, identity, origin.group, origin.founders)
+        scrubbed_ms = max(1, self._doors.clock_ms() - max(0, config.scrub_interval_ms))
+        note_repair(self.meta_tree, self.data_tree, self._directory.damaged_files(), scrubbed_ms)
         state = ClusterState()
         store = LogStore(self.data_tree, config.data_dir, config.tail_cache_bytes)
         self.node = node = Node(

@@ -91,6 +91,12 @@ class DataDirectory:
             filter_bits_per_key=0,  # reads are by order, a filter would only cost memory
         )
 
+    def damaged_files(self) -> list[str]:
+        """The files that `streambus storage repair` has set aside in the tree of the records."""
+        files = self._doors.file_system or RealFileSystem()
+        names = files.list_directory(f"{self.path}/data")
+        return sorted(each for each in names if each.endswith(".damaged"))
+
     def open_audit(self, logger: Logger) -> AuditLog:
         """Open the audit log, which others on this machine may not read; raises as `errors`."""
         files, folder = self._doors.file_system or RealFileSystem(), f"{self.path}/audit"

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import msgpack
 
 from streambus_broker.errors import StoredStateError
-from streambus_broker.log.keys import KEY
+from streambus_broker.log.keys import KEY, STAMP_KEY
 from streambus_protocol import NamedTuple
 from streambus_storage import StorageError
 
@@ -27,6 +27,7 @@ _META_KEY = b"cluster/identity"
 _DATA_KEY = KEY.pack(0, 2**64 - 1)
 _DAMAGE_KEY = b"cluster/damage"
 _SCRUB_KEY = b"cluster/scrubbed"
+_REPAIR_KEY = b"cluster/repaired"
 _CLUSTER_KEY = b"cluster/id"
 _OWN, _OWN_END = b"cluster/", b"cluster0"
 
@@ -148,6 +149,28 @@ def last_scrub_ms(meta: LSMTree) -> int | None:
     """The time of the last complete scrub; None if none is stored."""
     stored = meta.get(_SCRUB_KEY)
     return None if stored is None else int.from_bytes(stored, "big")
+
+
+def note_repair(meta: LSMTree, data: LSMTree, damaged: list[str], scrubbed_ms: int) -> None:
+    """Distrust the records once after each `storage repair`: it leaves gaps, or a shorter log.
+
+    Without its stamp the directory counts as an older copy, and its broker leaves every in-sync
+    set. A scrub fills the gaps from the other replicas.
+
+    Args:
+        meta: The metadata tree.
+        data: The tree of the records.
+        damaged: The names of the damaged files that repairs have left in that tree.
+        scrubbed_ms: A time of the last scrub that makes the next one due.
+
+    Raises:
+        StorageError: The trees cannot be read or written.
+    """
+    noted = meta.get(_REPAIR_KEY) if damaged else None
+    if set(damaged) - set(msgpack.unpackb(noted) if noted else ()):
+        data.delete(STAMP_KEY, sync=True)
+        note_scrub(meta, scrubbed_ms)
+        meta.put(_REPAIR_KEY, msgpack.packb(damaged), sync=True)
 
 
 def note_damage(meta: LSMTree, problem: str) -> None:
