@@ -108,7 +108,7 @@ def test_the_metrics_tell_of_replication(cluster: Cluster) -> None:
     assert 'streambus_brokers{state="alive"} 3.0' in small
     assert 'streambus_troubled_partitions{problem="offline"} 0.0' in small
     assert detail.count("streambus_replica_lag_records{") == 2
-    assert "kafka_brokers 3.0" in kafka
+    assert 'kafka_topic_partition_replicas{partition="0",topic="t"} 3.0' in kafka
 
 
 def test_a_broker_on_its_own_is_all_of_its_cluster() -> None:

@@ -102,10 +102,15 @@ class _Kafka:
         self._broker = broker
 
     def collect(self) -> Iterator[Metric]:
-        """Read every partition under kafka_exporter's names."""
-        node = self._broker.node
-        brokers = len(node.state.living)
-        yield GaugeMetricFamily("kafka_brokers", "Number of brokers.", value=brokers)
+        """Read this broker's share under kafka_exporter's names.
+
+        Dashboards add series up, so only one broker reports each. A leader reports its partitions.
+        The controller reports the counts, and the partitions without a leader.
+        """
+        node, is_controller = self._broker.node, self._broker.quorum.is_controller
+        if is_controller:
+            brokers = len(node.state.living)
+            yield GaugeMetricFamily("kafka_brokers", "Number of brokers.", value=brokers)
         counts = GaugeMetricFamily("kafka_topic_partitions", "Partitions.", labels=["topic"])
         labels = ["topic", "partition"]
         prefix = "kafka_topic_partition_"
@@ -121,11 +126,15 @@ class _Kafka:
             )
         }
         for topic in node.state.topics.values():
-            counts.add_metric([topic.name], len(topic.partitions))
+            if is_controller:
+                counts.add_metric([topic.name], len(topic.partitions))
             for number, record in enumerate(topic.partitions):
+                leads = record.leader == node.config.node_id
+                if not (leads or (is_controller and record.leader < 0)):
+                    continue
                 key = [topic.name, str(number)]
                 log = node.logs.get((topic.name, number))
-                if log is not None:
+                if leads and log is not None:
                     families["current_offset"].add_metric(key, log.high_watermark)
                     families["oldest_offset"].add_metric(key, log.log_start_offset)
                 in_sync, replicas = len(record.in_sync), len(record.replicas)
