@@ -37,6 +37,7 @@ from streambus_raft.errors import (
     ProposalUnknownError,
     QuarantinedError,
     RaftError,
+    SnapshotMismatchError,
     StoppedError,
     StorageError,
     StorageFullError,
@@ -419,7 +420,8 @@ class Driver:
         if ready.standing is not None:
             self._change_standing(ready.standing)
         if ready.quarantine is not None:
-            if self.failure is None or isinstance(self.failure, StorageError):
+            is_sound = isinstance(self.failure, SnapshotMismatchError)  # nothing was installed
+            if self.failure is None or (isinstance(self.failure, StorageError) and not is_sound):
                 self.storage.condemn(ready.quarantine)
             if self.failure is None:
                 self.fail(QuarantinedError(ready.quarantine))

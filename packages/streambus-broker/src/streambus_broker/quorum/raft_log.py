@@ -199,7 +199,11 @@ class TreeLogStorage:
             batch.put(_PARTIAL_DATA, bytes(received))
         start, end = self._start_index, self.last_index()
         if write.snapshot is not None:
-            data = _whole(write.snapshot, partial, received)
+            try:
+                data = _whole(write.snapshot, partial, received)
+            except SnapshotMismatchError:
+                self._drop_partial()
+                raise
             _put_snapshot(write.snapshot, data, batch)
             start = end = write.snapshot.index
         if write.entries:
@@ -213,6 +217,14 @@ class TreeLogStorage:
         if write.entries:
             del self._entries[write.entries[0].index - self._start_index - 1 :]
             self._entries += write.entries
+
+    def _drop_partial(self) -> None:
+        """Drop the pieces of a damaged snapshot: the next transfer has to start over."""
+        batch = WriteBatch()
+        batch.delete(_PARTIAL)
+        batch.delete(_PARTIAL_DATA)
+        self._write(batch)
+        self._partial, self._partial_data = None, bytearray()
 
     def _begin_at(self, meta: SnapshotMeta, data: bytes) -> None:
         """Restart the log after a snapshot."""
