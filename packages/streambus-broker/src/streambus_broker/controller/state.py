@@ -346,7 +346,8 @@ class ClusterState:
             if record.leader in electable.able and leader != record.replicas[0]:
                 return record  # not the preferred one: moving would gain nothing
             elected += 1
-            return election.with_leader(record, leader)
+            led = election.with_leader(record, leader)
+            return reassignment.finish(led, electable, placed.topic.overrides)
 
         changed = self.each_partition(change)
         return Changes(changed, answer=elected, warnings=tuple(warnings))
