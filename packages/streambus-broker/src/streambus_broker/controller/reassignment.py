@@ -106,7 +106,7 @@ def finish(record: PartitionRecord, electable: Electable, overrides: Overrides) 
         partition_epoch=record.partition_epoch + 1,
     )
     done = election.with_in_sync(done, record.in_sync)
-    if _missing(record, done, overrides):
+    if _missing(record, done, overrides) or not done.in_sync:
         return record  # too few of the remaining replicas are in sync
     return election.keep_led(done, electable)
 
