@@ -53,7 +53,8 @@ class Cutover:
         source = self._clusters.source
         places = [where for topic in topics for where in topic.places if where in source.leaders]
         self._ends = await high_watermarks(source, places)
-        for group in await list_groups(source):
+        # Kafka's list silently omits the groups that this login may not see; by name it refuses.
+        for group in sorted({*await list_groups(source), *self._plan.groups}):
             if group not in self._plan.groups_staying:
                 self._committed[group] = await committed_offsets(source, group)
         await asyncio.sleep(quiet_s)

@@ -70,6 +70,7 @@ class Rollback:
     async def read_groups(self) -> None:
         """Record the offsets of the target's groups, including groups created after the cutover."""
         admin = self._clusters.admin
+        await admin.describe_cluster()  # refused for a user whose list of groups may be incomplete
         for group in await admin.list_groups():
             if group.name not in self._plan.groups_staying:
                 for where, offset in (await target_offsets(admin, group.name)).items():
