@@ -142,7 +142,8 @@ def alter(state: ClusterState, command: AlterGrants) -> Changes:
     held = dict.fromkeys(state.grants.get(holder, ()))
     for grant in map(Grant._make, command.remove):
         if grant not in held:
-            detail = f"{holder} has no grant {str(grant)!r}; see `streambus grant`"
+            lister = "role" if holder.startswith(ROLE) else "grant"
+            detail = f"{holder} has no grant {str(grant)!r}; see `streambus {lister}`"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         del held[grant]
     for grant in map(Grant._make, command.add):

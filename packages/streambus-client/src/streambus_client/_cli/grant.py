@@ -120,7 +120,13 @@ def quota(
 def _changed(
     holder: str, right: str, on: str, remove: bool, brokers: str
 ) -> dict[str, tuple[str, ...]]:
-    """Change one grant, if one is named; gives all that there are."""
+    """Change one grant, if one is named; gives all that there are.
+
+    Raises:
+        typer.BadParameter: A change is incomplete. A list instead would look like its success.
+    """
+    if (right or on or remove) and not (holder and right):
+        raise typer.BadParameter("a change needs a name and a right, such as: alice read orders")
     wanted = [f"{right} {on}".strip()] if right else []
     with admin_of(brokers, 30.0) as admin:
         if remove:
