@@ -1,13 +1,14 @@
 """A company's intermediate authority counts only beside its root certificate.
 
 ``init`` took it without the root, and no broker started. ``rotate`` left the root out, and cut off
-every other broker and every user.
+every other broker and every user. Brokers warned of the root's end only.
 """
 
 from __future__ import annotations
 
 import shutil
 import subprocess
+import time
 from typing import TYPE_CHECKING
 
 import pytest
@@ -15,6 +16,7 @@ import pytest
 from streambus_broker.commands.certificates import found_authority, rotate
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.security.authority import AuthorityError, write_files
+from streambus_broker.security.credentials import Credentials
 from streambus_client import Admin
 from tests.broker.conftest import config_for
 from tests.broker.secured import Certificates
@@ -30,7 +32,7 @@ def company(tmp_path: Path) -> Path:
     use = "keyUsage=keyCertSign"
     (tmp_path / "uses").write_text(f"basicConstraints=critical,CA:TRUE,pathlen:0\n{use}\n")
     for command in (
-        f"req -x509 {key} -keyout root.key -out root.crt -subj /CN=Root -addext {use}",
+        f"req -x509 {key} -keyout root.key -out root.crt -subj /CN=Root -addext {use} -days 3650",
         f"req {key} -keyout mid.key -out mid.csr -subj /CN=Mid",
         "x509 -req -in mid.csr -CA root.crt -CAkey root.key -out mid.crt -extfile uses",
     ):
@@ -58,3 +60,13 @@ def test_a_rotation_cuts_nobody_off(company: Path) -> None:
         Admin(broker.address, security=old, request_timeout_ms=5000) as admin,
     ):
         assert admin.list_topics() == []
+
+
+def test_its_end_is_announced_although_its_root_lasts(company: Path) -> None:
+    certificates = Certificates(company / "certificates")
+    certificates.authority = found_authority(company / "chain.crt", company / "mid.key")
+    later_ms = int(time.time() + 20.5 * 86_400) * 1000  # openssl gives it 30 days
+    advice = "the authority's certificate ends in 9 days: `streambus security rotate`"
+    assert Credentials(certificates.broker(1), 1).problem(later_ms) == advice
+    certificates.authority = certificates.authority.succeeded()
+    assert not Credentials(certificates.broker(1), 1).problem(later_ms)

@@ -23,7 +23,7 @@ from streambus_broker.security.principal import BROKER, Principal, principal_of
 from streambus_protocol.sasl import end_point_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
     from streambus_broker.telemetry.logs import Logger
 
@@ -75,7 +75,7 @@ class Credentials:
         hosts: Under which names and addresses clients reach this broker, by the certificate.
         begins_s: From when the certificate counts, in seconds since 1970.
         expires_s: When the certificate ends, in seconds since 1970.
-        authority_expires_s: When the last authority ends, likewise.
+        authority_expires_s: When the first authority above the certificate ends, likewise.
         is_rotating: Whether two authorities of one name count, as between ``rotate`` and its drop.
         data: For clients and brokers that connect; those without a certificate have to log in.
         http: For HTTP, where a certificate may be missing.
@@ -227,9 +227,7 @@ class Credentials:
         self._end_points = dict([*former, (data, end_point_of(in_der))])
         self.begins_s = ssl.cert_time_to_seconds(str(certificate["notBefore"]))
         self.expires_s = ssl.cert_time_to_seconds(str(certificate["notAfter"]))
-        self.authority_expires_s = max(
-            ssl.cert_time_to_seconds(str(each["notAfter"])) for each in data.get_ca_certs()
-        )
+        self.authority_expires_s = _chain_end_s(certificate, data.get_ca_certs())
         self.is_rotating = len({each["subject"] for each in data.get_ca_certs()}) < len(authorities)
         names: Any = certificate["subjectAltName"]
         self.hosts = [name for kind, name in names if kind in ("DNS", "IP Address")]
@@ -252,6 +250,23 @@ class Credentials:
             problem = f"{AUTHORITY}, {CERTIFICATE} or {KEY} cannot be read: {exc.strerror}"
             raise CredentialsError(self.folder, problem) from exc
         return context
+
+
+def _chain_end_s(certificate: Mapping[str, Any], trusted: Sequence[Mapping[str, Any]]) -> float:
+    """When the first of a certificate's authorities ends, up to the root; in seconds since 1970.
+
+    Among authorities of one name the longest counts, as after a rotation. If the certificate's
+    issuer is not in the list, the longest of all counts.
+    """
+
+    def end_s(authority: Mapping[str, Any]) -> float:
+        return ssl.cert_time_to_seconds(str(authority["notAfter"]))
+
+    by_name = {each["subject"]: each for each in sorted(trusted, key=end_s)}
+    ends = [max(map(end_s, trusted))]
+    while certificate := by_name.pop(certificate["issuer"], {}):
+        ends.append(end_s(certificate))
+    return min(ends)
 
 
 def _near_end(left_s: float) -> str:
