@@ -320,7 +320,11 @@ class Scrubber:
             theirs = await self._digest_at(peers[0], request) if peers else None
             if theirs is not None:
                 request = request._replace(stop_offset=theirs.next_offset, bytes_max=2**32 - 1)
-            mine = await digest_of(node, request)
+            try:
+                mine = await digest_of(node, request)
+            except CorruptionError as error:  # it may never be repaired; the round must go on
+                position = max(await self._behind(replica, error), position + 1)
+                continue
             end = request.stop_offset if mine.error else mine.next_offset
             if mine.error == ErrorCode.CORRUPT_BATCH:
                 self._note(self._damage(replica, position, end, str(mine.detail)))
@@ -330,6 +334,19 @@ class Scrubber:
                 await self._vote(replica, request)
             await self._pace(mine.size_bytes)
             position = max(end, position + 1)
+
+    async def _behind(self, replica: Replica, error: CorruptionError) -> int:
+        """The offset behind the damage that a read of a log has met.
+
+        Raises:
+            CorruptionError: The damage is in no table.
+        """
+        damage = await self._aside(self._node.store.tree.locate_damage, error)
+        if damage is None:
+            raise error
+        self.takes(error)
+        span = span_of(damage, replica.partition_id)
+        return replica.stored.log.next_offset if span is None else span.end
 
     async def _digest_at(
         self, broker_id: int, request: ReplicaDigestRequest
