@@ -53,6 +53,10 @@ _PRODUCE_HEADS = frozenset(
 """API key 0 and a version: the first bytes of a frame that may be large."""
 _ANSWERS_MAX = 100
 """Requests of a connection in flight; further ones are not read until some are answered."""
+_ENTRIES_MAX = 100_000
+"""Topics, partitions and groups of one request: most are served without a turn for others."""
+_ENTRIES_PER_PARTITION = 5
+"""A larger cluster allows more: a reassignment names a topic, a partition and three replicas."""
 
 _RECORD_APIS = (ApiKey.PRODUCE, ApiKey.FETCH)
 """Their responses name only the topics of the request."""
@@ -167,6 +171,7 @@ class KafkaConnection(Connection):
 
     __slots__ = (
         "_crowded",
+        "_entries_max",
         "_groups",
         "_mechanism",
         "_node",
@@ -184,6 +189,7 @@ class KafkaConnection(Connection):
         self._node = node
         self._pipeline = pipeline
         self._decoder = kafka.FrameDecoder(node.server.handshake_bytes_max)
+        self._entries_max = max(_ENTRIES_MAX, _ENTRIES_PER_PARTITION * node.config.partitions_max)
         self._order: deque[KafkaCall | _Ready] = deque()
         self.lanes: dict[bytes, Lane | None] = {}  # by the bytes of API and version
         self._crowded = False
@@ -300,7 +306,7 @@ class KafkaConnection(Connection):
         if header is TOKEN_HEADER:
             request: Any = SaslAuthenticateRequest(bytes(frame))
         else:
-            request = kafka.decode_request(frame, header)
+            request = kafka.decode_request(frame, header, entries_max=self._entries_max)
         is_renamed = may_name_it(request, frame)
         request = with_names(self._node, key, version, renamed(request) if is_renamed else request)
         refused: Refused | RefusedError | None = None

@@ -2,7 +2,7 @@
 
 Consecutive fields of a fixed size become one ``struct`` call, together with the length of the field
 behind them. A length is checked against the bytes that are left before anything is built from it.
-The entries of all arrays are counted against a budget.
+Tagged fields and the entries of all arrays are counted against a budget.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any
 
 from streambus_protocol.kafka._declarations import NUMBERS, Field, fields_of
 from streambus_protocol.kafka._source import Run, Source
-from streambus_protocol.kafka._varint import read_varint, skip_tags
+from streambus_protocol.kafka._varint import read_varint
 
 
 class TooManyEntriesError(Exception):
@@ -30,15 +30,17 @@ class CutShortError(Exception):
 class DecoderCompiler:
     """Writes ``run(data, at, left)``: the message in ``data`` from ``at`` on."""
 
-    def __init__(self, declaration: type[tuple[Any, ...]], version: int, *, flexible: bool) -> None:
+    def __init__(
+        self, declaration: type[tuple[Any, ...]], version: int, *, flexible: bool, is_request: bool
+    ) -> None:
         self.source = Source(f"{declaration.__name__} {version} decoder")
         self._version = version
         self._flexible = flexible
+        self._is_request = is_request
         self._run = Run(self.source)
         self.source.names |= {
             "new": tuple.__new__,
             "read_varint": read_varint,
-            "skip_tags": skip_tags,
             "unpack_from": struct.unpack_from,
             "TooMany": TooManyEntriesError,
             "Null": NullError,
@@ -86,13 +88,11 @@ class DecoderCompiler:
         source, count = self.source, self.source.variable()
         self._run.add("B", count)
         self._flush()
-        if not tagged:
-            source.add(f"if {count}: at = skip_tags(data, at, end, {count})")
-            return
         for field, variable in tagged:
             source.add(f"{variable} = {source.constant(field.default)}")
         with source.block(f"if {count}:"):
             source.add(f"if {count} > 127: {count}, at = read_varint(data, at - 1)")
+            self._spend(count)
             with source.block(f"for _ in range({count}):"):
                 tag, stop = source.variable(), source.variable()
                 source.add(f"{tag}, at = read_varint(data, at)")
@@ -184,16 +184,23 @@ class DecoderCompiler:
         if field.kind in NUMBERS and field.kind != "uuid":
             code = NUMBERS[field.kind]
             size = struct.calcsize(f">{code}")
+            source.add(f"if {length} * {size} > end - at: raise CutShort")
+            if self._is_request:  # a number names a partition, and asks for an entry of the answer
+                self._spend(length)
             source.add(
-                f"if {length} * {size} > end - at: raise CutShort",
                 f'{items} = unpack_from(f">{{{length}}}{code}", data, at)',
                 f"at += {length} * {size}",
             )
             return
         source.add(f"if {length} > end - at: raise CutShort")
-        source.add(f"left -= {length}", "if left < 0: raise TooMany", f"{items} = []")
+        self._spend(length)
+        source.add(f"{items} = []")
         with source.block(f"for _ in range({length}):"):
             value = self._field(field._replace(is_array=False, is_nullable=False))
             self._flush()
             source.add(f"{items}.append({value})")
         source.add(f"{items} = tuple({items})")
+
+    def _spend(self, count: str) -> None:
+        """Count entries against the budget."""
+        self.source.add(f"left -= {count}", "if left < 0: raise TooMany")

@@ -24,7 +24,10 @@ if TYPE_CHECKING:
 _MessageT = TypeVar("_MessageT", bound=tuple[Any, ...])
 
 ENTRIES_MAX = 500_000
-"""The most entries that all arrays of a message may have together, arrays of numbers excepted."""
+"""The most array entries and tagged fields that a message may have together.
+
+The numbers in the arrays of a response do not count.
+"""
 
 _RECEIVED_WRONG = (
     *(IndexError, struct.error, UnicodeDecodeError, VarintError),
@@ -70,8 +73,8 @@ def decoder_of(message: type[tuple[Any, ...]], version: int) -> Compiled:
     if found is None:
         api = api_of_message(message)
         api.check(version)
-        flexible = api.is_flexible(version)
-        source = DecoderCompiler(message, version, flexible=flexible).source
+        flexible, is_request = api.is_flexible(version), message is api.request
+        source = DecoderCompiler(message, version, flexible=flexible, is_request=is_request).source
         found = _decoders[message, version] = Compiled(f"{message.__name__} {version}", source)
     return found
 

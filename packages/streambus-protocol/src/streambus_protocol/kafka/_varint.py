@@ -47,13 +47,13 @@ def write_varint(value: int) -> bytes:
 
 
 def skip_tags(data: bytes | memoryview, at: int, end: int, count: int) -> int:
-    """Skip a section of ``count`` unknown tagged fields.
+    """Skip the ``count`` tagged fields of a header.
 
     Raises:
-        IndexError, VarintError: the section is damaged.
+        IndexError, VarintError: the section is damaged, or has more than 127 fields.
     """
     if count > 127:
-        count, at = read_varint(data, at - 1)
+        raise VarintError("a header has more than 127 tagged fields")
     for _ in range(count):
         _, at = read_varint(data, at)
         size, at = read_varint(data, at)
