@@ -65,7 +65,7 @@ class AlterReassignments(Translation):
         """Say why a single partition is not moved; None where it may be."""
         record = _record(self.node, topic, wanted.partition_index)
         if record is None:
-            detail = f"there is no partition {wanted.partition_index} of {topic!r}"
+            detail = f"there is no partition {wanted.partition_index} of {topic[:300]!r}"
             return KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, detail
         if wanted.replicas is None:
             under_way = record.adding or record.removing

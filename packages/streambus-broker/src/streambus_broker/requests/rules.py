@@ -162,6 +162,8 @@ class GrantRules:
             detail = f"{caller} may not speak for broker {resource.name}"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
         if not self._may(caller, operation, resource):
+            # Kafka's answers repeat the refusal for each partition, so a long name is cut.
+            resource = resource._replace(name=resource.name[:_NAME_CHARACTERS_MAX])
             wanted = _missing(operation, resource)
             what = f"{operation.value} {resource.kind} {resource.name}".rstrip()
             if operation.value == resource.kind == "audit":
