@@ -100,7 +100,7 @@ def split(
 
 
 def refuse_repeated_parts(key: int, request: Any) -> None:
-    """Refuse a request that keeps asking for the description of the same group or resource.
+    """Refuse a request that keeps asking for the same group, offset or resource.
 
     Raises:
         RefusedError: It repeats too many names.
@@ -138,8 +138,21 @@ def _group(item: Any, _: ClusterState) -> Resource:
     return Resource("group", item if isinstance(item, str) else item.group_id)
 
 
+def _offsets_asked(request: Any) -> list[Hashable]:
+    """The groups that are asked for as a whole, and the single partitions of the others."""
+    groups = request.groups or (request,)  # before version 8, a request names one group
+    whole: list[Hashable] = [group.group_id for group in groups if group.topics is None]
+    return whole + [
+        (group.group_id, topic.name, number)
+        for group in groups
+        for topic in group.topics or ()
+        if topic.name  # all unknown ids have the empty name
+        for number in topic.partition_indexes
+    ]
+
+
 _DESCRIBED: dict[int, Callable[[Any], Sequence[Hashable]]] = {
-    9: lambda request: [each.group_id for each in request.groups if each.topics is None],
+    9: _offsets_asked,
     15: lambda request: request.groups,
     32: lambda request: [(each.resource_type, each.resource_name) for each in request.resources],
     69: lambda request: request.group_ids,
