@@ -205,16 +205,10 @@ class DescribeConsumerGroups(GroupRequest):
         super().__init__(request, version, node)
         self.native = NamedGroups(tuple(request.group_ids))
 
-    def serve(self, call: Any) -> Any:
+    async def serve(self, call: Any) -> Any:
         """Describe each group."""
         del call
-        asked = self.request.include_authorized_operations
-        groups = tuple(
-            self._one(name)._replace(
-                authorized_operations=self.operations("group", name, asked=asked)
-            )
-            for name in self.request.group_ids
-        )
+        groups = await self.described(self.request.group_ids, self._one)
         return consumer_group_describe.ConsumerGroupDescribeResponse(groups=groups)
 
     def _one(self, name: str) -> consumer_group_describe.DescribedGroup:

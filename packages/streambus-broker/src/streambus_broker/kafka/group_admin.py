@@ -41,16 +41,10 @@ class DescribeGroups(GroupRequest):
         super().__init__(request, version, node)
         self.native = NamedGroups(tuple(request.groups))
 
-    def serve(self, call: Any) -> Any:
+    async def serve(self, call: Any) -> Any:
         """Describe each group."""
         del call
-        asked = self.request.include_authorized_operations
-        groups = tuple(
-            self._one(name)._replace(
-                authorized_operations=self.operations("group", name, asked=asked)
-            )
-            for name in self.request.groups
-        )
+        groups = await self.described(self.request.groups, self._one)
         return describe_groups.DescribeGroupsResponse(groups=groups)
 
     def _one(self, name: str) -> describe_groups.DescribedGroup:

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.kafka.groups import group_code
 from streambus_broker.kafka.membership import Joined, Joining, State, Synced
 from streambus_broker.kafka.translation import Translation
-from streambus_broker.network.calls import Later
+from streambus_broker.network.calls import TURN_S, Later
 from streambus_protocol import ApiKey, NamedTuple
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import heartbeat, join_group, leave_group, sync_group
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
     from streambus_broker.kafka.groups import KafkaGroups
     from streambus_broker.kafka.membership import ClassicGroup
     from streambus_broker.partitions.node import Node
@@ -72,6 +75,18 @@ class GroupRequest(Translation):
     def failed(self, code: KafkaErrorCode) -> Any:
         """Build the response that says an error."""
         raise NotImplementedError
+
+    async def described(self, names: Iterable[str], one: Callable[[str], Any]) -> tuple[Any, ...]:
+        """Describe each group with ``one``; other requests have their turn in between."""
+        asked, steady_s = self.request.include_authorized_operations, self.node.steady_s
+        groups, turn_ends_s = [], steady_s() + TURN_S
+        for name in names:
+            operations = self.operations("group", name, asked=asked)
+            groups.append(one(name)._replace(authorized_operations=operations))
+            if steady_s() >= turn_ends_s:
+                await asyncio.sleep(0)
+                turn_ends_s = steady_s() + TURN_S
+        return tuple(groups)
 
 
 class JoinGroup(GroupRequest):
