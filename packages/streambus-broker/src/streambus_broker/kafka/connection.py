@@ -313,7 +313,7 @@ class KafkaConnection(Connection):
         if self._pipeline.has_rules:
             judge = partial(self._pipeline.judge_one, self, served.translation.api)
             try:
-                request, refused = split(key, request, self._node.state, judge)
+                request, refused = split(key, request, self._node, judge)
             except RefusedError as error:
                 refused = error
         translation = served.translation(request, version, self._node)

@@ -11,7 +11,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.consumer_requests import EPOCH_MAX
 from streambus_broker.kafka.group_requests import GroupRequest, NamedGroups
 from streambus_broker.kafka.membership import State
-from streambus_broker.kafka.topic_ids import NO_ID, names_by_id
+from streambus_broker.kafka.topic_ids import NO_ID
 from streambus_broker.kafka.translation import Translation
 from streambus_broker.network.calls import Later
 from streambus_protocol import (
@@ -288,16 +288,16 @@ class OffsetFetch(GroupRequest):
         known = self.groups.coordinators.catalogue().topics
         if topics is None:
             wanted = [
-                (topic, NO_ID, [one.partition for one in placed if one.partition_id in claims])
-                for topic, placed in sorted(known.items())
-                if may_also(self.node.state.grants, self._caller, "describe", "topic", topic)
+                (topic, NO_ID, [p.partition for p in known[topic] if p.partition_id in claims])
+                for topic in sorted({claim.topic for claim in claims.values()})
+                if topic in known
+                and may_also(self.node.state.grants, self._caller, "describe", "topic", topic)
             ]
         else:
             wanted = [
                 (one.name, getattr(one, "topic_id", NO_ID), list(one.partition_indexes))
                 for one in topics
             ]
-        ids = {name: topic_id for topic_id, name in names_by_id(self.node).items()}
         found = []
         for topic, topic_id, partitions in wanted:
             placed = known.get(topic, ())
@@ -318,7 +318,8 @@ class OffsetFetch(GroupRequest):
                     error = 0 if topic else KafkaErrorCode.UNKNOWN_TOPIC_ID
                     rows.append((partition, -1, -1, "", error))
             if rows or topics is not None:
-                found.append((topic, ids.get(topic, topic_id), rows))
+                record = self.node.state.topics.get(topic)
+                found.append((topic, topic_id if record is None else record.topic_id, rows))
         return found
 
     def failed(self, code: KafkaErrorCode) -> Any:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.kafka.configs import TOPIC
+from streambus_broker.kafka.topic_ids import UNKNOWN, names_by_id
 from streambus_broker.network.repeats import refuse_repeats
 from streambus_broker.requests.rules import CLUSTER, Resource
 from streambus_protocol import NamedTuple
@@ -16,10 +17,10 @@ from streambus_protocol import NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Sequence
 
-    from streambus_broker.controller.state import ClusterState
     from streambus_broker.errors import RefusedError
+    from streambus_broker.partitions.node import Node
 
-    Find = Callable[[Any, ClusterState], Resource]
+    Find = Callable[[Any, Node], Resource]
 
 
 class Parts(NamedTuple):
@@ -65,14 +66,14 @@ class Refused(NamedTuple):
 
 
 def split(
-    key: int, request: Any, state: ClusterState, judge: Callable[[Resource], RefusedError | None]
+    key: int, request: Any, node: Node, judge: Callable[[Resource], RefusedError | None]
 ) -> tuple[Any, Refused | None]:
     """Split a request into its allowed and its refused parts.
 
     Args:
         key: Kafka's number of the API.
         request: Kafka's request.
-        state: The metadata, for the names of topics that are named by their ids.
+        node: This broker, for the names of topics that are named by their ids.
         judge: Says why the caller may not do this to a resource; None where it may.
 
     Raises:
@@ -82,7 +83,7 @@ def split(
     if parts is None:
         return request, None
     asked: Sequence[Any] = getattr(request, parts.asked)
-    errors = [judge(parts.resource(each, state)) for each in asked]
+    errors = [judge(parts.resource(each, node)) for each in asked]
     places = tuple(each is not None for each in errors)
     first = next((each for each in errors if each is not None), None)
     if first is None:
@@ -110,31 +111,27 @@ def refuse_repeated_parts(key: int, request: Any) -> None:
         refuse_repeats(named(request))
 
 
-def _topic(item: Any, _: ClusterState) -> Resource:
+def _topic(item: Any, _: Node) -> Resource:
     """A topic by the name of an item, whichever field it is in."""
     name = item.topic if hasattr(item, "topic") else item.name
     return Resource("topic", name)
 
 
-def _identified(item: Any, state: ClusterState) -> Resource:
+def _identified(item: Any, node: Node) -> Resource:
     """A topic by its name or its id; an unknown id names no topic."""
-    name = item.name
-    if not name:
-        known = (each.name for each in state.topics.values() if each.topic_id == item.topic_id)
-        name = next(known, "")
-    return Resource("topic", name)
+    return Resource("topic", item.name or names_by_id(node).get(item.topic_id, UNKNOWN))
 
 
-def _setting(item: Any, _: ClusterState) -> Resource:
+def _setting(item: Any, _: Node) -> Resource:
     """A topic; the settings of everything else are the cluster's."""
     return Resource("topic", item.resource_name) if item.resource_type == TOPIC else CLUSTER
 
 
-def _named(item: str, _: ClusterState) -> Resource:
+def _named(item: str, _: Node) -> Resource:
     return Resource("topic", item)
 
 
-def _group(item: Any, _: ClusterState) -> Resource:
+def _group(item: Any, _: Node) -> Resource:
     return Resource("group", item if isinstance(item, str) else item.group_id)
 
 
