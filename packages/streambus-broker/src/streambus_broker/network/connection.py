@@ -314,6 +314,11 @@ class Connection(asyncio.Protocol):
         return bool(self._backlog)
 
     @property
+    def is_held(self) -> bool:
+        """Whether the broker reads nothing for a reason of its own: see `hold_requests`."""
+        return self._held > 0
+
+    @property
     def is_write_paused(self) -> bool:
         """Whether the client has stopped reading its answers."""
         return self._write_paused

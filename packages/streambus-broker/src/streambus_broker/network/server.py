@@ -381,6 +381,8 @@ class DataServer:
         for index, connection in enumerate(list(self.connections)):
             if index % _SWEEP_SLICE == _SWEEP_SLICE - 1:
                 await asyncio.sleep(0)
+            if connection.is_held and connection.frame_began_tick >= 0:
+                connection.frame_began_tick = tick  # the rest of the frame may be waiting unread
             began = connection.frame_began_tick
             if connection.ready and tick >= connection.ends_tick:
                 if connection.keys is None:
