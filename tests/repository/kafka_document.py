@@ -130,8 +130,10 @@ later parts fail too, because they use settings of brokers or groups.
   by time. Kafka's retention uses the time of the segment's file, and its searches skip them.
 - The broker leaves aborted records out for `read_committed`. Clients see markers as control
   records of an unknown type.
-- Compaction appends such control records, too. The `Reader` of segmentio's kafka-go 0.4 skips no
-  control record: on a compacted topic, ignore its messages with the key `00 00 ff ff`.
+- Compaction appends such control records, too. So the last offset of a compacted partition may hold
+  no record. To read to the end, compare the consumer's position with the end offset.
+- The `Reader` of segmentio's kafka-go 0.4 skips no control record, from Kafka either. It delivers
+  ours as tombstones with the key `00 00 ff ff`: ignore them.
   Empty batches in their place would make kafka-go repeat records, and KafkaJS spin.
 - Settings of brokers and groups cannot be changed through Kafka's APIs. Quotas apply to Kafka's
   clients, but only `streambus quota` shows and changes them.
