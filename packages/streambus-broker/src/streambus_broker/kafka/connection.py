@@ -228,7 +228,9 @@ class KafkaConnection(Connection):
         if not self.ready:
             self.greet()
         order = self._order
-        if order and order[-1].frame == b"":  # acks=0: a TLS client may close right behind it
+        # A request with acks=0 does not count. A pause would send the answers in between, and an
+        # answer to a client that has closed ends the connection before its last records.
+        if order and order[-1].frame == b"":
             order.pop()
         elif len(order) >= _ANSWERS_MAX and not self._crowded:
             self._crowded = True
