@@ -2,6 +2,7 @@
 
 Each refused partition repeated the name of its topic, however long. That needed no grant.
 Each repetition of a partition got the metadata of its committed offset.
+Each record without a key got an error of its own.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
+from streambus_protocol import Codec, kafka
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import alter_partition_reassignments as moves
 from streambus_protocol.kafka.messages import (
@@ -76,3 +78,12 @@ def test_an_offset_is_not_repeated(version: int) -> None:
         refused = ask(200)
     assert refused.error_code == KafkaErrorCode.INVALID_GROUP_ID  # as for repeated groups
     assert not any(one.metadata for topic in refused.topics for one in topic.partitions)
+
+
+def test_only_the_first_records_without_a_key_are_named() -> None:
+    batch = kafka.encode_record_batch([b""] * 20_000, base_timestamp_ms=1_000, codec=Codec.ZSTD)
+    with EmbeddedBroker(kafka=True) as running, KafkaClient(running.kafka_address or "") as client:
+        client.create("t", config={"cleanup.policy": "compact"})
+        refused = client.produce("t", batch)
+    assert refused.error_code == KafkaErrorCode.INVALID_RECORD
+    assert [each.batch_index for each in refused.record_errors] == list(range(10_000))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
@@ -46,6 +47,7 @@ _LEADERS_FROM = 10
 _TRANSACTIONS_V2_FROM = 12
 _FIRST_BATCHES: WeakKeyDictionary[Node, FirstBatches] = WeakKeyDictionary()
 _EXPANSION_MAX = 4  # as for native batches: consumers allocate the decompressed size
+_RECORD_ERRORS_MAX = 10_000  # the records of a full batch of librdkafka
 
 
 class ProduceTranslation(Translation):
@@ -212,9 +214,8 @@ def _without_key(batch: memoryview) -> tuple[BatchIndexAndErrorMessage, ...]:
     columns = decode_record_batch(batch, verify=False)
     keys = columns.keys or (None,) * len(columns.values)
     detail = "a record of a compacted topic needs a key"
-    return tuple(
-        BatchIndexAndErrorMessage(place, detail) for place, key in enumerate(keys) if key is None
-    )
+    places = islice((place for place, key in enumerate(keys) if key is None), _RECORD_ERRORS_MAX)
+    return tuple(BatchIndexAndErrorMessage(place, detail) for place in places)
 
 
 def has_failed(response: ProduceResponse) -> bool:
