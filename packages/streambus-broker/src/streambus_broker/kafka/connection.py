@@ -207,6 +207,15 @@ class KafkaConnection(Connection):
         if vigil.may_begin:
             vigil.begin()
 
+    @property
+    def is_backed_up(self) -> bool:
+        """See `Connection`; here the answers wait for those of earlier requests, too."""
+        order = self._order
+        return self._write_paused or (
+            len(order) > 1
+            and sum(len(each.frame or b"") for each in order) > self.server.answer_bytes_max
+        )
+
     def flush(self) -> None:
         """Write the answers whose turn it is."""
         order, out = self._order, self._out

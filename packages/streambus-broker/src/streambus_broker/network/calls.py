@@ -89,7 +89,9 @@ class Call:
 
     @property
     def withholds_records(self) -> bool:
-        """Whether the answer has to do without records, because of the caller's quota."""
+        """Whether the answer has to do without records: for a quota, or behind queued answers."""
+        if self.connection.is_backed_up:
+            return True
         meter = self.meter
         return meter is not None and meter.withholds_records(self.connection.server.loop.time())
 

@@ -129,6 +129,7 @@ class Connection(asyncio.Protocol):
         "_coalesced",
         "_decoder",
         "_held",
+        "_later_bytes",
         "_out",
         "_partial",
         "_serving",
@@ -179,6 +180,7 @@ class Connection(asyncio.Protocol):
         self._partial = False  # the decoder holds a part of a frame
         self._coalesced = b""  # whole requests that wait: see `network.coalescing`
         self._out: list[bytes] = []
+        self._later_bytes = 0  # of the answers in `_out` that came through `answer_later`
         self._serving = False
         self._write_paused = False
         self._held = 0
@@ -314,6 +316,11 @@ class Connection(asyncio.Protocol):
         return bool(self._backlog)
 
     @property
+    def is_backed_up(self) -> bool:
+        """Whether more answers wait to leave than a connection may queue."""
+        return self._write_paused or self._later_bytes > self.server.answer_bytes_max
+
+    @property
     def is_held(self) -> bool:
         """Whether the broker reads nothing for a reason of its own: see `hold_requests`."""
         return self._held > 0
@@ -374,6 +381,7 @@ class Connection(asyncio.Protocol):
         self.pending -= 1
         if not self._out and not self._serving:
             self.server.dirty.append(self)
+        self._later_bytes += len(frame)
         self._out.append(frame)
 
     def flush(self) -> None:
@@ -382,6 +390,7 @@ class Connection(asyncio.Protocol):
         if out and not self._serving:
             frame = out[0] if len(out) == 1 else b"".join(out)
             out.clear()
+            self._later_bytes = 0
             if not self.transport.is_closing():
                 self.server.bytes_out += len(frame)
                 self.transport.write(frame)

@@ -92,6 +92,7 @@ class DataServer:
         self.frame_bytes_max = config.request_bytes_max
         self.handshake_bytes_max = config.handshake_request_bytes_max
         self.flush_bytes = _FLUSH_BYTES
+        self.answer_bytes_max = config.queued_bytes_per_connection_max
         self.accepted = self.bytes_in = self.bytes_out = 0
         self.bad_requests = self.reading_paused = self.quota_pauses = 0
         self.refused: dict[str, int] = {}
@@ -193,8 +194,7 @@ class DataServer:
             self._recognise(connection, inside("peercert"), self.credentials)
         self.accepted += 1
         self.connections[connection] = None
-        high = self._config.queued_bytes_per_connection_max
-        connection.transport.set_write_buffer_limits(high=high)
+        connection.transport.set_write_buffer_limits(high=self.answer_bytes_max)
 
     def _recognise(
         self, connection: Connection, certificate: Any, credentials: Credentials

@@ -1,0 +1,76 @@
+"""Fetches that waited were all answered in full, whatever their connection had queued already.
+
+A few kilobytes of requests made the broker hold gigabytes for a client that read nothing.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_protocol import FetchPartition, FetchRequest, HealthRequest
+from streambus_protocol.kafka.messages import fetch
+from tests.broker.conftest import config_for
+from tests.broker.raw import RawClient
+from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+MIB, FETCHES, VALUE, WAIT_MS = 1 << 20, 40, bytes(900_000), 30_000
+
+
+@pytest.fixture
+def running(tmp_path: Path) -> Iterator[EmbeddedBroker]:
+    config = config_for(tmp_path, kafka_listen="127.0.0.1:0", queued_bytes_per_connection_max=MIB)
+    with EmbeddedBroker(config) as embedded:
+        yield embedded
+
+
+@pytest.fixture
+def writer(running: EmbeddedBroker) -> Iterator[RawClient]:
+    with RawClient(running.address) as client:
+        client.create_topic("t", 2, retention_ms="-1")
+        wait_until(lambda: not client.produce("t", VALUE, partition=1).error)
+        yield client
+
+
+def kafka_fetch(partition: int) -> fetch.FetchRequest:
+    wanted = fetch.FetchTopic(
+        "t", partitions=(fetch.FetchPartition(partition, partition_max_bytes=MIB),)
+    )
+    return fetch.FetchRequest(max_wait_ms=WAIT_MS, min_bytes=1, topics=(wanted,))
+
+
+def test_native_fetches_that_become_due_together(
+    running: EmbeddedBroker, writer: RawClient
+) -> None:
+    request = FetchRequest(WAIT_MS, 1, MIB, (FetchPartition("t", 0, 0, -1, MIB),))
+    with RawClient(running.address) as reader:
+        for _ in range(FETCHES):
+            reader.send(request)
+        reader.call(HealthRequest())  # so all fetches wait
+        writer.produce("t", VALUE)
+        answers = [reader.receive().partitions[0] for _ in range(FETCHES)]
+        assert not any(each.error for each in answers)
+        assert sum(bool(each.batches) for each in answers) == 2
+        assert reader.call(request).partitions[0].batches
+
+
+@pytest.mark.parametrize("partition", [0, 1], ids=["due together", "behind a waiting one"])
+def test_kafkas_fetches(running: EmbeddedBroker, writer: RawClient, partition: int) -> None:
+    assert running.broker is not None
+    stats = running.broker.pipeline.stats_of("kafka_fetch")
+    with KafkaClient(running.kafka_address or "") as reader:
+        for each in (0, *[partition] * (FETCHES - 1)):
+            reader.send(kafka_fetch(each), 12)
+        wait_until(lambda: stats.requests == FETCHES)
+        writer.produce("t", VALUE)
+        answers = [reader.receive().responses[0].partitions[0] for _ in range(FETCHES)]
+        assert not any(each.error_code for each in answers)
+        assert sum(bool(each.records) for each in answers) == 2
+        assert reader.fetch("t").records
