@@ -13,6 +13,7 @@ from tests.broker.conftest import config_for
 from tests.support.kafka_client import KafkaClient
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
 
 TOO_MANY = 100_001
@@ -46,7 +47,7 @@ def is_answered(running: EmbeddedBroker, frame: bytes) -> bool:
 
 @pytest.mark.parametrize("kind", ["numbers", "structures", "tags", "tags of the header"])
 def test_the_connection_of_such_a_request_is_closed(kind: str) -> None:
-    frames = {
+    frames: dict[str, Callable[[], bytes]] = {
         "numbers": numbers,
         "structures": structures,
         "tags": lambda: PLAIN[:-1] + tags(TOO_MANY),
