@@ -10,7 +10,13 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_protocol import FetchPartition, FetchRequest, HealthRequest
+from streambus_protocol import (
+    FetchPartition,
+    FetchRequest,
+    HealthRequest,
+    LinkFetchRequest,
+    LinkPosition,
+)
 from streambus_protocol.kafka.messages import fetch
 from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
@@ -58,6 +64,23 @@ def test_native_fetches_that_become_due_together(
         answers = [reader.receive().partitions[0] for _ in range(FETCHES)]
         assert not any(each.error for each in answers)
         assert sum(bool(each.batches) for each in answers) == 2
+        assert reader.call(request).partitions[0].batches
+
+
+def test_a_links_fetches(running: EmbeddedBroker, writer: RawClient) -> None:
+    assert running.broker is not None
+    node = running.broker.node
+    position = LinkPosition("t", node.state.topics["t"].topic_id, 0, 0, -1)
+    request = LinkFetchRequest(WAIT_MS, MIB, (position,))
+    with RawClient(running.address) as reader:
+        for _ in range(FETCHES):
+            reader.send(request)
+        wait_until(lambda: node.waits.count == FETCHES)
+        writer.produce("t", VALUE)
+        answers = [reader.receive().partitions[0] for _ in range(FETCHES)]
+        assert not any(each.error for each in answers)
+        assert all(each.end.offset == bool(each.batches) for each in answers)
+        assert 0 < sum(bool(each.batches) for each in answers) < FETCHES // 2
         assert reader.call(request).partitions[0].batches
 
 

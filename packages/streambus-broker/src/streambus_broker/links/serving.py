@@ -167,6 +167,8 @@ class Serving:
         ):
             await self._wait(request)
             found = await self._read_all(request)
+        if request.bytes_max and call.withholds_records:  # other answers were queued meanwhile
+            found = await self._read_all(request._replace(bytes_max=0))
         return LinkFetchResponse(tuple(found))
 
     async def _wait(self, request: LinkFetchRequest) -> None:
