@@ -230,6 +230,8 @@ class Broker:
             self._begin_work()
         if self.quorum.is_alone:  # no other broker is needed, so wait until ready
             await self.jobs.until(self._is_settled)
+            if self.failure is not None:
+                raise self.failure
         self._logger.info(
             "start",
             "broker started",
@@ -338,7 +340,7 @@ class Broker:
         self.scrubber = scrub(jobs, node, quorum, self.meta_tree, self._doors.aside, self.logger)
         quorum.follow_addresses()
         if self.config.join:
-            joining = be_taken_in(self.node, self.quorum, self._is_registered)
+            joining = be_taken_in(self.node, self.quorum, self.registration)
             jobs.begin(self._take_part(joining))
         jobs.begin(self._take_part(self.registration.run()))
         jobs.begin(self._watch_group())
@@ -376,9 +378,6 @@ class Broker:
             if self.config.node_id not in self.node.state.brokers:
                 await withdraw(self.quorum)
             self._fail(error)
-
-    def _is_registered(self) -> bool:
-        return self.registration.own_record() is not None
 
     # --- the end -------------------------------------------------------------------------------
 
@@ -454,10 +453,12 @@ class Broker:
     async def _watch_group(self) -> None:
         """End the broker where its metadata log has failed."""
         error = await self.quorum.server.wait_failed()
-        if isinstance(error.__cause__, CorruptionError):  # met as a command was carried out
-            self._damaged(error.__cause__)
-        elif isinstance(error, QuarantinedError):  # its log lost acknowledged entries
-            self._damaged(error)
+        # A command met damage as it was carried out, or the log lost acknowledged entries.
+        damage = error.__cause__ if isinstance(error.__cause__, CorruptionError) else error
+        if isinstance(damage, CorruptionError | QuarantinedError):
+            self._damaged(damage)
+            if not self.failed.is_set():  # even the only broker cannot serve without metadata
+                self._fail(self._directory.damage(damage))
         elif not isinstance(error, StoppedError):  # else this broker is shutting down
             self._fail(error)
 

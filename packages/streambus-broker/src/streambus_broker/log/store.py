@@ -137,18 +137,16 @@ class LogStore:
     def partition_ids(self) -> list[int]:
         """Every partition that has batches, whether anybody serves it or not, in order.
 
-        Cost: of each a few batches, and a seek where it has more.
+        Cost: of each a few keys, and a seek where it has more.
         """
         found: list[int] = []
         position: int | None = 1
         while position is not None:
-            entries = self.tree.scan(
-                partition_prefix(position), partition_prefix(PARTITION_IDS_END)
-            )
+            keys = self.tree.keys(partition_prefix(position), partition_prefix(PARTITION_IDS_END))
             try:
-                position = _gather_ids((bytes(key[:8]) for key, _ in entries), found)
+                position = _gather_ids((bytes(key[:8]) for key in keys), found)
             finally:
-                entries.close()
+                keys.close()
         return found
 
     def recover_producers(self, log: PartitionLog) -> None:

@@ -16,8 +16,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
+    from streambus_broker.liveness.registration import Registration
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_protocol import DescribeClusterResponse
@@ -25,9 +24,7 @@ if TYPE_CHECKING:
 _PAUSE_S = 0.2
 
 
-async def be_taken_in(
-    node: Node, quorum: MetadataQuorum, is_registered: Callable[[], bool]
-) -> None:
+async def be_taken_in(node: Node, quorum: MetadataQuorum, registration: Registration) -> None:
     """Ask the controller to add this broker to the metadata quorum, until it has registered.
 
     A restarted broker is a member already. It only checks the cluster id and learns the other
@@ -55,7 +52,7 @@ async def be_taken_in(
             tries += 1
             addresses = _where_to_ask(node)
             address = addresses[tries % len(addresses)]
-        if _is_member(node, quorum) and is_registered():
+        if _is_member(node, quorum) and registration.own_record() is not None:
             return
         await asyncio.sleep(_PAUSE_S)
 
