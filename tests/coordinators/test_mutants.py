@@ -60,7 +60,7 @@ MUTANTS = [
     Mutant(
         "offsets-outlive-topic",
         "coordinators.groups",
-        "_forgotten",
+        "deleted_partitions",
         "if not known and partition_id < catalogue.next_partition_id:",
         "if False:",
         "a new topic of the same name begins where the old one was",

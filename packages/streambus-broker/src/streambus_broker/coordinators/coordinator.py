@@ -281,6 +281,11 @@ class Coordinator:
         """The liveness of a group's members."""
         return self._attendance_of(name)
 
+    def current_claims(self, group: Group) -> list[ClaimValue]:
+        """A group's claims, without those of deleted topics that `look` has not dropped yet."""
+        gone = groups.deleted_partitions(group, self._catalogue())
+        return [claim for part, claim in group.claims.items() if part not in gone]
+
     def now_s(self) -> float:
         """The clock that times members' sessions."""
         return self._node.loop.time()

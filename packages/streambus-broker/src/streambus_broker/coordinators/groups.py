@@ -268,8 +268,8 @@ def place(
         target = assign_ranges(readers, partitions)
     else:
         target = assign(readers, partitions, owners)
-    entries = _forgotten(group, catalogue)
-    gone = {entry.key.part for entry in entries}
+    gone = deleted_partitions(group, catalogue)
+    entries = [Entry(Key(Kind.CLAIM, group.name, part), None) for part in gone]
     value = group.value or GroupValue(KINDS[0], 0, LIVING)
     new_from = value.new_from or catalogue.next_partition_id
     kept, asked = _keep_or_ask(group, attendance, owners, target, now_s)
@@ -339,18 +339,18 @@ def _readers(group: Group, attendance: Attendance, catalogue: Catalogue) -> dict
     return readers
 
 
-def _forgotten(group: Group, catalogue: Catalogue) -> list[Entry]:
-    """Claims of partitions that were deleted: a new topic of an old name inherits nothing."""
+def deleted_partitions(group: Group, catalogue: Catalogue) -> set[int]:
+    """The ids of a group's deleted partitions: a new topic of an old name inherits nothing."""
     there: dict[str, set[int]] = {}
-    forgotten = []
+    deleted = set()
     for partition_id, claim in group.claims.items():
         if claim.topic not in there:
             placed = catalogue.topics.get(claim.topic, ())
             there[claim.topic] = {each.partition_id for each in placed}
         known = partition_id in there[claim.topic]
         if not known and partition_id < catalogue.next_partition_id:
-            forgotten.append(Entry(Key(Kind.CLAIM, group.name, partition_id), None))
-    return forgotten
+            deleted.add(partition_id)
+    return deleted
 
 
 # --- What a member is told ------------------------------------------------------------------------

@@ -154,7 +154,7 @@ def _described(coordinator: Coordinator, group: Group, *, details: bool) -> Grou
         kind="" if value is None else value.kind,
         empty_since_ms=-1 if value is None or group.classic else value.emptied_ms,
         member_count=len(group.members) + len(classic_members(group)),
-        partition_count=len(group.claims),
+        partition_count=len(partitions if details else group.claims),
         members=members,
         partitions=partitions,
     )
@@ -181,7 +181,9 @@ def _members(coordinator: Coordinator, group: Group) -> tuple[GroupMember, ...]:
 
 def _partitions(coordinator: Coordinator, group: Group) -> tuple[GroupPartition, ...]:
     asked_back = coordinator.attendance(group.name).asked_back
-    claims = sorted(group.claims.values(), key=lambda claim: (claim.topic, claim.partition))
+    claims = sorted(
+        coordinator.current_claims(group), key=lambda claim: (claim.topic, claim.partition)
+    )
     owners = {
         where: member.member_id
         for member in classic_members(group)
