@@ -340,7 +340,7 @@ class Broker:
         self.scrubber = scrub(jobs, node, quorum, self.meta_tree, self._doors.aside, self.logger)
         quorum.follow_addresses()
         if self.config.join:
-            joining = be_taken_in(self.node, self.quorum, self.registration)
+            joining = be_taken_in(self.node, self.quorum, self.registration.own_record)
             jobs.begin(self._take_part(joining))
         jobs.begin(self._take_part(self.registration.run()))
         jobs.begin(self._watch_group())

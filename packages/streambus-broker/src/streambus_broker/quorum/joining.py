@@ -16,7 +16,9 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from streambus_broker.liveness.registration import Registration
+    from collections.abc import Callable
+
+    from streambus_broker.controller.brokers import BrokerRecord
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_protocol import DescribeClusterResponse
@@ -24,7 +26,9 @@ if TYPE_CHECKING:
 _PAUSE_S = 0.2
 
 
-async def be_taken_in(node: Node, quorum: MetadataQuorum, registration: Registration) -> None:
+async def be_taken_in(
+    node: Node, quorum: MetadataQuorum, own_record: Callable[[], BrokerRecord | None]
+) -> None:
     """Ask the controller to add this broker to the metadata quorum, until it has registered.
 
     A restarted broker is a member already. It only checks the cluster id and learns the other
@@ -52,7 +56,7 @@ async def be_taken_in(node: Node, quorum: MetadataQuorum, registration: Registra
             tries += 1
             addresses = _where_to_ask(node)
             address = addresses[tries % len(addresses)]
-        if _is_member(node, quorum) and registration.own_record() is not None:
+        if _is_member(node, quorum) and own_record() is not None:
             return
         await asyncio.sleep(_PAUSE_S)
 
