@@ -19,8 +19,11 @@ WEEK_MS = 7 * 24 * 3600 * 1000
 VALUES = [Random(number).randbytes(40_000) for number in range(3)]
 
 
-@pytest.mark.parametrize("lost", [1, 2], ids=["gap", "end"])
-def test_all_brokers_were_down(lost: int) -> None:
+@pytest.mark.parametrize(
+    ("lost", "is_missing"), [(1, False), (2, False), (2, True)], ids=["gap", "end", "file"]
+)
+def test_all_brokers_were_down(lost: int, is_missing: bool) -> None:
+    """A missing file, as after fsck, leaves nothing that the repair could set aside."""
     cluster = CalmCluster(1, replace(calm(), scrub_interval_ms=WEEK_MS))
     hosts = cluster.hosts
 
@@ -40,14 +43,16 @@ def test_all_brokers_were_down(lost: int) -> None:
             for value in VALUES:
                 await producer.send("t", value)
             leader = hosts.hosts[(await admin.describe_topic("t")).partitions[0].leader]
-        await asyncio.sleep(25)  # virtual time: a stamp follows the records
         assert leader.broker is not None
         leader.broker.data_tree.flush()
+        await asyncio.sleep(25)  # virtual time: a stamp follows the records, in another file
         for host in hosts.all:
             hosts.kill(host, power_loss=False)
         for path in leader.disk.files():
             if (position := leader.disk.content(path).find(VALUES[lost][:16])) >= 0:
                 leader.disk.flip_bit(path, position)
+                if is_missing:
+                    leader.disk.unlink(path)
         assert repair("/broker/data", Options(file_system=leader.disk)).lost
         await restart_all()
         async with AsyncConsumer(

@@ -5,7 +5,8 @@ Rules:
 - Nothing that can be read is left out, and nothing is guessed without saying so.
 - All new files are written first; then one new manifest replaces the old one. A repair that is
   interrupted leaves the tree as it was, or repaired.
-- Damaged files stay, under a name that ends in ``.damaged``.
+- Damaged files stay, under a name that ends in ``.damaged``. A missing file leaves an empty one of
+  such a name: the tree's owner recognises a repair by these names.
 - A file that the system refuses to open, for lack of rights for example, is not damaged. It ends
   the repair.
 """
@@ -348,10 +349,14 @@ class _Repair:
         remove_orphans(self._fs, self._directory, listing, fresh, manifest.number, RecoveryReport())
 
     def _keep(self, path: str) -> None:
-        """Give a damaged file a name under which it stays."""
+        """Give a damaged file a name under which it stays; else make an empty file of that name."""
         name = path + DAMAGED
-        with contextlib.suppress(OSError):  # it is missing, or has the name already
+        try:
             self._fs.link(path, name)
+        except OSError:  # it is missing, or has the name already
+            with contextlib.suppress(OSError):
+                self._fs.create(name).close()
+        else:
             self._report.damaged.append(os.path.basename(name))
 
     def _lose(
