@@ -110,9 +110,20 @@ def test_init_can_be_repeated(machine: Path) -> None:
 
 def test_a_repeated_init_keeps_the_profile_of_another_cluster(machine: Path) -> None:
     states = kills_of("init(data, profile=profile)", machine)
-    left = next(each for each in states if (each / "data" / "security.new" / "ca.crt").exists())
+    left = next(each for each in states if list(each.glob("data/*draft/ca.crt")))
     init(left / "other", profile=str(left / "theirs"))
     key = (left / "theirs" / "client.key").read_bytes()
     with pytest.raises(typer.Exit):
         init(left / "data", profile=str(left / "theirs"))
     assert (left / "theirs" / "client.key").read_bytes() == key
+
+
+def test_init_deletes_no_folder_of_the_user(machine: Path) -> None:
+    """The draft had the name `security.new`, which an operator may choose, too."""
+    init(machine / "data", profile=str(machine / "profile"))
+    (machine / "data" / "security").rename(machine / "data" / "security.new")
+    keys = {each: each.read_bytes() for each in machine.rglob("*.key")}
+    with pytest.raises(typer.Exit):
+        init(machine / "data", profile=str(machine / "profile"))
+    init(machine / "data", profile=str(machine / "another"))
+    assert {each: each.read_bytes() for each in keys} == keys

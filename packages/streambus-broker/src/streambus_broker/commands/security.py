@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 EXIT_FAILED, EXIT_USAGE, EXIT_EXISTS, EXIT_CHECK_FAILED = 1, 2, 6, 8
 _HERE = ("localhost", "127.0.0.1", "::1")
+_DRAFT = ".streambus-init-draft"
+"""`init` deletes a folder of this name, so it must be no name that an operator would choose."""
 
 app = typer.Typer(no_args_is_help=True, help="Manage TLS certificates.")
 
@@ -65,7 +67,7 @@ def init(
     administrator's certificate becomes this user's client profile, which `streambus` uses from
     then on. Each further broker has a folder of its own there, to be moved to its machine.
     """
-    folder, draft = data_dir / "security", data_dir / "security.new"
+    folder, draft = data_dir / "security", data_dir / _DRAFT
     home = Security.folder_of(profile)
     if folder.exists() or (home.exists() and not _is_left_over(home, draft)):
         _fail(f"{folder if folder.exists() else home} exists; nothing was changed", EXIT_EXISTS)
