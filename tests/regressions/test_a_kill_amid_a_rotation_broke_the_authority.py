@@ -127,3 +127,11 @@ def test_init_deletes_no_folder_of_the_user(machine: Path) -> None:
         init(machine / "data", profile=str(machine / "profile"))
     init(machine / "data", profile=str(machine / "another"))
     assert {each: each.read_bytes() for each in keys} == keys
+
+
+@pytest.mark.parametrize("place", ["security", "security/admin"])
+def test_init_puts_a_profile_inside_the_security_folder(machine: Path, place: str) -> None:
+    """The profile took the name that the draft was to get."""
+    init(machine / "data", profile=str(machine / "data" / place))
+    check_whole(machine, 1)
+    profile_in(machine / "data" / place).context()

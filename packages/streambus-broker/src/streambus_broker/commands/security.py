@@ -95,8 +95,11 @@ def init(
     write_files(draft, authority.files())
     _write_broker(authority, draft, first, places[first][0])
     sync_folder(data_dir)
-    _write_user(authority, home, "admin")
-    sync_folder(home.parent)
+    written = home.resolve()
+    if written.is_relative_to(folder.resolve()):  # it moves there with the draft
+        written = draft / written.relative_to(folder.resolve())
+    _write_user(authority, written, "admin")
+    sync_folder(written.parent)
     draft.rename(folder)
     sync_folder(data_dir)
     for node_id in others:
