@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from streambus_broker.errors import BrokerError
+from streambus_broker.security.credentials import COMMITTED_FILE
 from streambus_broker.security.principal import BROKER, Principal
 from streambus_protocol import NamedTuple
 
@@ -37,7 +38,6 @@ USER_DAYS = 730
 _SLOW_CLOCKS = dt.timedelta(hours=1)
 _OURS = "StreamBus "
 CERTIFICATE_FILE, KEY_FILE, BRIDGE_FILE = "ca.crt", "ca.key", "ca-bridge.crt"
-_COMMITTED = "committed-files"
 
 
 class AuthorityError(BrokerError):
@@ -259,7 +259,7 @@ def write_files(folder: Path, files: dict[str, bytes]) -> None:
     """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     finish_writing(folder)
-    for name, content in (files | {_COMMITTED: "\n".join(files).encode()}).items():
+    for name, content in (files | {COMMITTED_FILE: "\n".join(files).encode()}).items():
         new = folder / f"{name}.new"
         new.unlink(missing_ok=True)
         with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
@@ -267,23 +267,22 @@ def write_files(folder: Path, files: dict[str, bytes]) -> None:
             file.flush()
             os.fsync(file.fileno())
     sync_folder(folder)
-    (folder / f"{_COMMITTED}.new").replace(folder / _COMMITTED)
+    (folder / f"{COMMITTED_FILE}.new").replace(folder / COMMITTED_FILE)
     sync_folder(folder)
     finish_writing(folder)
 
 
-def finish_writing(folder: Path) -> bool:
-    """Put the files of a committed `write_files` in place; return whether there was one."""
-    if not os.path.exists(folder / _COMMITTED):
-        return False
+def finish_writing(folder: Path) -> None:
+    """Put the files of a committed `write_files` in place, if there is one."""
+    if not os.path.exists(folder / COMMITTED_FILE):
+        return
     with suppress(FileNotFoundError):  # a broker and a command may both be finishing
-        for name in map(os.path.basename, (folder / _COMMITTED).read_text().splitlines()):
+        for name in map(os.path.basename, (folder / COMMITTED_FILE).read_text().splitlines()):
             with suppress(FileNotFoundError):
                 (folder / f"{name}.new").replace(folder / name)
         sync_folder(folder)
-        (folder / _COMMITTED).unlink()
+        (folder / COMMITTED_FILE).unlink()
     sync_folder(folder)  # a list that came back would commit the next, unfinished files
-    return True
 
 
 def sync_folder(folder: Path) -> None:

@@ -32,6 +32,8 @@ WARN_S = 14 * 86_400
 _RENEWED_AT = 1 / 3
 AUTHORITY, AUTHORITY_KEY = "ca.crt", "ca.key"
 CERTIFICATE, KEY = "broker.crt", "broker.key"
+COMMITTED_FILE = "committed-files"
+"""Lists the files that `authority.write_files` has yet to put in place."""
 KEY_GROUP = "prime256v1"
 """Every client of TLS 1.3 knows it (RFC 8446, 9.1). Strangers could choose ffdhe8192 otherwise, of
 which a few each second keep a broker from everything else."""

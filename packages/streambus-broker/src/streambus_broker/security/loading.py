@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.loading import find_security
@@ -46,24 +48,27 @@ def load_credentials(config: BrokerConfig) -> Credentials | None:
         return None
     from streambus_broker.security.credentials import Credentials, CredentialsError
 
+    _finish(folder)
     try:
         return Credentials(folder, config.node_id, optional=config.security_optional)
     except CredentialsError as error:
-        if not (_finish(folder) or (error.has_ended and _renew(folder))):
+        if not (error.has_ended and _renew(folder)):
             raise
     return Credentials(folder, config.node_id, optional=config.security_optional)
 
 
-def _finish(folder: str) -> bool:
-    """Finish a renewal or a rotation that a crash has cut short; return whether there was one."""
+def _finish(folder: str) -> None:
+    """Finish a renewal or a rotation that a crash has cut short, even if the old files fit."""
+    from streambus_broker.security.credentials import COMMITTED_FILE
+
+    if not os.path.exists(f"{folder}/{COMMITTED_FILE}"):
+        return  # spare the import of cryptography
     from pathlib import Path
 
     from streambus_broker.security.authority import finish_writing
 
-    try:
-        return finish_writing(Path(folder))
-    except OSError:  # the caller reports the files that do not fit
-        return False
+    with suppress(OSError):  # the caller reports files that do not fit
+        finish_writing(Path(folder))
 
 
 def _renew(name: str) -> bool:
