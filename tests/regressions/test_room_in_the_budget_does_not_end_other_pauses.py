@@ -33,7 +33,7 @@ def test_a_client_that_reads_no_answers_stays_paused(tmp_path: Path) -> None:
         with RawClient(running.address) as hog:
             (hogging,) = server.connections.keys() - {connection}
             hog.socket.sendall(struct.pack(">IHBBI", 8 * MIB, 2, 0, 0, 1) + bytes(MIB))
-            wait_until(lambda: server.is_over_budget(hogging))
+            wait_until(lambda: server.held_bytes > MIB)
             greedy.socket.sendall(fetch * FETCHES + fetch[:5])
             wait_until(lambda: connection.is_write_paused)
             assert server.is_over_budget(connection)
