@@ -328,6 +328,21 @@ class DataServer:
     def release(self, connection: Connection) -> None:
         """Forget a connection's unfinished frame, and resume the connections that may go on."""
         self.held_bytes -= self._held.pop(connection, 0)
+        self._resume()
+
+    def _postpone(self, connection: Connection) -> None:
+        """Stop the time limits of a held connection: its next bytes may be waiting unread.
+
+        Its unfinished frame becomes the youngest, so that no other frame waits for it.
+        """
+        if connection.frame_began_tick >= 0:
+            connection.frame_began_tick = self.tick
+        if connection in self._held:
+            self._held[connection] = self._held.pop(connection)
+            self._resume()
+
+    def _resume(self) -> None:
+        """Resume all paused connections if the budget has room, else that of the oldest frame."""
         if self._full:
             has_room = self.held_bytes <= self._config.queued_bytes_max
             for paused in list(self._full if has_room else islice(self._held, 1)):
@@ -381,8 +396,8 @@ class DataServer:
         for index, connection in enumerate(list(self.connections)):
             if index % _SWEEP_SLICE == _SWEEP_SLICE - 1:
                 await asyncio.sleep(0)
-            if connection.is_held and connection.frame_began_tick >= 0:
-                connection.frame_began_tick = tick  # the rest of the frame may be waiting unread
+            if connection.is_held:
+                self._postpone(connection)
             began = connection.frame_began_tick
             if connection.ready and tick >= connection.ends_tick:
                 if connection.keys is None:
