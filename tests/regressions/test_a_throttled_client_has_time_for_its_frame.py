@@ -1,11 +1,13 @@
-"""The time to finish a frame ran while the broker itself did not read, because of a quota.
+"""The time limits for frames and silence ran while the broker did not read, because of a quota.
 
 The broker closed the connection, and a producer with acks=0 lost the records that waited.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
+
+import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin
@@ -30,13 +32,15 @@ def request_of(size_bytes: int) -> bytes:
     return kafka.encode_request(ProduceRequest(None, 0, 1_000, (data,)), 7, 1, "")
 
 
-def test_all_records_are_stored(tmp_path: Path) -> None:
+@pytest.mark.parametrize("limit", ["frame_timeout", "idle_timeout"])
+def test_all_records_are_stored(tmp_path: Path, limit: str) -> None:
+    settings: dict[str, Any] = {f"{limit}_ms": 2_000}
     certificates = Certificates(tmp_path / "certificates")
     config = config_for(
         tmp_path / "data",
         security=certificates.broker(1),
         kafka_listen="127.0.0.1:0",
-        frame_timeout_ms=2_000,
+        **settings,
     )
     with EmbeddedBroker(config) as running:
         assert running.broker is not None
@@ -51,5 +55,5 @@ def test_all_records_are_stored(tmp_path: Path) -> None:
             wait_until(lambda: node.server.quota_pauses > 0)
             writer.socket.sendall(last[20:])
             log, closed_for = node.logs["t", 0], node.server.closed_for
-            wait_until(lambda: log.next_offset == 2 or "frame_timeout" in closed_for)
+            wait_until(lambda: log.next_offset == 2 or limit in closed_for)
             assert log.next_offset == 2

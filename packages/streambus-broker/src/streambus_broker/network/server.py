@@ -335,6 +335,7 @@ class DataServer:
 
         Its unfinished frame becomes the youngest, so that no other frame waits for it.
         """
+        connection.heard_tick = self.tick
         if connection.frame_began_tick >= 0:
             connection.frame_began_tick = self.tick
         if connection in self._held:
