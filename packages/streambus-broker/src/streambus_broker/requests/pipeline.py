@@ -52,6 +52,8 @@ WRITER_REST_MS_MAX = 10_000
 """The longest pause for a throttled client that writes or changes something."""
 _TASKS_MAX = 1_000
 """Requests whose answers are being found at the same time; more are refused as too many."""
+_PENDING_ASSURED = 16
+"""A connection with fewer pending requests is never refused: other clients cannot lock it out."""
 
 
 class Row(NamedTuple):
@@ -357,7 +359,7 @@ class Pipeline:
         Raises:
             RefusedError: Too many are being found.
         """
-        if len(self._tasks) >= _TASKS_MAX:
+        if len(self._tasks) >= _TASKS_MAX and call.connection.pending >= _PENDING_ASSURED:
             finding.close()
             raise RefusedError(ErrorCode.TOO_BUSY, ErrorCode.TOO_BUSY.advice)
         task = self._server.loop.create_task(self._answer(Later(call), call.api, finding))
