@@ -230,7 +230,7 @@ class Broker:
             self._begin_work()
         if self.quorum.is_alone:  # no other broker is needed, so wait until ready
             await self.jobs.until(self._is_settled)
-            if self.failure is not None:
+            if isinstance(self.failure, DataDirectoryError):  # the replay has met damage
                 raise self.failure
         self._logger.info(
             "start",
