@@ -24,6 +24,7 @@ from streambus_broker.errors import BrokerError
 from streambus_broker.security.credentials import COMMITTED_FILE
 from streambus_broker.security.principal import BROKER, Principal
 from streambus_protocol import NamedTuple
+from streambus_storage import RealFileSystem
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -287,11 +288,7 @@ def finish_writing(folder: Path) -> None:
 
 def sync_folder(folder: Path) -> None:
     """Make the names in a folder survive a power cut."""
-    descriptor = os.open(folder, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+    RealFileSystem().sync_directory(os.fspath(folder))
 
 
 def _authority(
