@@ -138,6 +138,14 @@ def test_who_lost_the_disk_leaves_every_in_sync_set() -> None:
     assert part(state).leader == -1
 
 
+def test_a_short_log_leaves_the_in_sync_set_unless_it_is_the_last() -> None:
+    state = cluster()
+    first, second, third = part(state).replicas
+    for broker, left in ((first, (second, third)), (second, (third,)), (third, (third,))):
+        apply(state, replace(register(broker), short_logs=(part(state).partition_id,)))
+        assert (part(state).leader, part(state).in_sync) == (left[0], left)
+
+
 def test_a_stale_session_cannot_be_ended() -> None:
     state = cluster()
     assert refused(state, c.FenceBroker(1, 0)) is ErrorCode.STALE_BROKER_EPOCH

@@ -71,3 +71,10 @@ def test_another_disk_is_in_sync_with_nobody() -> None:
     lost = BROKERS | {3: BROKERS[3]._replace(epoch=9, storage_id=b"other")}
     assert "other disks" in str(judge(RECORD, RECORD, BROKERS, lost))
     assert judge(RECORD, changed(in_sync=(1, 2)), BROKERS, lost) is None
+
+
+def test_a_restarted_broker_may_leave_but_not_as_the_last() -> None:
+    restarted = BROKERS | {2: BROKERS[2]._replace(epoch=9, incarnation=b"other")}
+    two, last = RECORD._replace(in_sync=(1, 2)), RECORD._replace(leader=-1, in_sync=(2,))
+    assert judge(two, changed(in_sync=(1,)), BROKERS, restarted) is None
+    assert "in sync were" in str(judge(last, changed(leader=-1, in_sync=()), BROKERS, restarted))

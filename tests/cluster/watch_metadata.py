@@ -6,7 +6,8 @@ Looked at on every broker with every change that it carries out:
   epoch with each change of leader and with each new registration of the leader's broker.
 - A leader is in sync and registered.
 - The in-sync set is part of the replicas. It does not fall below its minimum, except for a broker
-  that came back with another disk: that one is in no in-sync set.
+  that came back with another disk: that one is in no in-sync set. A restarted broker may leave the
+  set, too, because its log is short; but not as the last member.
 - Whom a reassignment adds is not in sync by that, and is when it ends.
 - A block of producer ids is taken once. The random bits of an id would hide a repeated block.
 """
@@ -114,7 +115,12 @@ def _judge_in_sync(
     if lost & set(after.in_sync):
         return f"brokers {lost} came back with other disks"
     count = len(after.replicas) - max(len(after.adding), len(after.removing))
-    need = min(count // 2 + 1, len(set(before.in_sync) - lost))
+    sound = set(before.in_sync) - lost
+    restarted = {
+        each for each in sound
+        if each in brokers and brokers[each].incarnation != brokers_before[each].incarnation
+    }  # fmt: skip
+    need = min(count // 2 + 1, len(sound - restarted or sound))
     if len(after.in_sync) < need:
         return f"in sync were {before.in_sync}"
     return None

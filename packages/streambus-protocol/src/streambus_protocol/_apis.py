@@ -78,6 +78,7 @@ class ApiKey(IntEnum):
     REPLICA_PROGRESS = 101
     KEEPALIVE = 102
     RAFT_MESSAGES = 103
+    REPLICA_ENDS = 104
     ENLIST = 110
     WRITE_MARKERS = 111
     BACKUP_ENDS = 120
@@ -194,6 +195,7 @@ APIS: dict[int, Api] = {
         Api(ApiKey.REPLICA_PROGRESS, 0, 1, cm.ReplicaProgressRequest, cm.NoResponse),
         Api(ApiKey.KEEPALIVE, 0, 2, cm.KeepaliveRequest, cm.KeepaliveResponse),
         Api(ApiKey.RAFT_MESSAGES, 0, 0, cm.RaftMessagesRequest, cm.NoResponse),
+        Api(ApiKey.REPLICA_ENDS, 0, 0, cm.ReplicaEndsRequest, cm.ReplicaEndsResponse),
         Api(ApiKey.ENLIST, 0, 2, tm.EnlistRequest, tm.EnlistResponse),
         Api(ApiKey.WRITE_MARKERS, 0, 1, tm.WriteMarkersRequest, tm.WriteMarkersResponse),
         Api(ApiKey.BACKUP_ENDS, 0, 0, bm.BackupEndsRequest, bm.BackupEndsResponse),

@@ -293,6 +293,28 @@ class ReplicaProgressRequest(NamedTuple):
     partitions: tuple[ReplicaDurable, ...]
 
 
+class ReplicaEndsRequest(NamedTuple):
+    """A starting broker asks where another broker's replicas end, to compare them with its own.
+
+    ``metadata_index``: the receiver applies the metadata up to this index before it answers.
+    """
+
+    broker_id: Int32
+    metadata_index: Int64
+    partition_ids: tuple[Int64, ...]
+
+
+class ReplicaEndsResponse(NamedTuple):
+    """An offset for each partition, in the request's order; -1 where the broker has no replica.
+
+    A leader names its high watermark. Any other replica names its log end offset.
+    """
+
+    error: UInt16
+    detail: str | None
+    end_offsets: tuple[Int64, ...]
+
+
 class KeepaliveRequest(NamedTuple):
     """A broker lives; to the controller.
 

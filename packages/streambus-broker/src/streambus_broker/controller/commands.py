@@ -53,6 +53,7 @@ class RegisterBroker:
         kafka_host: Where Kafka's clients reach it.
         kafka_port: The port for Kafka's clients; 0 where it does not listen for them.
         is_older_copy: Whether its data directory lacks the noted stamp (`NoteStamp`).
+        short_logs: The ids of the partitions whose other in-sync replicas have more records.
     """
 
     broker_id: int
@@ -67,6 +68,7 @@ class RegisterBroker:
     kafka_host: str = ""
     kafka_port: int = 0
     is_older_copy: bool = field(default=False, metadata={"level": 2})
+    short_logs: tuple[int, ...] = field(default=(), metadata={"level": 2})
 
 
 @_kind(26, level=2)

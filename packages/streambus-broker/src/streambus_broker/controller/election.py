@@ -10,6 +10,7 @@ Rules:
   They hold everything committed, so any of them may lead when it returns. Nothing more is committed
   while they are away, because they count and do not answer (KIP-966).
 - A broker that lost its disk leaves every in-sync set, whatever is left.
+- A broker that restarts with the shortest log of an in-sync set leaves it, unless it is the last.
 - Every change raises the partition epoch; every change of leader raises the leader epoch.
 """
 

@@ -57,13 +57,14 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
         kafka_host=command.kafka_host,
         kafka_port=command.kafka_port,
     )
-    electable = state.electable(broker)
+    electable, short_logs = state.electable(broker), set(command.short_logs)
 
     def change(placed: Placed) -> PartitionRecord:
         record = placed.record
         if broker.broker_id not in record.replicas:
             return record
-        if lost_records:
+        # The replicas with more records may have left the set since the logs were compared.
+        if lost_records or (record.partition_id in short_logs and len(record.in_sync) > 1):
             stay = [each for each in record.in_sync if each != broker.broker_id]
             record = election.with_in_sync(record, stay)
         if lost_disk and election.choose_leader(record, electable) == election.NO_LEADER:

@@ -17,6 +17,7 @@ from streambus_broker.controller.lease import Lease
 from streambus_broker.errors import BrokerError, RefusedError, UncertainError
 from streambus_broker.jobs import set_or_later
 from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
+from streambus_broker.liveness.short_logs import find_short_logs
 from streambus_broker.liveness.stamps import Stamps
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
@@ -253,9 +254,25 @@ class Registration:
         """Whether the data tree has failed or the metadata log is full: keepalives stop then."""
         return self._node.storage.is_final or self._quorum.full is not None
 
+    async def _find_losses(self) -> tuple[bool, tuple[int, ...]]:
+        """Return whether the data directory is an older copy, or else its logs that are too short.
+
+        Raises:
+            RefusedError: The present metadata cannot be learnt now; a retry may succeed.
+        """
+        node, quorum = self._node, self._quorum
+        is_only_member = quorum.is_alone and not quorum.membership.learners
+        if is_only_member or not quorum.machine.history_end:
+            return False, ()  # nobody else could know more; or the directory is new
+        if not await quorum.catch_up(REQUEST_TIMEOUT_S):
+            raise RefusedError(ErrorCode.NO_QUORUM, quorum.why_no_quorum())
+        if self.stamps.is_older_copy():
+            return True, ()
+        return False, await find_short_logs(node, quorum)
+
     async def _register(self) -> None:
         node, quorum = self._node, self._quorum
-        is_older_copy = await self.stamps.is_older_copy()
+        is_older_copy, short_logs = await self._find_losses()
         forming: list[c.Command] = []
         if not node.state.cluster.cluster_id:
             forming.append(_founding(node.random))
@@ -273,6 +290,7 @@ class Registration:
             quorum.is_alone,
             *node.kafka_advertised,
             is_older_copy,
+            short_logs,
         )
         # Proposed together, they share one write to the disk.
         *_, epoch = await asyncio.gather(*map(quorum.propose, [*forming, command]))

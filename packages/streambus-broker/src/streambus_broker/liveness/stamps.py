@@ -19,10 +19,8 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller.command_kinds import LEVEL_OF
 from streambus_broker.controller.commands import NoteStamp
 from streambus_broker.errors import RefusedError, UncertainError
-from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
 from streambus_broker.log.keys import STAMP_KEY
 from streambus_broker.quorum.identity import next_stamp
-from streambus_protocol import ErrorCode
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:
@@ -50,17 +48,11 @@ class Stamps:
         self._stamped: int | None = None  # the sequence number of the last noted stamp
         self._due_s = 0.0
 
-    async def is_older_copy(self) -> bool:
-        """Whether the cluster knows a later stamp than the directory has.
-
-        Raises:
-            RefusedError: The present metadata cannot be learnt now; a retry may succeed.
-        """
-        node, quorum = self._node, self._quorum
-        if quorum.is_alone or not quorum.machine.history_end:
-            return False  # nobody else could know more; or the directory is new
-        if not await quorum.catch_up(REQUEST_TIMEOUT_S):
-            raise RefusedError(ErrorCode.NO_QUORUM, quorum.why_no_quorum())
+    def is_older_copy(self) -> bool:
+        """Whether the up-to-date metadata has a later stamp than the directory."""
+        node = self._node
+        if self._quorum.is_alone:
+            return False  # no other voter could know more
         return self._stamp < node.state.stamps.get(node.config.node_id, 0)
 
     async def look(self) -> float:

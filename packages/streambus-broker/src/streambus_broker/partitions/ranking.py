@@ -6,7 +6,6 @@ The log whose last record has the newest leader epoch comes first, and among tho
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.reassignment import settled
@@ -17,26 +16,28 @@ from streambus_broker.partitions.epochs import NO_EPOCH
 from streambus_protocol import ErrorCode, ReplicaDigestRequest, ReplicaDigestResponse
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Awaitable, Callable, Iterable
 
     from streambus_broker.network.peers import PeerConnection
     from streambus_broker.partitions.node import Node
 
+    LinkTo = Callable[[int, float], Awaitable[PeerConnection | None]]
+
 _ANSWER_S = 3.0
-_LINK_LOOKS, _LINK_LOOK_S = 20, 0.05
+_CONNECT_S = 1.0
 """A broker that has just started may be live before this one has connected to it."""
 
 
 async def fullest_replicas(
     node: Node,
-    link_to: Callable[[int], PeerConnection | None],
+    link_to: LinkTo,
     partitions: Iterable[tuple[str, int]] | None,
 ) -> tuple[tuple[str, int, int], ...]:
     """Find the best live replica of each leaderless partition that has a live one.
 
     Args:
         node: This broker.
-        link_to: Gives the connection to another broker.
+        link_to: Gives the connection to another broker, and waits so many seconds for it.
         partitions: (topic, partition); None for all.
 
     Returns:
@@ -70,22 +71,18 @@ async def fullest_replicas(
 
 
 async def _ask(
-    node: Node,
-    link_to: Callable[[int], PeerConnection | None],
-    broker_id: int,
-    request: ReplicaDigestRequest,
+    node: Node, link_to: LinkTo, broker_id: int, request: ReplicaDigestRequest
 ) -> ReplicaDigestResponse:
     if broker_id == node.config.node_id:
         return await digest_of(node, request)
     problem = f"the log of broker {broker_id} cannot be compared; try again, or stop that broker"
-    for _ in range(_LINK_LOOKS):
-        if link := link_to(broker_id):
-            try:
-                return await link.request(request, ReplicaDigestResponse, _ANSWER_S)
-            except PeerError as error:
-                raise RefusedError(ErrorCode.INVALID_REQUEST, f"{problem} ({error})") from error
-        await asyncio.sleep(_LINK_LOOK_S)
-    raise RefusedError(ErrorCode.INVALID_REQUEST, f"{problem} (it is not connected)")
+    link = await link_to(broker_id, _CONNECT_S)
+    if link is None:
+        raise RefusedError(ErrorCode.INVALID_REQUEST, f"{problem} (it is not connected)")
+    try:
+        return await link.request(request, ReplicaDigestResponse, _ANSWER_S)
+    except PeerError as error:
+        raise RefusedError(ErrorCode.INVALID_REQUEST, f"{problem} ({error})") from error
 
 
 def _end_of(log: ReplicaDigestResponse) -> tuple[int, int]:

@@ -145,6 +145,14 @@ class RaftTransport:
         """The connection to a node, for small requests beside the messages."""
         return self._links.get(node_id)
 
+    async def link_within(self, node_id: int, patience_s: float) -> PeerConnection | None:
+        """As `link`, but wait for a connection: either node may have started only now."""
+        for _ in range(round(patience_s / _PAUSE_S_MIN)):
+            if node_id in self._links:
+                break
+            await asyncio.sleep(_PAUSE_S_MIN)
+        return self._links.get(node_id)
+
     def links(self) -> list[PeerConnection]:
         """All connections that work."""
         return list(self._links.values())

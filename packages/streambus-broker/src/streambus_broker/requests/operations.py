@@ -236,7 +236,8 @@ class OperationsApi:
         try:
             if unclean and node.state.cluster.level >= _RANKING_LEVEL:
                 await self._quorum.catch_up(LISTED_S)
-                fullest = await fullest_replicas(node, self._quorum.transport.link, partitions)
+                link_to = self._quorum.transport.link_within
+                fullest = await fullest_replicas(node, link_to, partitions)
                 unclean = bool(fullest)
             elected, warnings = await self._quorum.propose_warned(
                 c.ElectLeaders(partitions, unclean, fullest)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.liveness.short_logs import tell_ends
 from streambus_broker.requests.audit import AuditApi
 from streambus_broker.requests.backup import BackupApi
 from streambus_broker.requests.certificates import CertificatesApi
@@ -157,10 +158,7 @@ def make_table(
         Row(key.SCHEMAS, SchemasApi(schemas).ask, client, describe, _nothing),
         Row(key.DESCRIBE_REPLICAS, operations.replicas, client, describe, _cluster),
         Row(key.REPLICA_DIGEST, operations.digest, client, describe, _cluster),
-        Row(key.REPLICA_FETCH, node.fetch_sessions.fetch, broker, operate, _broker),
-        Row(key.REPLICA_PROGRESS, node.fetch_sessions.progress, broker, operate, _cluster),
-        Row(key.KEEPALIVE, control.keepalive_came, broker, operate, _broker),
-        Row(key.RAFT_MESSAGES, quorum.messages_came, broker, operate, _sender),
+        *_cluster_rows(node, quorum, control),
         Row(key.ENLIST, transactions.enlist, broker, operate, _broker),
         Row(key.WRITE_MARKERS, transactions.markers, broker, operate, _broker),
         Row(key.BACKUP_ENDS, _answering(saving.ends), broker, operate, _broker),
@@ -169,6 +167,19 @@ def make_table(
         Row(key.BACKUP_CHECK, _answering(saving.check), broker, operate, _broker),
     )
     return tuple(row._replace(changes=tell_changes(row.api, node.state)) for row in rows)
+
+
+def _cluster_rows(node: Node, quorum: MetadataQuorum, control: Control) -> Iterable[Row]:
+    """Give the rows by which brokers replicate records and metadata."""
+    broker, operate, key = Callers.BROKER, Operation.OPERATE, ApiKey
+    ends = _answering(partial(tell_ends, node, quorum))
+    return (
+        Row(key.REPLICA_FETCH, node.fetch_sessions.fetch, broker, operate, _broker),
+        Row(key.REPLICA_PROGRESS, node.fetch_sessions.progress, broker, operate, _cluster),
+        Row(key.REPLICA_ENDS, ends, broker, operate, _broker),
+        Row(key.KEEPALIVE, control.keepalive_came, broker, operate, _broker),
+        Row(key.RAFT_MESSAGES, quorum.messages_came, broker, operate, _sender),
+    )
 
 
 def link_rows(links: LinksApi, node: Node) -> Iterable[Row]:

@@ -1,0 +1,119 @@
+"""A broker whose log had lost its end still counted as in sync after a quick restart.
+
+It led, and the sound replicas truncated acknowledged records.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.testing import SimulatedCluster
+from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from streambus_broker.controller.records import PartitionRecord
+
+LAST = b"the last acknowledged record"
+
+
+async def produce(cluster: SimulatedCluster, *values: bytes) -> None:
+    async with AsyncProducer(cluster.address, random=cluster.random) as producer:
+        for value in values:
+            await producer.send("t", value)
+
+
+async def read_all(cluster: SimulatedCluster) -> list[bytes | None]:
+    await produce(cluster, b"end")
+    values: list[bytes | None] = []
+    async with AsyncConsumer(cluster.address, "t", start="earliest", random=cluster.random) as some:
+        async for record in some:
+            if record.value == b"end":
+                break
+            values.append(record.value)
+    return values
+
+
+def partition(cluster: SimulatedCluster, seen_by: int = 1) -> PartitionRecord:
+    broker = cluster.machines[seen_by].broker
+    assert broker is not None
+    return broker.node.state.partition("t", 0)
+
+
+async def fill(cluster: SimulatedCluster, replication_factor: int) -> PartitionRecord:
+    async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
+        await admin.create_topic("t", partitions=1, replication_factor=replication_factor)
+    await asyncio.sleep(3)  # each broker's first stamp lies before the records
+    await produce(cluster, b"first", LAST)
+    return partition(cluster)
+
+
+def lose_last_record(cluster: SimulatedCluster, broker_id: int, *, rots: bool = False) -> None:
+    """Cut the write-ahead log within the last record; or behind it, and flip one of its bits."""
+    disk = cluster.machines[broker_id].disk
+    [path] = [each for each in disk.files() if each.endswith(".wal") and LAST in disk.content(each)]
+    offset = disk.content(path).index(LAST)
+    disk.shorten(path, offset + len(LAST) * rots)
+    if rots:
+        disk.flip_bit(path, offset)
+
+
+async def start(cluster: SimulatedCluster, brokers: Collection[int]) -> None:
+    for each in brokers:
+        cluster.start(each)
+    await cluster.ready()
+
+
+@pytest.mark.parametrize("replication_factor", [2, 3])
+@pytest.mark.parametrize("all_lose_power", [False, True])
+@pytest.mark.parametrize("seed", range(3))
+def test_a_leader_that_lost_a_record_copies_it_back(
+    seed: int, all_lose_power: bool, replication_factor: int
+) -> None:
+    cluster = SimulatedCluster(seed)
+
+    async def program() -> None:
+        leader = (await fill(cluster, replication_factor)).leader
+        down = list(cluster.machines) if all_lose_power else [leader]
+        for each in down:
+            cluster.kill(each, power_loss=True)
+        lose_last_record(cluster, leader, rots=all_lose_power)
+        await start(cluster, down)
+        assert await read_all(cluster) == [b"first", LAST]
+        await asyncio.sleep(3)
+        assert len(partition(cluster).in_sync) == replication_factor
+
+    cluster.run(program)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_follower_that_lost_a_record_does_not_succeed_its_dead_leader(seed: int) -> None:
+    cluster = SimulatedCluster(seed)
+
+    async def program() -> None:
+        _, successor, third = (await fill(cluster, 3)).replicas
+        for each in cluster.machines:
+            cluster.kill(each, power_loss=True)
+        lose_last_record(cluster, successor)
+        cluster.start(successor)
+        cluster.start(third)
+        assert await read_all(cluster) == [b"first", LAST]
+
+    cluster.run(program)
+
+
+def test_a_whole_log_keeps_its_leadership() -> None:
+    cluster = SimulatedCluster()
+
+    async def program() -> None:
+        before = await fill(cluster, 3)
+        cluster.kill(before.leader)
+        await start(cluster, [before.leader])
+        after = partition(cluster, before.leader)
+        assert (after.leader, after.in_sync) == (before.leader, before.in_sync)
+
+    cluster.run(program)
