@@ -129,6 +129,7 @@ def test_manifest_that_is_gone_is_made_anew_from_the_tables() -> None:
     assert report.guessed
     assert not report
     assert expected.keys() <= contents(world).keys()
+    assert any(path.endswith(".damaged") for path in world.disk.files()), "its owner must notice"
 
 
 def test_records_behind_a_damaged_one_are_taken_over() -> None:

@@ -176,7 +176,7 @@ class _Repair:
         except (CorruptionError, StorageIOError) as exc:
             _raise_unless_damage(exc)
             self._report.guessed = True
-        for number in self._listing.manifests:
+        for number in self._listing.manifests or [0]:  # a missing manifest's number is unknown
             self._keep(manifest_path(self._directory, number))
         found: list[tuple[int, TableMeta]] = []
         for number in self._listing.tables:
