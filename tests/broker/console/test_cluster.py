@@ -129,3 +129,18 @@ def test_a_broker_stops_while_somebody_follows_a_topic(tmp_path: Path) -> None:
     assert ended.wait(30)
     reading.join()
     stream.close()
+
+
+def test_the_overview_names_the_problem_of_another_broker(tmp_path: Path) -> None:
+    """Only the controller knows that the backup fails."""
+    folder = tmp_path / "backup"
+    folder.mkdir()
+    with EmbeddedBroker(config_for(tmp_path / "1")) as first, Admin(first.address) as admin:
+        config = config_for(tmp_path / "2", node_id=2, join=first.address, http="127.0.0.1:0")
+        with EmbeddedBroker(config) as second:
+            site = Site(str(second.http_address))
+            admin.start_backup(folder.as_uri())
+            folder.rename(tmp_path / "unmounted")
+            folder.touch()
+            wait_until(lambda: "is no folder" in site.get("broker", id=1).text)
+            assert "Broker 1, backup: " in site.get("").text

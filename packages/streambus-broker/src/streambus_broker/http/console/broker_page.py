@@ -34,10 +34,7 @@ async def broker_page(visit: Visit) -> Context:
     is_here = record.broker_id == mine
     health, problem = None, ""
     try:
-        if is_here:
-            health = await visit.visitor.ask(HealthRequest(), HealthResponse)
-        else:
-            health = await visit.reader.ask(record.broker_id, HealthRequest(), HealthResponse)
+        health = await health_of(visit, record.broker_id)
     except PeerError as error:
         problem = str(error)
     cluster = await visit.visitor.ask(DescribeClusterRequest(), DescribeClusterResponse)
@@ -63,6 +60,17 @@ async def broker_page(visit: Visit) -> Context:
         "settings": _settings(visit.broker.node.config) if is_here else [],
         "command": "streambus cluster members",
     }
+
+
+async def health_of(visit: Visit, broker_id: int) -> HealthResponse:
+    """Ask a broker how it does, for a caller who may see the cluster.
+
+    Raises:
+        PeerError: The broker cannot be reached.
+    """
+    if broker_id == visit.broker.node.config.node_id:
+        return await visit.visitor.ask(HealthRequest(), HealthResponse)
+    return await visit.reader.ask(broker_id, HealthRequest(), HealthResponse)
 
 
 def _settings(config: BrokerConfig) -> list[tuple[str, str, str]]:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.describe import troubles
+from streambus_broker.http.console.broker_page import health_of
 from streambus_broker.http.console.group_page import group_command, verdict
 from streambus_broker.http.console.groups import described, with_progress
 from streambus_broker.http.console.wording import counted, shell_word
+from streambus_broker.network.peers import PeerError
 from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, NamedTuple
 
 if TYPE_CHECKING:
@@ -78,7 +81,7 @@ async def overview(visit: Visit) -> Context:
     known, problems = await described(visit)
     groups = await with_progress(visit, known)
     groups.sort(key=lambda each: (-each.lag, each.known.group))
-    worries = [*_worries(visit, troubled), *map(Worry, problems)]
+    worries = [*await _of_brokers(visit), *_of_partitions(troubled), *map(Worry, problems)]
     worries += [_stall(each) for each in groups if each.is_stalled]
     members: tuple[ClusterMember, ...] = ()
     if visit.may("describe", "cluster"):
@@ -129,26 +132,55 @@ def _calm(visit: Visit) -> str:
     return f"All {count} brokers are in sync; nothing needs you."
 
 
-def _worries(visit: Visit, troubled: Iterable[PartitionTrouble]) -> Iterator[Worry]:
-    """The problems of brokers and partitions, the worst first."""
+async def _of_brokers(visit: Visit) -> list[Worry]:
+    """The problems of all brokers, the worst first; each broker knows only its own health."""
+    if not visit.may("describe", "cluster"):
+        return []
     node = visit.broker.node
-    if visit.may("describe", "cluster"):
-        for broker in node.state.brokers.values():
-            if broker.fenced:
-                yield Worry(
+    worries, asked = [], {node.config.node_id}
+    for broker in node.state.brokers.values():
+        if broker.fenced:
+            worries.append(
+                Worry(
                     f"Broker {broker.broker_id} at {broker.host}:{broker.port} is away.",
                     "Start it again. If it is lost, another one can take its place:",
                     f"streambus cluster replace {broker.broker_id}",
                 )
-            elif broker.read_only:
-                yield Worry(
+            )
+            continue
+        asked.add(broker.broker_id)
+        if broker.read_only:
+            worries.append(
+                Worry(
                     f"Broker {broker.broker_id} takes no writes: its storage refuses them.",
                     "Make room on its disk; it goes on by itself.",
                 )
-        for part in visit.broker.health().components:
-            if part.status != "ok" and part.name != "partitions":
-                name = part.name.replace("_", " ")
-                yield Worry(f"This broker's {name}: {part.reason}.")
+            )
+    ailing: dict[str, list[str]] = {}
+    answers = await asyncio.gather(*(_ailments(visit, each) for each in sorted(asked)))
+    for broker_id, ailments in zip(sorted(asked), answers, strict=True):
+        for each in ailments:
+            ailing.setdefault(each, []).append(str(broker_id))
+    for ailment, ids in ailing.items():
+        worries.append(Worry(f"Broker{'s' * (len(ids) > 1)} {', '.join(ids)}, {ailment}."))
+    return worries
+
+
+async def _ailments(visit: Visit, broker_id: int) -> list[str]:
+    """Name a broker's components that are not well, each with its reason."""
+    try:
+        health = await health_of(visit, broker_id)
+    except PeerError as error:
+        return [f"no answer: {error}"]
+    return [
+        f"{part.name.replace('_', ' ')}: {part.reason}"
+        for part in health.components
+        if part.status != "ok" and part.name != "partitions"
+    ]
+
+
+def _of_partitions(troubled: Iterable[PartitionTrouble]) -> Iterator[Worry]:
+    """The problems of partitions, the worst first."""
     kinds: dict[str, list[PartitionTrouble]] = {}
     for each in troubled:
         kinds.setdefault(each.problem, []).append(each)
