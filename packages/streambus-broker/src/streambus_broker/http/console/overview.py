@@ -116,7 +116,7 @@ def _row(visit: Visit, topic: TopicRecord, is_troubled: bool) -> TopicRow:
         topic.name,
         len(topic.partitions),
         topic.replication_factor if topic.partitions else 0,
-        sum(each.high_watermark - each.log_start_offset for each in here) if whole else None,
+        sum(each.high_watermark - each.earliest_offset for each in here) if whole else None,
         sum(each.size_bytes for each in here) if whole else None,
         is_troubled,
     )

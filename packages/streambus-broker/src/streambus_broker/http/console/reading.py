@@ -193,7 +193,7 @@ class Reader:
                 found[number] = Extent(
                     number,
                     leader,
-                    log.log_start_offset,
+                    log.earliest_offset,
                     log.stable_offset,
                     log.size_bytes,
                     newest_ms,

@@ -1,0 +1,42 @@
+"""Offsets that hold no readable record: deleted, aborted, or behind an open transaction."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker import EmbeddedBroker
+from streambus_client import Admin, Producer, TopicPartition
+from tests.broker.console.conftest import Site
+from tests.support.waiting import wait_until
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+@pytest.fixture
+def broker() -> Iterator[EmbeddedBroker]:
+    """A broker with the topic ``t``, and the group ``g`` at its beginning."""
+    with EmbeddedBroker(kafka=True, http="127.0.0.1:0") as running:
+        with Admin(running.address) as admin:
+            admin.create_topic("t", partitions=1)
+            admin.reset_group("g", {TopicPartition("t", 0): 0})
+        yield running
+
+
+def test_a_partition_is_read_whose_beginning_was_deleted_within_a_batch(
+    broker: EmbeddedBroker,
+) -> None:
+    confluent = pytest.importorskip("confluent_kafka")
+    admins = pytest.importorskip("confluent_kafka.admin")
+    with Producer(broker.address) as producer:
+        producer.submit_many("t", [b"%d" % each for each in range(10)])
+    admin = admins.AdminClient({"bootstrap.servers": broker.kafka_address})
+    [deleted] = admin.delete_records([confluent.TopicPartition("t", 0, 8)]).values()
+    deleted.result()
+    site = Site(str(broker.http_address))
+    assert re.findall(r'data-at="(.*?)"', site.get("topic", name="t").source) == ["0-9", "0-8"]
+    assert "2 records wait" in site.get("group", name="g").text
+    assert " t 1 1 2 " in site.get("").text
