@@ -40,3 +40,21 @@ def test_a_partition_is_read_whose_beginning_was_deleted_within_a_batch(
     assert re.findall(r'data-at="(.*?)"', site.get("topic", name="t").source) == ["0-9", "0-8"]
     assert "2 records wait" in site.get("group", name="g").text
     assert " t 1 1 2 " in site.get("").text
+
+
+def test_markers_and_aborted_records_do_not_wait_for_a_group(broker: EmbeddedBroker) -> None:
+    """Kafka's consumers commit the offset behind their last record, which is a marker."""
+    confluent = pytest.importorskip("confluent_kafka")
+    settings = {"bootstrap.servers": broker.kafka_address, "transactional.id": "p"}
+    producer = confluent.Producer(settings)
+    producer.init_transactions()
+    for end in (producer.commit_transaction, producer.abort_transaction):
+        producer.begin_transaction()
+        producer.produce("t", b"record")
+        producer.flush()
+        end()
+    site = Site(str(broker.http_address))
+    wait_until(lambda: "4 offsets" in site.get("topic", name="t").text)
+    with Admin(broker.address) as admin:
+        admin.reset_group("g", {TopicPartition("t", 0): 1})
+    assert "nothing waits for it" in site.get("group", name="g").text

@@ -41,6 +41,8 @@ _SKIPPED_MAX = 8
 """Fetches that may bring only markers and aborted records before the first waiting record."""
 _AGES_MAX = 64
 """Partitions whose first waiting record is read for one page."""
+_NO_RECORD = (-1, -1)
+"""Stands for the first waiting record where only markers and aborted records are left."""
 
 
 class Progress(NamedTuple):
@@ -278,6 +280,8 @@ def _aged(each: Progress, first: tuple[int, int] | None, now_ms: int) -> Progres
     """Add the offset and the time of the first waiting record, if they were read."""
     if first is None or not each.lag:
         return each
+    if first == _NO_RECORD:
+        return each._replace(lag=0, lag_ms=0)
     offset, time_ms = first
     committed_ms = each.known.committed_ms
     still_ms = 0 if committed_ms < 0 else now_ms - max(time_ms, committed_ms)
@@ -318,7 +322,7 @@ def _place(each: Progress) -> tuple[str, int, int]:
 async def _first_record(
     visit: Visit, topic: str, extent: Extent, offset: int
 ) -> tuple[int, int] | None:
-    """The offset and time of the first record from an offset on; None if none can be read."""
+    """The offset and time of the first record from an offset on; None if reading fails."""
     if not visit.may("read", "topic", topic):  # a refused fetch would be audited at each refresh
         return None
     try:
@@ -333,7 +337,9 @@ async def _first_record(
                 for at, timestamp_ms in zip(columns.offsets, columns.timestamps_ms, strict=True):
                     if at >= offset:
                         return at, timestamp_ms
-            if not offset < reached < extent.stop:
+            if reached >= extent.stop:
+                return _NO_RECORD
+            if reached <= offset:
                 break
             offset = reached
     except (RefusedError, ProtocolError):
