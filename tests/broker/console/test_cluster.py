@@ -65,6 +65,7 @@ def test_partitions_of_other_brokers_are_read_and_missed_when_they_are_away(tmp_
         assert not re.search(r"4 partitions · \d", page.text), "the sums are unknown"
         assert page.source.count("data-at=") == 20
         assert site.get("broker", id=2).status == 200
+        assert "is empty" not in site.get("topic", name="orders", **{"from": "1.0.0"}).text
 
 
 @pytest.mark.parametrize("count", [2, NAMED_MAX + 1])

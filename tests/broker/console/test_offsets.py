@@ -58,3 +58,26 @@ def test_markers_and_aborted_records_do_not_wait_for_a_group(broker: EmbeddedBro
     with Admin(broker.address) as admin:
         admin.reset_group("g", {TopicPartition("t", 0): 1})
     assert "nothing waits for it" in site.get("group", name="g").text
+
+
+def test_records_behind_an_open_transaction_are_named_by_every_broker(
+    broker: EmbeddedBroker,
+) -> None:
+    confluent = pytest.importorskip("confluent_kafka")
+    stuck = confluent.Producer({"bootstrap.servers": broker.kafka_address, "transactional.id": "p"})
+    stuck.init_transactions()
+    stuck.begin_transaction()
+    stuck.produce("t", b"open")
+    stuck.flush()
+    with (
+        EmbeddedBroker(node_id=2, join=broker.address, http="127.0.0.1:0") as second,
+        Producer(broker.address) as producer,
+    ):
+        sites = [Site(str(each.http_address)) for each in (broker, second)]
+        wait_until(lambda: sites[1].get("group", name="g").status == 200)
+        producer.send("t", b"behind it")
+        for site in sites:
+            group, topic = site.get("group", name="g").text, site.get("topic", name="t").text
+            assert "2 records wait behind an open transaction in t[0]" in group
+            assert "An open transaction holds back 2 offsets" in topic
+            assert "is empty" not in topic

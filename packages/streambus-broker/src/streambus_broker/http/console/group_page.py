@@ -70,6 +70,14 @@ def _uncommitted(stalled: Progress) -> str:
     )
 
 
+def _open_transactions(group: Group) -> str:
+    """Say where transactions hold records back, and how to find them."""
+    first, *others = (each.known for each in group.partitions if each.held_count)
+    more = f" and {counted(len(others), 'other partition')}" if others else ""
+    where = f"{first.topic}[{first.partition}]{more}"
+    return f"an open transaction in {where}: see “streambus transaction list”"
+
+
 def verdict(group: Group) -> str:
     """Say in one sentence why a group is behind, or that it is not."""
     waiting = counted(group.lag, "record waits", "records wait")
@@ -81,6 +89,8 @@ def verdict(group: Group) -> str:
     if not group.lag and group.unknown_count:
         unknown = counted(group.unknown_count, "partition")
         return f"No record is known to wait, but the lag of {unknown} is unknown or hidden."
+    if group.lag and group.lag == sum(each.held_count for each in group.partitions):
+        return f"{waiting} behind {_open_transactions(group)}."
     if not group.known.member_count:
         if group.lag:
             return f"Nobody reads: the group has no members, and {waiting}."

@@ -59,6 +59,7 @@ class Progress(NamedTuple):
             member works off the backlog of another partition.
         unused_ms: How long the group has been without members; None if it has some, or if the
             topic is a copy and the group reads the original.
+        held_count: The part of the lag that an open transaction holds back.
     """
 
     known: GroupPartition
@@ -69,6 +70,7 @@ class Progress(NamedTuple):
     first: int | None = None
     still_ms: int = 0
     unused_ms: int | None = None
+    held_count: int = 0
 
     @property
     def is_stalled(self) -> bool:
@@ -233,14 +235,13 @@ def _progress(
     unused_ms: int | None,
 ) -> Progress:
     extent = ends.get((known.topic, known.partition))
-    end = None if extent is None or extent.problem else extent.stop
-    lag = None
-    if end is not None:
-        assert extent is not None
-        done = max(known.offset, extent.start) + known.finished_count
-        lag = max(0, end - done)
-    lag_ms = None if lag is None or lag else 0
-    return Progress(known, end, lag, lag_ms, members.get(known.member_id), unused_ms=unused_ms)
+    unknown = Progress(known, None, None, None, members.get(known.member_id), unused_ms=unused_ms)
+    if extent is None or extent.problem:
+        return unknown
+    end, offset = extent.stop + extent.held_count, max(known.offset, extent.start)
+    lag = max(0, end - offset - known.finished_count)
+    held_count = min(lag, extent.held_count) if offset <= extent.stop else 0  # it reads uncommitted
+    return unknown._replace(end=end, lag=lag, lag_ms=None if lag else 0, held_count=held_count)
 
 
 async def _with_ages(
@@ -281,7 +282,7 @@ def _aged(each: Progress, first: tuple[int, int] | None, now_ms: int) -> Progres
     if first is None or not each.lag:
         return each
     if first == _NO_RECORD:
-        return each._replace(lag=0, lag_ms=0)
+        return each._replace(lag=each.held_count, lag_ms=None if each.held_count else 0)
     offset, time_ms = first
     committed_ms = each.known.committed_ms
     still_ms = 0 if committed_ms < 0 else now_ms - max(time_ms, committed_ms)
@@ -324,6 +325,8 @@ async def _first_record(
 ) -> tuple[int, int] | None:
     """The offset and time of the first record from an offset on; None if reading fails."""
     if not visit.may("read", "topic", topic):  # a refused fetch would be audited at each refresh
+        return None
+    if offset >= extent.stop:  # an open transaction holds the record back
         return None
     try:
         for _ in range(_SKIPPED_MAX):

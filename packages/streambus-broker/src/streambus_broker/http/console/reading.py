@@ -64,6 +64,7 @@ class Extent(NamedTuple):
         size_bytes: Bytes of batches; None where that is not known.
         newest_ms: The largest timestamp; None where that is not known.
         problem: Why nothing is known; else empty.
+        held_count: Offsets from ``stop`` on, which an open transaction holds back.
     """
 
     partition: int
@@ -73,6 +74,7 @@ class Extent(NamedTuple):
     size_bytes: int | None = None
     newest_ms: int | None = None
     problem: str = ""
+    held_count: int = 0
 
 
 class Reader:
@@ -197,6 +199,7 @@ class Reader:
                     log.stable_offset,
                     log.size_bytes,
                     newest_ms,
+                    held_count=log.high_watermark - log.stable_offset,
                 )
             elif leader < 0:
                 found[number] = Extent(number, leader, problem="it has no leader")
@@ -209,13 +212,13 @@ class Reader:
 
     async def _extents_at(self, topic: str, leader: int, numbers: list[int]) -> list[Extent]:
         """Ask a leader."""
-        queries = [OffsetQuery(topic, each, EARLIEST) for each in numbers]
-        queries += [OffsetQuery(topic, each, LATEST) for each in numbers]
+        latest = tuple(OffsetQuery(topic, each, LATEST) for each in numbers)
+        queries = (*(OffsetQuery(topic, each, EARLIEST) for each in numbers), *latest)
         chosen = DescribeReplicasRequest(tuple(TopicPartition(topic, each) for each in numbers))
         try:
-            ends = await self.ask(
-                leader, ListOffsetsRequest(tuple(queries), True), ListOffsetsResponse
-            )
+            # High watermarks first, or records that come in between would count as held back.
+            highs = await self.ask(leader, ListOffsetsRequest(latest), ListOffsetsResponse)
+            ends = await self.ask(leader, ListOffsetsRequest(queries, True), ListOffsetsResponse)
             copies = await self.ask(leader, chosen, DescribeReplicasResponse)
         except PeerError as error:
             return [Extent(each, leader, problem=str(error)) for each in numbers]
@@ -230,8 +233,9 @@ class Reader:
                 problem = first.detail or last.detail or "its leader does not serve it"
                 found.append(Extent(number, leader, problem=problem))
             else:
-                size_bytes = sizes.get(number)
-                found.append(Extent(number, leader, first.offset, last.offset, size_bytes))
+                extent = Extent(number, leader, first.offset, last.offset, sizes.get(number))
+                held_count = max(0, highs.partitions[at].offset - last.offset)
+                found.append(extent._replace(held_count=held_count))
         return found
 
     async def offsets_at(

@@ -91,6 +91,7 @@ async def topic_page(visit: Visit) -> Context:
         "living": visit.broker.node.state.living,
         "size_bytes": _sum([each.size_bytes for each in extents]),
         "offset_count": _sum([None if e.problem else e.stop - e.start for e in extents]),
+        "held_count": sum(each.held_count for each in extents),
         "groups": [],
         "record": None,
         "here": "topic?" + urlencode({"name": topic.name, "q": search.text}),
@@ -220,8 +221,7 @@ async def record_of(visit: Visit, topic: TopicRecord, extents: Sequence[Extent])
     if extent is None:
         return {"at": at, "problem": f"The topic has no partition {partition:.20}."}
     if extent.problem or not extent.start <= int(offset) < extent.stop:
-        gone = f"This partition has the offsets {extent.start} to {extent.stop - 1}."
-        return {"at": at, "problem": extent.problem or gone}
+        return {"at": at, "problem": extent.problem or _outside(extent, int(offset))}
     subject = await read_one(visit, topic.name, extent, int(offset))
     if subject is None:
         problem = (
@@ -260,6 +260,15 @@ async def record_of(visit: Visit, topic: TopicRecord, extents: Sequence[Extent])
         "after": neighbours[1],
         "command": command + (" --decode" if key or value else ""),
     }
+
+
+def _outside(extent: Extent, offset: int) -> str:
+    """Say why an offset outside a partition's readable range has no record."""
+    if 0 <= offset - extent.stop < extent.held_count:
+        return "An open transaction holds this record back."
+    if extent.start == extent.stop:
+        return f"This partition has no record to read; its next offset is {extent.stop}."
+    return f"This partition has the offsets {extent.start} to {extent.stop - 1}."
 
 
 async def read_one(visit: Visit, topic: str, extent: Extent, offset: int) -> Subject | None:
