@@ -14,7 +14,9 @@ import pytest
 from streambus_broker import EmbeddedBroker
 from streambus_broker.coordinators.classic import assigned_partitions
 from streambus_broker.http.console import groups
+from streambus_broker.requests.groups import without_hidden_topics
 from streambus_client import Admin, Consumer, Producer
+from streambus_protocol import NO_OFFSET, GroupDescription, GroupPartition
 from tests.broker.console.conftest import Site
 from tests.support.waiting import wait_until
 
@@ -192,3 +194,28 @@ def test_a_group_that_was_stopped_before_its_records_came_is_not_stalled(
 @pytest.mark.parametrize("data", [b"", b"\xff" * 40, b"\0\0\0\0\0\1\0\1t\xff\xff\xff\xff"])
 def test_an_assignment_of_another_protocol_names_no_partition(data: bytes) -> None:
     assert assigned_partitions(data) == []
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_a_client_of_kafka_that_has_never_committed_may_hang_on_its_first_record(
+    broker: EmbeddedBroker, protocol: str
+) -> None:
+    confluent = pytest.importorskip("confluent_kafka")
+    settings = {"group.id": "g", "group.protocol": protocol, "enable.auto.commit": False}
+    consumer = confluent.Consumer({"bootstrap.servers": broker.kafka_address, **settings})
+    with closing(consumer), Admin(broker.address) as admin:
+        consumer.subscribe(["t"])
+        while not consumer.assignment():
+            consumer.poll(0.1)
+        site = Site(broker.http_address or "")
+        page = site.get("group", name="g")
+        assert "has committed nothing in 3 partitions" in page.text
+        assert "t[1] at 0" in page.text
+        assert "g reading – –" in site.get("topic", name="t").text
+        assert [each.offset for each in admin.describe_group("g").partitions] == [None] * 3
+
+
+def test_an_assignment_does_not_reveal_that_a_hidden_topic_exists() -> None:
+    assigned = GroupPartition("hidden", 0, "m", -1, NO_OFFSET, -1, 0, -1, moving=False)
+    group = GroupDescription(0, None, "g", "", -1, 1, 1, (), (assigned,))
+    assert without_hidden_topics(group, lambda _: False).partition_count == 0

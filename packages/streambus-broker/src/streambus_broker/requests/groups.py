@@ -5,6 +5,7 @@ A coordinator decides (`streambus_broker.coordinators`); another broker's answer
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.grants import may_also
@@ -15,6 +16,7 @@ from streambus_broker.coordinators.groups import check_name
 from streambus_broker.errors import RefusedError
 from streambus_broker.requests.heartbeat_lane import heartbeat_lane
 from streambus_protocol import (
+    NO_OFFSET,
     AlterGroupRequest,
     AlterGroupResponse,
     CommitOffsetsRequest,
@@ -37,6 +39,9 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.requests.pipeline import Serve
     from streambus_protocol import GroupOffset
+
+_UNCLAIMED = -1
+"""The epoch of a partition that only a classic member's assignment names."""
 
 
 class GroupsApi:
@@ -68,11 +73,12 @@ class GroupsApi:
         """DESCRIBE_GROUPS: list the members and the offsets of groups."""
         del call
         found = []
+        describe = partial(_described, self._state, details=request.details)
         if request.groups is None:
             for coordinator in await self._coordinators.all():
                 await coordinator.committed()
                 groups = list(coordinator.shard.groups.values())
-                found += [_described(coordinator, each, details=request.details) for each in groups]
+                found += [describe(coordinator, each) for each in groups]
             found.sort(key=lambda each: each.group)
         for name in request.groups or ():
             coordinator = self._coordinators.of(name)
@@ -81,7 +87,7 @@ class GroupsApi:
             if group is None:
                 found.append(_missing(name))
             else:
-                found.append(_described(coordinator, group, details=request.details))
+                found.append(describe(coordinator, group))
         return DescribeGroupsResponse(0, None, tuple(found))
 
     async def alter(self, call: Call, request: AlterGroupRequest) -> AlterGroupResponse:
@@ -124,6 +130,7 @@ def without_hidden_topics(
     """Remove the topics that a caller may not see from a group's members and partitions.
 
     A member that works on a hidden record shows none: the visible ones would get all the blame.
+    Hidden unclaimed partitions are not counted, or a member could probe for topics by assignments.
     """
     members = tuple(
         member._replace(
@@ -133,7 +140,9 @@ def without_hidden_topics(
         for member in group.members
     )
     partitions = tuple(one for one in group.partitions if is_shown(one.topic))
-    return group._replace(members=members, partitions=partitions)
+    unclaimed = (one for one in group.partitions if one.epoch == _UNCLAIMED)
+    count = group.partition_count - sum(not is_shown(one.topic) for one in unclaimed)
+    return group._replace(members=members, partitions=partitions, partition_count=count)
 
 
 def _missing(name: str) -> GroupDescription:
@@ -141,12 +150,14 @@ def _missing(name: str) -> GroupDescription:
     return GroupDescription(error.code, error.detail, name, "", -1, 0, 0, (), ())
 
 
-def _described(coordinator: Coordinator, group: Group, *, details: bool) -> GroupDescription:
+def _described(
+    state: ClusterState, coordinator: Coordinator, group: Group, *, details: bool
+) -> GroupDescription:
     value = group.value
     members: tuple[GroupMember, ...] = ()
     partitions: tuple[GroupPartition, ...] = ()
     if details:
-        members, partitions = _members(coordinator, group), _partitions(coordinator, group)
+        members, partitions = _members(coordinator, group), _partitions(state, coordinator, group)
     return GroupDescription(
         error=0,
         detail=None,
@@ -179,11 +190,11 @@ def _members(coordinator: Coordinator, group: Group) -> tuple[GroupMember, ...]:
     return tuple(found)
 
 
-def _partitions(coordinator: Coordinator, group: Group) -> tuple[GroupPartition, ...]:
+def _partitions(
+    state: ClusterState, coordinator: Coordinator, group: Group
+) -> tuple[GroupPartition, ...]:
     asked_back = coordinator.attendance(group.name).asked_back
-    claims = sorted(
-        coordinator.current_claims(group), key=lambda claim: (claim.topic, claim.partition)
-    )
+    claims = coordinator.current_claims(group)
     owners = {
         where: member.member_id
         for member in classic_members(group)
@@ -192,7 +203,7 @@ def _partitions(coordinator: Coordinator, group: Group) -> tuple[GroupPartition,
     owners |= {
         (one.topic, one.partition): one.owner for one in claims if one.owner in group.members
     }
-    return tuple(
+    found = [
         GroupPartition(
             topic=claim.topic,
             partition=claim.partition,
@@ -205,4 +216,12 @@ def _partitions(coordinator: Coordinator, group: Group) -> tuple[GroupPartition,
             moving=claim.epoch in asked_back,
         )
         for claim in claims
-    )
+    ]
+    # A member of a classic group has no claim before its first commit.
+    for topic, number in owners.keys() - {(one.topic, one.partition) for one in claims}:
+        if topic in state.topics and 0 <= number < len(state.topics[topic].partitions):
+            owner = owners[topic, number]
+            found.append(
+                GroupPartition(topic, number, owner, _UNCLAIMED, NO_OFFSET, -1, 0, -1, moving=False)
+            )
+    return tuple(sorted(found))

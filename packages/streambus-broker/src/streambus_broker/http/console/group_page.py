@@ -86,6 +86,11 @@ def verdict(group: Group) -> str:
         return f"{_named(member)} hangs: it {_stay(member)}."
     if stuck := [each for each in group.partitions if each.is_stalled]:
         return _uncommitted(max(stuck, key=lambda each: each.lag_ms or 0))
+    if not group.lag and (fresh := sum(each.is_uncommitted for each in group.partitions)):
+        return (
+            f"The group has committed nothing in {counted(fresh, 'partition')} with records:"
+            " it may hang on a first record, or have begun at the end."
+        )
     if not group.lag and group.unknown_count:
         unknown = counted(group.unknown_count, "partition")
         return f"No record is known to wait, but the lag of {unknown} is unknown or hidden."

@@ -11,6 +11,7 @@ from streambus_broker.network.peers import PeerError
 from streambus_broker.requests.groups import without_hidden_topics
 from streambus_protocol import (
     COORDINATION_TOPIC,
+    NO_OFFSET,
     OFFSET_EXPIRED,
     BatchFlags,
     DescribeGroupsRequest,
@@ -88,6 +89,11 @@ class Progress(NamedTuple):
         return self.still_ms - self.unused_ms >= STALLED_MS
 
     @property
+    def is_uncommitted(self) -> bool:
+        """Whether its lag is unknown because its member has never committed here."""
+        return self.lag is None and self.end is not None
+
+    @property
     def is_expired(self) -> bool:
         """Whether its offset was forgotten."""
         return self.known.offset == OFFSET_EXPIRED
@@ -110,8 +116,13 @@ class Group(NamedTuple):
         return sum(each.lag or 0 for each in self.partitions)
 
     @property
+    def shown_lag(self) -> int | None:
+        """The lag; None instead of 0 while a partition's lag is unknown."""
+        return self.lag or (None if any(each.lag is None for each in self.partitions) else 0)
+
+    @property
     def unknown_count(self) -> int:
-        """Partitions whose lag is unknown: their topic is hidden, or their leader is silent."""
+        """Partitions whose lag is unknown: hidden, without a leader, or without a commit."""
         return self.known.partition_count - sum(each.lag is not None for each in self.partitions)
 
     @property
@@ -240,6 +251,8 @@ def _progress(
         return unknown
     end, offset = extent.stop + extent.held_count, max(known.offset, extent.start)
     lag = max(0, end - offset - known.finished_count)
+    if lag and known.offset == NO_OFFSET and unknown.holder is not None:
+        return unknown._replace(end=end)  # only Kafka's client knows where it has begun
     held_count = min(lag, extent.held_count) if offset <= extent.stop else 0  # it reads uncommitted
     return unknown._replace(end=end, lag=lag, lag_ms=None if lag else 0, held_count=held_count)
 
@@ -254,7 +267,11 @@ async def _with_ages(
         count_max = len(firsts) + _AGES_MAX
         for each in sorted(partitions, key=lambda each: -(each.lag or 0)):
             known = each.known
-            if each.lag and _place(each) not in firsts and len(firsts) < count_max:
+            if (
+                (each.lag or each.is_uncommitted)
+                and _place(each) not in firsts
+                and len(firsts) < count_max
+            ):
                 extent = ends[known.topic, known.partition]
                 offset = max(known.offset, extent.start)
                 firsts[_place(each)] = await _first_record(visit, known.topic, extent, offset)
@@ -279,11 +296,13 @@ async def _with_ages(
 
 def _aged(each: Progress, first: tuple[int, int] | None, now_ms: int) -> Progress:
     """Add the offset and the time of the first waiting record, if they were read."""
-    if first is None or not each.lag:
+    if first is None or not (each.lag or each.is_uncommitted):
         return each
     if first == _NO_RECORD:
         return each._replace(lag=each.held_count, lag_ms=None if each.held_count else 0)
     offset, time_ms = first
+    if each.is_uncommitted:
+        return each._replace(first=offset)
     committed_ms = each.known.committed_ms
     still_ms = 0 if committed_ms < 0 else now_ms - max(time_ms, committed_ms)
     return each._replace(lag_ms=max(0, now_ms - time_ms), first=offset, still_ms=still_ms)
