@@ -72,3 +72,12 @@ def test_a_search_decodes_a_batch_whatever_its_first_record_is(
         producer.submit_many(topic, [first, order], keys=[b"a", b"b"])
     for line in ("value.total = 42", "value.user = alice"):
         assert 'data-at="0-1"' in site.get("topic", name=topic, q=line).source, line
+
+
+def test_a_record_says_that_the_registry_lacks_its_schema(shop: EmbeddedBroker, site: Site) -> None:
+    with Admin(shop.address) as admin, Producer(shop.address) as producer:
+        admin.create_topic("orphans")
+        producer.send("orphans", avro(9999, "alice", 1))
+        producer.send("orphans", (7).to_bytes(8, "big"))
+    assert "may name schema 9999" in site.get("topic", name="orphans", at="0-0").text
+    assert "may name" not in site.get("topic", name="orphans", at="0-1").text

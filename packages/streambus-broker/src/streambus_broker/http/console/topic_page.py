@@ -23,6 +23,7 @@ from streambus_broker.http.console.positions import (
 from streambus_broker.http.console.query import All, QueryError, parse
 from streambus_broker.http.console.showing import Form, plain, preview, show
 from streambus_broker.http.console.wording import shell_word
+from streambus_broker.schemas.registry import schema_id_of
 from streambus_protocol import (
     BatchFlags,
     NamedTuple,
@@ -250,6 +251,7 @@ async def record_of(visit: Visit, topic: TopicRecord, extents: Sequence[Extent])
         if subject.value is None
         else show(subject.value, form, (value and value.text) or None),
         "schema": value,
+        "named_id": schema_id_of(subject.value),
         "headers": [
             (plain(str(name)), None if value is None else show(bytes(value), Form.TEXT))  # type: ignore[arg-type]  # pairs
             for name, value in zip(headers[::2], headers[1::2], strict=True)
