@@ -283,3 +283,14 @@ def test_a_group_is_moved_in_all_partitions_or_in_none(tmp_path: Path) -> None:
         finally:
             second.end(signal.SIGKILL)
         assert "cannot be asked" in answer.text
+
+
+def test_back_leaves_a_deletion_and_keeps_what_was_typed(
+    writing: EmbeddedBroker, browser: Browser
+) -> None:
+    form = browser.send("create-topic", name="new", partitions="7", sure="1", back="1")
+    assert 'name="partitions" value="7"' in form.source
+    assert "Show what it does" in form.text
+    assert "new" not in topics(writing)
+    browser.send("create-topic", name="new", sure="1")
+    assert "topic?name=new" in browser.open("delete-topic", "new").links

@@ -48,7 +48,7 @@ async def change(console: Console, request: Request, headers: Mapping[str, str])
             action = _action(visit, given.get("do", ""))
             asked = dict.fromkeys(("name", "sure", *(each.name for each in action.fields)), "")
             given = asked | given
-            if request.method == "POST" or not action.fields:
+            if (request.method == "POST" and "back" not in given) or not action.fields:
                 outcome = await _go_on(visit, action, given)
                 if given["sure"] and request.method == "POST":
                     return Response(None, 303, {**headers, "Location": outcome.leads})
