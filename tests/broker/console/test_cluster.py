@@ -13,7 +13,7 @@ import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.http.console.positions import NAMED_MAX
-from streambus_client import Admin, Consumer, Producer
+from streambus_client import Admin, Consumer, Producer, TopicPartition
 from tests.broker.conftest import config_for
 from tests.broker.console.conftest import Site
 from tests.support.waiting import wait_until
@@ -145,3 +145,18 @@ def test_the_overview_names_the_problem_of_another_broker(tmp_path: Path) -> Non
             folder.touch()
             wait_until(lambda: "is no folder" in site.get("broker", id=1).text)
             assert "Broker 1, backup: " in site.get("").text
+
+
+def test_a_topic_does_not_look_unread_while_its_coordinator_is_away(tmp_path: Path) -> None:
+    with EmbeddedBroker(config_for(tmp_path / "1")) as first:
+        with Admin(first.address) as admin:
+            admin.create_topic("t", partitions=1)
+            admin.reset_group("g", {TopicPartition("t", 0): 0})
+        config = config_for(tmp_path / "2", node_id=2, join=first.address, http="127.0.0.1:0")
+        with EmbeddedBroker(config) as second:
+            site = Site(str(second.http_address))
+            wait_until(lambda: "g no members" in site.get("topic", name="t").text)
+            first.stop()
+            page = site.get("topic", name="t")
+    assert "No group reads" not in page.text
+    assert re.search("Some groups have no coordinator|Groups of broker 1 are missing", page.text)

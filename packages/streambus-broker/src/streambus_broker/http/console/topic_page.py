@@ -94,6 +94,7 @@ async def topic_page(visit: Visit) -> Context:
         "offset_count": _sum([None if e.problem else e.stop - e.start for e in extents]),
         "held_count": sum(each.held_count for each in extents),
         "groups": [],
+        "group_problems": [],
         "record": None,
         "here": "topic?" + urlencode({"name": topic.name, "q": search.text}),
     }
@@ -114,7 +115,7 @@ async def topic_page(visit: Visit) -> Context:
     )
     context["is_partial"] = is_partial or bool(visit.text("from"))
     if part != "record":
-        known, _ = await described(visit)
+        known, context["group_problems"] = await described(visit)
         context["groups"] = await with_progress(visit, known, topic.name)
     return context
 
