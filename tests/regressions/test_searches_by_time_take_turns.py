@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import time
+from itertools import pairwise
+
 from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.network.calls import TURN_S
 from streambus_protocol import (
     HealthRequest,
     HealthResponse,
@@ -11,8 +15,10 @@ from streambus_protocol import (
     encode_batch,
 )
 from tests.broker.raw import RawClient
+from tests.support.waiting import wait_until
 
 RECORDS = 50_000
+ROUNDS = 10
 
 
 def test_another_request_is_answered_first() -> None:
@@ -26,3 +32,27 @@ def test_another_request_is_answered_first() -> None:
         client.socket.sendall(client.encode(request) + client.encode(HealthRequest()))
         assert isinstance(client.receive(), HealthResponse)
         assert [each.offset for each in client.receive().partitions] == times_ms
+
+
+def test_many_such_requests_share_the_turns() -> None:
+    """Each had a turn of its own in every round of the loop: a thousand made it last 10 s."""
+    deltas, requests = list(range(RECORDS)), 10
+    batch = encode_batch([b""] * RECORDS, base_timestamp_ms=0, timestamp_deltas=deltas)
+    request = ListOffsetsRequest((OffsetQuery("t", 0, RECORDS - 1),) * 2_000)
+    with EmbeddedBroker() as running, RawClient(running.address) as client:
+        client.create_topic("t", retention_ms="-1")
+        assert not client.produce_batch("t", batch).error
+        assert running.broker is not None
+        loop, pipeline, used_s = running.broker.node.loop, running.broker.pipeline, list[float]()
+
+        def watch() -> None:
+            """Note the processor time in each round of the loop that finds all unanswered."""
+            if pipeline.task_count == requests:
+                used_s.append(time.thread_time())
+            if len(used_s) < ROUNDS:
+                loop.call_soon(watch)
+
+        loop.call_soon_threadsafe(watch)
+        client.socket.sendall(b"".join(client.encode(request) for _ in range(requests)))
+        wait_until(lambda: len(used_s) == ROUNDS)
+    assert min(after - before for before, after in pairwise(used_s)) < TURN_S

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.kafka.groups import group_code
 from streambus_broker.kafka.membership import Joined, Joining, State, Synced
 from streambus_broker.kafka.translation import Translation
-from streambus_broker.network.calls import TURN_S, Later
+from streambus_broker.network.calls import Later, Turn
 from streambus_protocol import ApiKey, NamedTuple
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import heartbeat, join_group, leave_group, sync_group
@@ -78,14 +77,12 @@ class GroupRequest(Translation):
 
     async def described(self, names: Iterable[str], one: Callable[[str], Any]) -> tuple[Any, ...]:
         """Describe each group with ``one``; other requests have their turn in between."""
-        asked, steady_s = self.request.include_authorized_operations, self.node.steady_s
-        groups, turn_ends_s = [], steady_s() + TURN_S
+        asked = self.request.include_authorized_operations
+        groups, turn = [], Turn(self.node.server, self.node.steady_s)
         for name in names:
+            await turn.wait_if_over()
             operations = self.operations("group", name, asked=asked)
             groups.append(one(name)._replace(authorized_operations=operations))
-            if steady_s() >= turn_ends_s:
-                await asyncio.sleep(0)
-                turn_ends_s = steady_s() + TURN_S
         return tuple(groups)
 
 

@@ -6,7 +6,6 @@ no old password stays good beside a new one. Grants stay where a password goes.
 
 from __future__ import annotations
 
-import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -14,6 +13,7 @@ from streambus_broker.controller.commands import SetPassword
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.kafka.group_requests import GroupRequest
 from streambus_broker.kafka.translation import kafka_code
+from streambus_broker.network.calls import Turn
 from streambus_protocol import AlterUserRequest, ApiKey, ErrorCode
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages.alter_user_scram_credentials import (
@@ -92,9 +92,9 @@ class AlterScramUsers(GroupRequest):
 
     async def serve(self, call: Any) -> Any:
         """Change one user after the other; each has a result of its own."""
-        results = []
+        results, turn = [], Turn(self.node.server, self.node.steady_s)
         for name in self._names:
-            await asyncio.sleep(0)  # a refused change waits for nothing else
+            await turn.wait_if_over()  # a refused change waits for nothing else
             code, text = KafkaErrorCode.NONE, None
             native = AlterUserRequest("password", name, ())
             try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING, Any, Protocol
 
 from streambus_broker.network.connection import error_frame, response_frame
@@ -11,13 +12,45 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_broker.network.connection import Connection
+    from streambus_broker.network.server import DataServer
     from streambus_protocol import ApiKey
 
 
 TURN_S = 0.01
-"""A handler that opens many batches lets other requests have their turn after so long."""
+"""A handler with much to do lets other requests have their turn after so long."""
 REST_MS_MAX = 1_000
 """The longest pause in reading from a throttled client: its group must not take it for dead."""
+
+
+class Turn:
+    """The time for which a request with many entries may hold the event loop.
+
+    Such requests queue for their next turns. So a round of the loop serves only one of them,
+    however many there are.
+
+    Args:
+        server: Holds the queue.
+        steady_s: A clock that runs while the loop is held.
+    """
+
+    __slots__ = ("_ends_s", "_queue", "_steady_s")
+
+    def __init__(self, server: DataServer, steady_s: Callable[[], float]) -> None:
+        self._queue = server.turn_queue
+        self._steady_s = steady_s
+        self._ends_s = steady_s() + TURN_S
+
+    @property
+    def is_over(self) -> bool:
+        """Whether other requests have to be served before the next entry."""
+        return self._steady_s() >= self._ends_s
+
+    async def wait_if_over(self) -> None:
+        """Wait for the next turn if this one is over; call it before each entry."""
+        if self.is_over:
+            async with self._queue:
+                await asyncio.sleep(0)
+            self._ends_s = self._steady_s() + TURN_S
 
 
 class Meter(Protocol):

@@ -68,6 +68,7 @@ class DataServer:
         logins: Logins that have ended, by outcome.
         credentials: Certificates for every port; None where the broker speaks without TLS.
         handshakes: Limits concurrent TLS handshakes, over all ports.
+        turn_queue: Long requests wait here for their next turn: see `calls.Turn`.
         audit: The audit log; None if callers are not authenticated.
         vigil: Keeps the loop awake for a moment after a request.
         coalescing: Serves heartbeats in batches while there are many.
@@ -85,6 +86,7 @@ class DataServer:
         self.tracer: Tracer | None = None
         self.credentials: Credentials | None = None
         self.handshakes = Handshakes()
+        self.turn_queue = asyncio.Lock()
         self.audit: AuditLog | None = None
         self.lane_generation = 0
         self.answer_waits: Callable[[list[Any]], None] = list.clear

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.network.calls import TURN_S
+from streambus_broker.network.calls import Turn
 from streambus_protocol import (
     EARLIEST,
     LATEST,
@@ -49,32 +48,26 @@ class OffsetsApi:
         Each search by time opens a batch, so many of them take several turns.
         """
         found: list[FoundOffset] = []
-        if self._find_more(request, found):
-            return ListOffsetsResponse(tuple(found))
-        return self._find_rest(call, request, found)
-
-    def _find_more(self, request: ListOffsetsRequest, found: list[FoundOffset]) -> bool:
-        """Answer further queries for one turn; return whether all are answered."""
-        queries, steady_s = request.partitions, self._node.steady_s
-        stop_s = steady_s() + TURN_S
-        while len(found) < len(queries):
-            found.append(self._find(queries[len(found)], committed=request.committed))
-            if steady_s() >= stop_s:
-                break
-        return len(found) == len(queries)
+        turn = Turn(self._node.server, self._node.steady_s)
+        for query in request.partitions:
+            if found and turn.is_over:
+                return self._find_rest(call, request, found, turn)
+            found.append(self._find(query, committed=request.committed))
+        return ListOffsetsResponse(tuple(found))
 
     async def _find_rest(
-        self, call: Call, request: ListOffsetsRequest, found: list[FoundOffset]
+        self, call: Call, request: ListOffsetsRequest, found: list[FoundOffset], turn: Turn
     ) -> ListOffsetsResponse:
         """Answer the remaining queries in turns.
 
         Raises:
             RefusedError: The client has left.
         """
-        while not self._find_more(request, found):
-            await asyncio.sleep(0)
+        for query in request.partitions[len(found) :]:
+            await turn.wait_if_over()
             if call.connection.transport.is_closing():
                 raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, "the client has left")
+            found.append(self._find(query, committed=request.committed))
         return ListOffsetsResponse(tuple(found))
 
     def epoch_ends(

@@ -5,8 +5,8 @@ The topics of one request are changed one after the other. The metadata log orde
 
 from __future__ import annotations
 
-import asyncio
 import math
+from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.config.table import setting_text, settings_of
@@ -15,7 +15,7 @@ from streambus_broker.config.topics import parse_topic_settings
 from streambus_broker.controller.commands import AlterTopic, CreateTopic, DeleteTopic
 from streambus_broker.coordinators.topic import creation, refuse_clients
 from streambus_broker.errors import RefusedError, UncertainError
-from streambus_broker.network.calls import TURN_S
+from streambus_broker.network.calls import Turn
 from streambus_broker.network.repeats import refuse_repeats
 from streambus_protocol import (
     AlterTopicsRequest,
@@ -211,20 +211,17 @@ class TopicsApi:
         changed the topic again since.
         """
         ends_s = self._node.loop.time() + timeout_ms / 1000
-        results, steady_s = [], self._node.steady_s
-        turn_ends_s = steady_s() + TURN_S
+        results, turn = [], Turn(self._node.server, self._node.steady_s)
         for change in changes:
-            results.append(await self._outcome(change, ends_s))
-            if steady_s() >= turn_ends_s:  # a refused or validated change waits for nothing
-                await asyncio.sleep(0)
-                turn_ends_s = steady_s() + TURN_S
+            with closing(change):  # it may never begin
+                await turn.wait_if_over()  # a refused or validated change waits for nothing else
+                results.append(await self._outcome(change, ends_s))
         return tuple(results)
 
     async def _outcome(
         self, change: Coroutine[Any, Any, None], ends_s: float = math.inf
     ) -> TopicResult:
         if self._node.loop.time() > ends_s:
-            change.close()
             detail = "its time was over before its turn came; nothing was changed"
             return TopicResult(ErrorCode.REQUEST_TIMED_OUT, detail)
         try:
