@@ -23,5 +23,6 @@ def test_a_new_topic_of_an_old_name_has_no_offset_from_the_first_moment(tmp_path
         admin.delete_topic("again")
         admin.create_topic("again", partitions=1)
         group = admin.describe_group("g")
+        [listed] = admin.list_groups()
     assert [(each.topic, each.offset) for each in group.partitions] == [("stays", 1)]
-    assert group.partition_count == 1
+    assert group.partition_count == listed.partition_count == 1

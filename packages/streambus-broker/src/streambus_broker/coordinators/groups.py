@@ -341,13 +341,10 @@ def _readers(group: Group, attendance: Attendance, catalogue: Catalogue) -> dict
 
 def deleted_partitions(group: Group, catalogue: Catalogue) -> set[int]:
     """The ids of a group's deleted partitions: a new topic of an old name inherits nothing."""
-    there: dict[str, set[int]] = {}
     deleted = set()
     for partition_id, claim in group.claims.items():
-        if claim.topic not in there:
-            placed = catalogue.topics.get(claim.topic, ())
-            there[claim.topic] = {each.partition_id for each in placed}
-        known = partition_id in there[claim.topic]
+        placed, number = catalogue.topics.get(claim.topic, ()), claim.partition
+        known = number < len(placed) and placed[number].partition_id == partition_id
         if not known and partition_id < catalogue.next_partition_id:
             deleted.add(partition_id)
     return deleted

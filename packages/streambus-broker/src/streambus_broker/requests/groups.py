@@ -165,7 +165,7 @@ def _described(
         kind="" if value is None else value.kind,
         empty_since_ms=-1 if value is None or group.classic else value.emptied_ms,
         member_count=len(group.members) + len(classic_members(group)),
-        partition_count=len(partitions if details else group.claims),
+        partition_count=len(partitions if details else coordinator.current_claims(group)),
         members=members,
         partitions=partitions,
     )
