@@ -6,9 +6,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from streambus_broker import BrokerConfig
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_protocol import kafka
-from streambus_protocol.kafka.messages import describe_log_dirs, list_offsets, metadata
+from streambus_protocol.kafka.messages import describe_log_dirs, fetch, list_offsets, metadata
 from tests.broker.conftest import config_for
 from tests.support.kafka_client import KafkaClient
 
@@ -58,6 +59,18 @@ def test_the_connection_of_such_a_request_is_closed(kind: str) -> None:
     with EmbeddedBroker(kafka=True) as running:
         assert is_answered(running, PLAIN[:-1] + tags(200))
         assert not is_answered(running, frames[kind]())
+
+
+def test_a_fetch_may_name_each_partition_and_its_topic_but_not_many_more() -> None:
+    """A fetch of 99,000 partitions held the broker for seconds."""
+
+    def fetch_of(count: int) -> bytes:
+        topic = fetch.FetchTopic("t", partitions=tuple(map(fetch.FetchPartition, range(count))))
+        return kafka.encode_request(fetch.FetchRequest(topics=(topic,)), 4, 1, "")[4:]
+
+    with EmbeddedBroker(kafka=True) as running:
+        assert is_answered(running, fetch_of(2 * BrokerConfig().partitions_max))
+        assert not is_answered(running, fetch_of(TOO_MANY // 2))
 
 
 def test_a_larger_cluster_allows_more(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Kafka's requests to describe many groups held the broker until the last was described."""
+"""Requests that name many groups or transactions held the broker until the last was served."""
 
 from __future__ import annotations
 
@@ -7,28 +7,58 @@ from typing import Any
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_protocol.kafka.messages.consumer_group_describe import ConsumerGroupDescribeRequest
-from streambus_protocol.kafka.messages.describe_groups import DescribeGroupsRequest
+from streambus_protocol import COORDINATION_TOPIC, DescribeGroupsRequest, MetadataRequest
+from streambus_protocol.kafka.messages import (
+    consumer_group_describe,
+    delete_groups,
+    describe_groups,
+    describe_transactions,
+)
+from tests.broker.raw import RawClient
 from tests.support.kafka_client import KafkaClient
 
-NAMES = tuple(f"group-{each}" for each in range(50_000))
+NAMES = tuple(f"group-{each}" for each in range(40_000))
 
 
-@pytest.mark.parametrize("kind", [DescribeGroupsRequest, ConsumerGroupDescribeRequest])
-def test_the_loop_turns_while_they_are_described(kind: Any) -> None:
+def watch_turns(running: EmbeddedBroker) -> list[int]:
+    """The list gets an entry for each turn of the loop that finds the next request unanswered."""
+    with RawClient(running.address) as client:
+        client.call(MetadataRequest((COORDINATION_TOPIC,)))
+        client.call(DescribeGroupsRequest(None, False))  # the coordinators have read their logs
+    assert running.broker is not None
+    loop, pipeline, turns = running.broker.node.loop, running.broker.pipeline, list[int]()
+
+    def watch() -> None:
+        if pipeline.task_count:
+            turns.append(1)
+        if pipeline.task_count or not turns:
+            loop.call_soon(watch)
+
+    loop.call_soon_threadsafe(watch)
+    return turns
+
+
+@pytest.mark.parametrize(
+    ("kind", "version"),
+    [
+        (describe_groups.DescribeGroupsRequest, 1),
+        (consumer_group_describe.ConsumerGroupDescribeRequest, 1),
+        (delete_groups.DeleteGroupsRequest, 1),
+        (describe_transactions.DescribeTransactionsRequest, 0),
+    ],
+)
+def test_the_loop_turns_while_kafkas_request_is_served(kind: Any, version: int) -> None:
     with EmbeddedBroker(kafka=True) as running, KafkaClient(running.kafka_address or "") as client:
         client.create("t")  # large frames are taken from now on
-        assert running.broker is not None
-        loop, pipeline, turns = running.broker.node.loop, running.broker.pipeline, list[int]()
+        turns = watch_turns(running)
+        _, results = client.ask(kind(NAMES), version)
+    assert all(name in result for name, result in zip(NAMES, results, strict=True))
+    assert len(turns) > 3
 
-        def watch() -> None:
-            """Count the turns of the loop that find the request unanswered."""
-            if pipeline.task_count:
-                turns.append(1)
-            if pipeline.task_count or not turns:
-                loop.call_soon(watch)
 
-        loop.call_soon_threadsafe(watch)
-        answer = client.ask(kind(NAMES), 1)
-    assert tuple(each.group_id for each in answer.groups) == NAMES
+def test_the_loop_turns_while_a_native_request_is_served() -> None:
+    with EmbeddedBroker() as running, RawClient(running.address) as client:
+        turns = watch_turns(running)
+        answer = client.call(DescribeGroupsRequest(NAMES, False))
+    assert tuple(each.group for each in answer.groups) == NAMES
     assert len(turns) > 3

@@ -118,7 +118,8 @@ later parts fail too, because they use settings of brokers or groups.
 - `min.insync.replicas` is a majority unless it is set.
 - The records of a batch may take four times `max.message.bytes` when they are decompressed.
 - A request may name 100,000 topics, partitions, replicas and groups together, or five times
-  `partitions_max` if that is more. The broker closes the connection of a larger one.
+  `partitions_max` if that is more. Produce, Fetch, Metadata, the requests about offsets and a few
+  others may name half as many. The broker closes the connection of a larger request.
 - A broker accepts 256 connections from one address (`connections_per_address_max`).
 - `__consumer_offsets` is a read-only view of [`__coordination`](formats/coordination.md), and needs
   the grant `read __coordination`. It shows the committed offsets of all groups, and their

@@ -36,6 +36,7 @@ TRANSLATED_BYTES_MAX = 16 * 1024 * 1024
 _RECORD_BYTES = 50  # translating a record costs about as much as so many bytes
 _LEADERS_FROM = 16
 _CONTROL = int(BatchFlags.CONTROL)
+_NO_ERROR = KafkaErrorCode.NONE
 _CODES = {KafkaErrorCode.LEADER_NOT_AVAILABLE: KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
 """For a topic that this broker does not know. Java's consumer raises on the first code."""
 
@@ -86,18 +87,25 @@ class FetchTranslation(Translation):
                 try:
                     if offsets is not None:
                         batches, next_offset = offsets.translate(batches)
-                    records, room_bytes = kafka_records(batches, room_bytes)
+                    records = b""
+                    if batches:
+                        records, room_bytes = kafka_records(batches, room_bytes)
                     if next_offset >= 0 and room_bytes > 0:  # else batches may be omitted
                         records += kafka_records(_skip_to(next_offset))[0]
                 except BatchError as damage:
                     error, records = damage.code, b""
-                stable_offset = watermark
-                log = None if error else self.node.logs.get((topic.topic, one.partition))
-                if log is not None and log.transactions.matters:
-                    watermark, stable_offset = log.high_watermark, log.stable_offset
+                stable_offset, code, leader = watermark, _NO_ERROR, None
+                if error:
+                    code = kafka_code(error) if topic.topic else KafkaErrorCode.UNKNOWN_TOPIC_ID
+                    leader = successors.of(topic.topic, one.partition, code)
+                    code = _CODES.get(code, code)
+                else:
+                    log = self.node.logs.get((topic.topic, one.partition))
+                    if log is not None and log.transactions.matters:
+                        watermark, stable_offset = log.high_watermark, log.stable_offset
                 answer = PartitionData(
                     one.partition,
-                    0,
+                    code,
                     watermark,
                     stable_offset,
                     log_start,
@@ -105,12 +113,8 @@ class FetchTranslation(Translation):
                     preferred_read_replica=replica,
                     records=records,
                 )
-                if error:
-                    code = kafka_code(error) if topic.topic else KafkaErrorCode.UNKNOWN_TOPIC_ID
-                    answer = answer._replace(error_code=_CODES.get(code, code))
-                    leader = successors.of(topic.topic, one.partition, code)
-                    if leader is not None and self.version >= _LEADERS_FROM:
-                        answer = answer._replace(current_leader=LeaderIdAndEpoch(*leader))
+                if leader is not None and self.version >= _LEADERS_FROM:
+                    answer = answer._replace(current_leader=LeaderIdAndEpoch(*leader))
                 answers.append(answer)
             topics.append(FetchableTopicResponse(topic.topic, topic.topic_id, tuple(answers)))
         response = FetchResponse(throttle_ms, responses=tuple(topics))

@@ -11,6 +11,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group_requests import GroupRequest, NamedGroups
 from streambus_broker.kafka.groups import group_code
 from streambus_broker.kafka.membership import ClassicGroup, State
+from streambus_broker.network.calls import Turn
 from streambus_protocol import NO_OFFSET, AlterGroupRequest, ApiKey, GroupOffset
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import (
@@ -141,8 +142,9 @@ class DeleteGroups(GroupRequest):
 
     async def serve(self, call: Any) -> Any:
         """Delete each; answer when that is committed."""
-        results = []
+        results, turn = [], Turn(self.node.server, self.node.steady_s)
         for name in self.request.groups_names:
+            await turn.wait_if_over()
             code = KafkaErrorCode.NONE
             native = AlterGroupRequest(name, (), delete=True, validate_only=False)
             try:

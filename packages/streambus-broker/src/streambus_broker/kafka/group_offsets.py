@@ -28,6 +28,7 @@ from streambus_protocol.kafka.messages import find_coordinator, offset_commit, o
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from streambus_broker.coordinators.coordinator import Coordinator
     from streambus_broker.coordinators.shard import Group
     from streambus_broker.partitions.node import Node
     from streambus_broker.security.principal import Principal
@@ -217,6 +218,7 @@ class OffsetFetch(GroupRequest):
         if version >= _GROUPS_FROM:
             self.native = NamedGroups(tuple(each.group_id for each in request.groups))
         self._caller: Principal | None = None
+        self._coordinators: dict[str, Coordinator] = {}
 
     def serve(self, call: Any) -> Any:
         """Read the offsets now, and answer once they are committed.
@@ -224,7 +226,8 @@ class OffsetFetch(GroupRequest):
         After the wait, the state may hold newer offsets, or the lease may have lapsed.
         """
         self._caller = call.connection.principal
-        waiting = {name: self.groups.of(name) for name in self.native.groups}
+        self._coordinators = {name: self.groups.of(name).coordinator for name in self.native.groups}
+        waiting = dict.fromkeys(self._coordinators.values())
         response = self._one() if self.version < _GROUPS_FROM else self._several()
         later, missing = Later(call), len(waiting)
 
@@ -237,8 +240,8 @@ class OffsetFetch(GroupRequest):
             elif missing == 0:
                 later.answer(response)
 
-        for group in waiting.values():
-            group.coordinator.when_committed(told)
+        for coordinator in waiting:
+            coordinator.when_committed(told)
         if not waiting:
             later.answer(response)
         return None
@@ -281,7 +284,7 @@ class OffsetFetch(GroupRequest):
 
         Offsets of a deleted topic are not those of a new one with its name.
         """
-        shard = self.groups.of(name).coordinator.shard
+        shard = self._coordinators[name].shard
         group = shard.groups.get(name)
         claims = {} if group is None else group.claims
         unstable = shard.transactions.unstable(name) if self.request.require_stable else set()

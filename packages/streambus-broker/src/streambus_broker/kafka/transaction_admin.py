@@ -17,6 +17,7 @@ from streambus_broker.kafka.group_requests import GroupRequest
 from streambus_broker.kafka.groups import group_code
 from streambus_broker.kafka.patterns import Pattern, PatternError
 from streambus_broker.kafka.translation import kafka_code
+from streambus_broker.network.calls import Turn
 from streambus_protocol import ApiKey, FetchPartition, FetchRequest, MetadataRequest
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import (
@@ -104,8 +105,9 @@ class DescribeTransactions(_Inquiry):
 
     async def serve(self, call: Any) -> Any:
         """Describe each id, or give its error."""
-        found = []
+        found, turn = [], Turn(self.node.server, self.node.steady_s)
         for name in self.request.transactional_ids:
+            await turn.wait_if_over()
             try:
                 found.append(await self._describe(call, name))
             except RefusedError as error:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from streambus_broker.kafka.acls import authorized_operations
@@ -76,6 +77,7 @@ class Translation:
         raise NotImplementedError
 
 
+@cache
 def kafka_code(code: int) -> KafkaErrorCode:
     """Give Kafka's code for the number in a native answer."""
     return kafka_code_of(ErrorCode(code))

@@ -14,6 +14,7 @@ from streambus_broker.coordinators.classic import assigned_partitions, classic_m
 from streambus_broker.coordinators.coordinator import unknown_group
 from streambus_broker.coordinators.groups import check_name
 from streambus_broker.errors import RefusedError
+from streambus_broker.network.calls import Turn
 from streambus_broker.requests.heartbeat_lane import heartbeat_lane
 from streambus_protocol import (
     NO_OFFSET,
@@ -32,11 +33,11 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from streambus_broker.controller.state import ClusterState
     from streambus_broker.coordinators.coordinator import Coordinator
     from streambus_broker.coordinators.office import Coordinators
     from streambus_broker.coordinators.shard import Group
     from streambus_broker.network.calls import Call
+    from streambus_broker.partitions.node import Node
     from streambus_broker.requests.pipeline import Serve
     from streambus_protocol import GroupOffset
 
@@ -48,13 +49,13 @@ class GroupsApi:
     """The handlers.
 
     Args:
+        node: This broker.
         coordinators: This broker's coordinators.
-        state: The metadata, with the grants.
     """
 
-    def __init__(self, coordinators: Coordinators, state: ClusterState) -> None:
+    def __init__(self, node: Node, coordinators: Coordinators) -> None:
+        self._node = node
         self._coordinators = coordinators
-        self._state = state
 
     def heartbeat(self, call: Call, request: GroupHeartbeatRequest) -> None:
         """GROUP_HEARTBEAT: keep a member alive, and tell it its assignment."""
@@ -72,8 +73,8 @@ class GroupsApi:
     async def describe(self, call: Call, request: DescribeGroupsRequest) -> DescribeGroupsResponse:
         """DESCRIBE_GROUPS: list the members and the offsets of groups."""
         del call
-        found = []
-        describe = partial(_described, self._state, details=request.details)
+        found, turn = [], Turn(self._node.server, self._node.steady_s)
+        describe = partial(_described, self._node.state, details=request.details)
         if request.groups is None:
             for coordinator in await self._coordinators.all():
                 await coordinator.committed()
@@ -81,6 +82,7 @@ class GroupsApi:
                 found += [describe(coordinator, each) for each in groups]
             found.sort(key=lambda each: each.group)
         for name in request.groups or ():
+            await turn.wait_if_over()
             coordinator = self._coordinators.of(name)
             await coordinator.committed()
             group = coordinator.shard.groups.get(name)
@@ -110,8 +112,8 @@ class GroupsApi:
         """
         topic, number, offset = wanted
         placed = self._coordinators.catalogue().topics.get(topic)
-        caller = call.connection.principal
-        if placed is None or not may_also(self._state.grants, caller, "describe", "topic", topic):
+        grants, caller = self._node.state.grants, call.connection.principal
+        if placed is None or not may_also(grants, caller, "describe", "topic", topic):
             detail = f"there is no topic {topic!r} that you may see"
             raise RefusedError(ErrorCode.UNKNOWN_TOPIC, detail)
         if not 0 <= number < len(placed):

@@ -106,7 +106,7 @@ def make_table(
     offsets = OffsetsApi(node)
     operations = OperationsApi(node, quorum)
     certificates = CertificatesApi(node, quorum)
-    groups = GroupsApi(coordinators, node.state)
+    groups = GroupsApi(node, coordinators)
     transactions = TransactionsApi(node, coordinators, enlisting)
     users = UsersApi(node, quorum, logins)
     joining = JoiningApi(node, quorum, logins)
