@@ -18,6 +18,8 @@ from streambus_broker.network.tls_port import TlsPort
 if TYPE_CHECKING:
     import ssl
 
+    from streambus_broker.network.admission import Arrival
+
 
 def test_few_handshakes_are_under_way_and_few_begin_in_a_turn() -> None:
     async def shake_many() -> None:
@@ -87,7 +89,7 @@ def test_no_handshake_begins_for_a_client_that_has_left() -> None:
     events: asyncio.Queue[str] = asyncio.Queue()
 
     class Port(TlsPort):
-        def admits(self, address: str) -> bool:
+        def admits(self, arrival: Arrival) -> bool:
             return True
 
         def context(self) -> ssl.SSLContext:

@@ -4,14 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import struct
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+import pytest
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.network.admission import PEER_CONNECTIONS
+from streambus_broker.network.peers import BROKER_NAME
 from streambus_protocol import ApiKey, HandshakeRequest, encode_frame, encode_message
+from tests.broker.conftest import config_for
+from tests.broker.raw import RawClient
+from tests.broker.secured import Certificates
 from tests.cluster.calm import CalmCluster
 from tests.cluster.hosts import PORT, Host, Hosts
 
 if TYPE_CHECKING:
+    from pathlib import Path
     from random import Random
 
     from streambus_broker.config import BrokerConfig
@@ -38,7 +48,11 @@ async def greeted(host: Host) -> tuple[asyncio.StreamReader, asyncio.StreamWrite
     reader, writer = await asyncio.open_connection(host.name, PORT)
     hello = encode_message(HandshakeRequest("raw", "0", None), 0)
     writer.write(encode_frame(ApiKey.HANDSHAKE, 0, 0, 1, hello))
-    await reader.readexactly(int.from_bytes(await reader.readexactly(4)))
+    try:
+        await reader.readexactly(int.from_bytes(await reader.readexactly(4)))
+    except BaseException:
+        writer.close()
+        raise
     return reader, writer
 
 
@@ -108,3 +122,58 @@ def test_a_broker_returns_to_a_cluster_that_is_full_of_clients() -> None:
             writer.close()
 
     cluster.run(script)
+
+
+@pytest.mark.parametrize("limit", ["connections_max", "connections_per_address_max"])
+def test_clients_on_a_brokers_own_machine_do_not_keep_it_out(limit: str) -> None:
+    cluster = tight_cluster()
+    hosts = cluster.hosts
+
+    async def crowd(target: Host, clients: list[asyncio.StreamWriter]) -> None:
+        """Take every connection that can be had, and keep trying."""
+        while True:
+            with suppress(asyncio.IncompleteReadError, ConnectionError):
+                clients.append((await greeted(target))[1])
+            await asyncio.sleep(0.01)  # virtual time
+
+    async def script() -> None:
+        await cluster.ready()
+        controller, clients = cluster.controller(), list[asyncio.StreamWriter]()
+        assert controller.node is not None
+        state, server = controller.node.state, controller.node.server
+        if limit == "connections_per_address_max":
+            server.admission.per_address_max = 5
+        away = next(each for each in hosts.all if each is not controller)
+        await cluster.until(lambda: away.node_id in server.admission.peers, "its address")
+        hosts.kill(away, power_loss=False)
+        await cluster.until(lambda: away.node_id not in state.living, "the fence")
+        crowding = cluster.simulation.process("crowd", away.name).start(crowd, controller, clients)
+        await cluster.until(lambda: limit in server.refused, "a refusal")
+        hosts.start(away)
+        await cluster.until(lambda: away.node_id in state.living, "the return")
+        assert len(clients) <= min(server.admission.per_address_max, CONNECTIONS_MAX)
+        crowding.cancel()
+        for writer in clients:
+            writer.close()
+
+    cluster.run(script)
+
+
+def test_only_a_brokers_certificate_keeps_a_reserved_place(tmp_path: Path) -> None:
+    certificates = Certificates(tmp_path)
+    user, broker = certificates.user("u").context(), certificates.broker_as_client(2).context()
+    config = config_for(
+        tmp_path / "data", security=certificates.broker(1), connections_per_address_max=1
+    )
+    hello = HandshakeRequest(BROKER_NAME, "0", None)
+    with EmbeddedBroker(config) as running, RawClient(running.address, tls=user):
+        assert running.broker is not None
+        server = running.broker.node.server
+        server.admission.peers[2] = "127.0.0.1"
+        for _ in range(PEER_CONNECTIONS + 1):  # each gives its place back
+            pretender = RawClient(running.address, tls=user, handshake=False)
+            with pretender, pytest.raises(ConnectionError):
+                pretender.call(hello)
+        with RawClient(running.address, tls=broker, handshake=False) as peer:
+            assert not peer.call(hello).error
+        assert server.refused == {"connections_per_address_max": PEER_CONNECTIONS + 1}

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable
 
+    from streambus_broker.network.admission import Arrival
     from streambus_broker.network.server import DataServer
     from streambus_broker.security.credentials import Credentials
 
@@ -48,9 +49,9 @@ class HttpsPort(TlsPort):
         self._credentials = credentials
         self._make = make
 
-    def admits(self, address: str) -> bool:
+    def admits(self, arrival: Arrival) -> bool:
         """See `TlsPort`."""
-        del address
+        del arrival
         if len(self.greeting) >= GREETING_MAX:
             oldest = next(iter(self.greeting))
             del self.greeting[oldest]
@@ -65,13 +66,13 @@ class HttpsPort(TlsPort):
         """See `TlsPort`."""
         return self._credentials.http
 
-    def protocol(self, address: str) -> asyncio.BaseProtocol:
+    def protocol(self, arrival: Arrival) -> asyncio.BaseProtocol:
         """See `TlsPort`."""
-        del address
+        del arrival
         return self._make()
 
-    def protocol_without_tls(self, accepted: socket.socket, address: str) -> None:
+    def protocol_without_tls(self, accepted: socket.socket, arrival: Arrival) -> None:
         """Answer a plaintext request with an error that a browser can show."""
-        del address
+        del arrival
         accepted.recv(64 * 1024)  # unread bytes would turn the answer into a reset
         accepted.send(_REFUSAL % (len(_PLAIN), _PLAIN))

@@ -184,6 +184,7 @@ class KafkaConnection(Connection):
     )
     offers_binding = False
     hears_refusals = False
+    serves_brokers = False
 
     def __init__(self, node: Node, pipeline: Pipeline, groups: KafkaGroups) -> None:
         super().__init__(node.server)

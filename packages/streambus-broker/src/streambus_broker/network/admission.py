@@ -1,11 +1,30 @@
-"""Admission of connections: limits in all, per address, and on new connections per second. Pure."""
+"""Admission of connections: limits in all, per address, and on new connections per second. Pure.
+
+Clients may run on another broker's machine, and only the handshake tells them from that broker. So
+its address has a reserve beyond every limit. A connection keeps a reserved place only if its
+handshake shows a broker.
+"""
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 
 PEER_CONNECTIONS = 16
-"""The address of another broker may have so many connections, even beyond the limit in all."""
+"""The reserve of connections for each other broker."""
+
+
+@dataclass(slots=True, eq=False)
+class Arrival:
+    """A new connection.
+
+    Attributes:
+        address: Where it comes from.
+        exceeds: The name of the limit beyond which it has a reserved place; else empty.
+    """
+
+    address: str
+    exceeds: str = ""
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -23,7 +42,7 @@ class Admission:
         connections_max: Limit in all.
         per_address_max: Limit from one address; also how many may come in one burst.
         new_per_s_max: New connections per second from one address, in the long run.
-        open_count: Connections that are open.
+        open_count: Connections that are open, except those in reserved places.
         peers: The address at which each other broker was last reached, by node id.
     """
 
@@ -33,6 +52,7 @@ class Admission:
     open_count: int = 0
     peers: dict[int, str] = field(default_factory=dict)
     _addresses: dict[str, _Address] = field(default_factory=dict)
+    _reserved: Counter[str] = field(default_factory=Counter)
 
     def arrive(self, address: str, now_s: float) -> str:
         """Let a connection in, or say why not.
@@ -51,9 +71,7 @@ class Admission:
         refill = (now_s - known.filled_s) * self.new_per_s_max
         known.tokens = min(float(self.per_address_max), known.tokens + refill)
         known.filled_s = now_s
-        if self.open_count >= self.connections_max and (
-            known.open_count >= PEER_CONNECTIONS or address not in self.peers.values()
-        ):
+        if self.open_count >= self.connections_max:
             return "connections_max"
         if known.open_count >= self.per_address_max:
             return "connections_per_address_max"
@@ -64,8 +82,19 @@ class Admission:
         self.open_count += 1
         return ""
 
-    def leave(self, address: str) -> None:
+    def reserve(self, address: str) -> bool:
+        """Give a refused connection a reserved place, if there is one; `leave` must follow."""
+        broker_count = list(self.peers.values()).count(address)
+        if self._reserved[address] >= PEER_CONNECTIONS * broker_count:
+            return False
+        self._reserved[address] += 1
+        return True
+
+    def leave(self, address: str, *, reserved: bool = False) -> None:
         """Record that an admitted connection has closed."""
+        if reserved:
+            self._reserved[address] -= 1
+            return
         self._addresses[address].open_count -= 1
         self.open_count -= 1
 

@@ -118,10 +118,12 @@ class Connection(asyncio.Protocol):
         offers_binding: Whether the clients of this dialect know logins that are bound to TLS.
         hears_refusals: Whether those clients understand an error response that refuses the
             connection.
+        serves_brokers: Whether other brokers speak this dialect.
     """
 
     offers_binding: ClassVar[bool] = True
     hears_refusals: ClassVar[bool] = True
+    serves_brokers: ClassVar[bool] = True
 
     __slots__ = (
         "_backlog",
@@ -138,6 +140,7 @@ class Connection(asyncio.Protocol):
         "allowed",
         "end_point",
         "ends_tick",
+        "exceeds",
         "fetch_lane",
         "frame_began_tick",
         "heard_tick",
@@ -160,6 +163,7 @@ class Connection(asyncio.Protocol):
         self.server = server
         self.transport: asyncio.Transport = cast("asyncio.Transport", None)
         self.address = ""  # empty until admitted
+        self.exceeds = ""  # see `admission.Arrival`
         self.principal: Principal | None = None  # who the client has proven to be
         self.allowed: Set[Any] = frozenset()  # cached permissions: see `requests.rules`
         self.is_dismissed = False  # the broker has ended the connection, not the client

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable
 
+    from streambus_broker.network.admission import Arrival
     from streambus_broker.network.connection import Connection
     from streambus_broker.network.server import DataServer
     from streambus_broker.security.credentials import Credentials
@@ -84,7 +85,8 @@ class SecurePort(TlsPort):
         make: Creates the connection object for a new client.
         credentials: The certificates; each new client gets the current ones.
         timeout_s: The time limit for the whole TLS handshake.
-        explains: Whether clients without TLS are answered in StreamBus's own protocol.
+        is_native: Whether the port speaks StreamBus's own protocol. If so, other brokers connect to
+            it, and clients without TLS are told why they are refused.
     """
 
     def __init__(
@@ -95,22 +97,22 @@ class SecurePort(TlsPort):
         credentials: Credentials,
         timeout_s: float,
         *,
-        explains: bool,
+        is_native: bool,
     ) -> None:
         super().__init__(listener, server.handshakes, timeout_s)
         self._server = server
         self._make = make
         self._credentials = credentials
-        self._explains = explains
+        self._is_native = is_native
         self._buffer = memoryview(bytearray(_BUFFER_BYTES))
 
-    def admits(self, address: str) -> bool:
+    def admits(self, arrival: Arrival) -> bool:
         """See `TlsPort`."""
-        return self._server.admit(address)
+        return self._server.admit(arrival, serves_brokers=self._is_native)
 
-    def leaves(self, address: str) -> None:
+    def leaves(self, arrival: Arrival) -> None:
         """See `TlsPort`."""
-        self._server.admission.leave(address)
+        self._server.admission.leave(arrival.address, reserved=bool(arrival.exceeds))
 
     def failed(self, address: str, problem: str) -> None:
         """See `TlsPort`."""
@@ -120,23 +122,24 @@ class SecurePort(TlsPort):
         """See `TlsPort`."""
         return self._credentials.data
 
-    def protocol(self, address: str) -> asyncio.BaseProtocol:
+    def protocol(self, arrival: Arrival) -> asyncio.BaseProtocol:
         """See `TlsPort`."""
-        connection = self._make()
-        connection.address = address
-        return Buffered(connection, self._buffer)
+        return Buffered(self._connection(arrival), self._buffer)
 
     def protocol_without_tls(
-        self, accepted: socket.socket, address: str
+        self, accepted: socket.socket, arrival: Arrival
     ) -> asyncio.BaseProtocol | None:
         """Serve a plaintext client while certificates are optional; else refuse it."""
         if self._credentials.optional:
-            self._server.came_plain(address)
-            connection = self._make()
-            connection.address = address
-            return connection
-        if self._explains:  # as the answer to its first request
+            self._server.came_plain(arrival.address)
+            return self._connection(arrival)
+        if self._is_native:  # as the answer to its first request
             accepted.recv(_BUFFER_BYTES)  # unread bytes would turn the answer into a reset
             code = ErrorCode.NOT_AUTHENTICATED
             accepted.send(error_frame(ApiKey.HANDSHAKE, 0, 1, code, _PLAIN))
         return None
+
+    def _connection(self, arrival: Arrival) -> Connection:
+        connection = self._make()
+        connection.address, connection.exceeds = arrival.address, arrival.exceeds
+        return connection

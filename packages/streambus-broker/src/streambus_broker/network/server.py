@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from streambus_broker.config.addresses import join_address, split_address
 from streambus_broker.errors import AddressInUseError
-from streambus_broker.network.admission import Admission
+from streambus_broker.network.admission import Admission, Arrival
 from streambus_broker.network.coalescing import Coalescing
 from streambus_broker.network.connection import Connection, Route
 from streambus_broker.network.descriptors import descriptors_for_connections
@@ -151,9 +151,9 @@ class DataServer:
 
             listener, bound = bind(address, name)
             timeout_s = self._config.handshake_timeout_ms / 1000
-            explains = name == "listen"
+            is_native = name == "listen"
             self._ports.append(
-                SecurePort(self, listener, make, self.credentials, timeout_s, explains=explains)
+                SecurePort(self, listener, make, self.credentials, timeout_s, is_native=is_native)
             )
             return bound
         host, port = split_address(address)
@@ -185,11 +185,11 @@ class DataServer:
         """Admit a new connection, or count why not and close it."""
         if not connection.address:
             peer = connection.transport.get_extra_info("peername")
-            address = str(peer[0]) if peer else "unknown"
-            if not self.admit(address):
+            arrival = Arrival(str(peer[0]) if peer else "unknown")
+            if not self.admit(arrival, serves_brokers=connection.serves_brokers):
                 connection.abort()
                 return
-            connection.address = address
+            connection.address, connection.exceeds = arrival.address, arrival.exceeds
         if self.credentials is not None:
             inside = connection.transport.get_extra_info
             connection.end_point = self.credentials.end_point_of(inside("sslcontext"))
@@ -238,21 +238,33 @@ class DataServer:
         """Count a login that has ended."""
         self.logins[outcome] = self.logins.get(outcome, 0) + 1
 
-    def _tell_refusal(self, reason: str, address: str) -> None:
-        """Log that a limit refuses connections: once, and again when it has not for a while."""
+    def _count_refusal(self, reason: str, address: str) -> None:
+        """Count a refusal; log it once, and again when the limit has refused nobody for a while."""
+        self.refused[reason] = self.refused.get(reason, 0) + 1
         if self.tick >= self._refused_again.get(reason, 0):
             self._logger.warning(
                 "connect", f"connections are refused: {reason} is reached", address=address
             )
         self._refused_again[reason] = self.tick + _REFUSALS_QUIET_TICKS
 
-    def admit(self, address: str) -> bool:
-        """Let a connection in, or count why not; `Admission.leave` has to follow a yes."""
-        reason = self.admission.arrive(address, self._loop.time())
-        if reason:
-            self.refused[reason] = self.refused.get(reason, 0) + 1
-            self._tell_refusal(reason, address)
-        return not reason
+    def admit(self, arrival: Arrival, *, serves_brokers: bool) -> bool:
+        """Let a connection in, or count why not; `Admission.leave` has to follow a yes.
+
+        Args:
+            arrival: The connection; it is marked if it gets a reserved place.
+            serves_brokers: Whether other brokers connect to its port.
+        """
+        reason = self.admission.arrive(arrival.address, self._loop.time())
+        if reason and not (serves_brokers and self.admission.reserve(arrival.address)):
+            self._count_refusal(reason, arrival.address)
+            return False
+        arrival.exceeds = reason
+        return True
+
+    def turn_away(self, connection: Connection) -> None:
+        """Refuse a client that has got a place which is reserved for brokers."""
+        self._count_refusal(connection.exceeds, connection.address)
+        connection.abort()
 
     def close_revoked(self) -> None:
         """Close the connections whose certificates have been revoked, or may be distrusted."""
@@ -287,7 +299,7 @@ class DataServer:
         """Forget a connection."""
         if connection.address:
             del self.connections[connection]
-            self.admission.leave(connection.address)
+            self.admission.leave(connection.address, reserved=bool(connection.exceeds))
             self._full.pop(connection, None)
             self.release(connection)
             self.when_closed(connection)

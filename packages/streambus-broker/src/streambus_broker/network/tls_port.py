@@ -11,6 +11,7 @@ import select
 import socket
 from typing import TYPE_CHECKING
 
+from streambus_broker.network.admission import Arrival
 from streambus_broker.security.alerts import PROBLEMS
 
 if TYPE_CHECKING:
@@ -44,11 +45,11 @@ class TlsPort:
 
     # --- for subclasses ------------------------------------------------------------------------
 
-    def admits(self, address: str) -> bool:
+    def admits(self, arrival: Arrival) -> bool:
         """Let a client in, or not; `leaves` has to follow a yes that led to no connection."""
         raise NotImplementedError
 
-    def leaves(self, address: str) -> None:
+    def leaves(self, arrival: Arrival) -> None:
         """Record that a client left before its connection was established."""
 
     def failed(self, address: str, problem: str) -> None:
@@ -58,15 +59,15 @@ class TlsPort:
         """The certificates for a new connection."""
         raise NotImplementedError
 
-    def protocol(self, address: str) -> asyncio.BaseProtocol:
+    def protocol(self, arrival: Arrival) -> asyncio.BaseProtocol:
         """Create the protocol object for a TLS client."""
         raise NotImplementedError
 
     def protocol_without_tls(
-        self, accepted: socket.socket, address: str
+        self, accepted: socket.socket, arrival: Arrival
     ) -> asyncio.BaseProtocol | None:
         """Create the protocol object for a plaintext client; None refuses it."""
-        del accepted, address
+        del accepted, arrival
         return None
 
     # --- life ----------------------------------------------------------------------------------
@@ -85,15 +86,15 @@ class TlsPort:
             except OSError:  # no descriptors left, or the client has gone again
                 await asyncio.sleep(_PAUSE_S)
                 continue
-            address = str(peer[0])
-            if not self.admits(address):
+            arrival = Arrival(str(peer[0]))
+            if not self.admits(arrival):
                 accepted.close()
                 continue
-            task = self._loop.create_task(self._greet(accepted, address))
+            task = self._loop.create_task(self._greet(accepted, arrival))
             self.greeting[task] = None
             task.add_done_callback(lambda done: self.greeting.pop(done, None))
 
-    async def _greet(self, accepted: socket.socket, address: str) -> None:
+    async def _greet(self, accepted: socket.socket, arrival: Arrival) -> None:
         """Do the TLS handshake; from then on the connection lives by itself."""
         is_connected = False
         problems: list[str] = []
@@ -102,28 +103,28 @@ class TlsPort:
             async with asyncio.timeout(self._timeout_s):
                 first = await self._first_byte(accepted)
                 if first and first[0] != _TLS_HANDSHAKE:
-                    plain = self.protocol_without_tls(accepted, address)
+                    plain = self.protocol_without_tls(accepted, arrival)
                     if plain is None:
                         raise ConnectionError("a client came without TLS")
                     await self._loop.connect_accepted_socket(lambda: plain, accepted)
                 else:
-                    await self._encrypt(accepted, address)
+                    await self._encrypt(accepted, arrival)
             is_connected = True
         except (OSError, TimeoutError) as error:
             wordless = _LATE if isinstance(error, TimeoutError) else _LEFT
-            self.failed(address, next(iter(problems), str(error) or wordless))
+            self.failed(arrival.address, next(iter(problems), str(error) or wordless))
         finally:
             if not is_connected:  # nobody else will close it
                 accepted.close()
-                self.leaves(address)
+                self.leaves(arrival)
 
-    async def _encrypt(self, accepted: socket.socket, address: str) -> None:
+    async def _encrypt(self, accepted: socket.socket, arrival: Arrival) -> None:
         accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         async with self._handshakes.place():
             if _has_left(accepted):  # handshakes for nobody would keep a busy broker busy
                 raise ConnectionResetError
             await self._loop.connect_accepted_socket(
-                lambda: self.protocol(address),
+                lambda: self.protocol(arrival),
                 accepted,
                 ssl=self.context(),
                 ssl_handshake_timeout=self._timeout_s,

@@ -87,10 +87,13 @@ class MetadataApi:
             detail = f"this broker belongs to cluster {cluster_id}, not {request.cluster_id!r:.100}"
         else:
             connection = call.connection
-            connection.greet()
             connection.is_peer = request.client_name == BROKER_NAME and node.server.may_be_broker(
                 connection
             )
+            if connection.exceeds and not connection.is_peer:
+                node.server.turn_away(connection)
+            else:
+                connection.greet()
         return HandshakeResponse(
             error,
             detail,
