@@ -8,11 +8,13 @@ from itertools import product
 
 import pytest
 
+from streambus_broker.config.addresses import split_address
 from streambus_broker.errors import RefusedError
 from streambus_broker.links.planning import check_patterns, matches
+from streambus_broker.network.peers import connect
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
 from streambus_client.errors import BrokerError, LinkNotFoundError
-from streambus_protocol import encode_batch
+from streambus_protocol import LinkFetchRequest, LinkFetchResponse, LinkPosition, encode_batch
 from tests.links.sites import COMPACTED, LINK, TOPIC, Site, linked, two_sites
 
 
@@ -232,6 +234,30 @@ async def test_the_source_syncs_what_it_hands_out(east: Site, west: Site) -> Non
     east.machines[1].kill(power_loss=True, mode="drop")
     east.start(1)
     assert await west.values() == await east.values() == [b"a", b"b"]
+
+
+@two_sites()
+async def test_records_that_come_during_a_sync_wait_for_the_next(east: Site, west: Site) -> None:
+    await linked(east, west, b"a")
+    assert east.machines[1].broker is not None
+    node = east.machines[1].broker.node
+    stored = node.replicas[node.logs[TOPIC, 0].partition_id].stored
+    topic_id = node.state.topic(TOPIC).topic_id
+    host, port = split_address(east.address)
+    link = await connect(host, port, cluster_id=None, expect=None, timeout_s=5)
+
+    async def write() -> None:
+        async with AsyncProducer(east.address, acks=1, random=east.random) as producer:
+            for _ in range(200):
+                await producer.send(TOPIC, b"b")
+
+    writing = asyncio.create_task(write())
+    while not writing.done():
+        request = LinkFetchRequest(0, 1 << 20, (LinkPosition(TOPIC, topic_id, 0, 0, -1),))
+        [data] = (await link.request(request, LinkFetchResponse, 5)).partitions
+        assert 0 < data.end.offset <= stored.durable
+    await writing
+    link.close()
 
 
 @two_sites()

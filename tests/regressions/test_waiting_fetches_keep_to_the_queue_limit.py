@@ -5,6 +5,8 @@ A few kilobytes of requests made the broker hold gigabytes for a client that rea
 
 from __future__ import annotations
 
+import tracemalloc
+from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 import pytest
@@ -16,6 +18,9 @@ from streambus_protocol import (
     HealthRequest,
     LinkFetchRequest,
     LinkPosition,
+    ProducePartition,
+    ProduceRequest,
+    encode_batch,
 )
 from streambus_protocol.kafka.messages import fetch
 from tests.broker.conftest import config_for
@@ -82,6 +87,24 @@ def test_a_links_fetches(running: EmbeddedBroker, writer: RawClient) -> None:
         assert all(each.end.offset == bool(each.batches) for each in answers)
         assert 0 < sum(bool(each.batches) for each in answers) < FETCHES // 2
         assert reader.call(request).partitions[0].batches
+
+
+def test_a_links_fetches_hold_no_records_while_these_are_synced(
+    running: EmbeddedBroker, writer: RawClient
+) -> None:
+    assert running.broker is not None
+    node = running.broker.node
+    position = LinkPosition("t", node.state.topics["t"].topic_id, 0, 0, -1)
+    half = ProducePartition("t", 0, encode_batch([VALUE[: MIB // 2]], base_timestamp_ms=0))
+    with RawClient(running.address) as reader, ExitStack() as stack:
+        for _ in range(FETCHES):
+            reader.send(LinkFetchRequest(WAIT_MS, 2 * MIB, (position,)))
+        wait_until(lambda: node.waits.count == FETCHES)
+        tracemalloc.start()
+        stack.callback(tracemalloc.stop)
+        writer.call(ProduceRequest(1, WAIT_MS, (half, half)))  # a read of two batches is a copy
+        assert sum(bool(reader.receive().partitions[0].batches) for _ in range(FETCHES))
+        assert tracemalloc.get_traced_memory()[1] < FETCHES * MIB // 2
 
 
 @pytest.mark.parametrize("partition", [0, 1], ids=["due together", "behind a waiting one"])

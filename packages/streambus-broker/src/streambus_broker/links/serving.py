@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.table import MIB, setting_text, settings_of
@@ -158,17 +159,13 @@ class Serving:
     async def fetch(self, call: Call, request: LinkFetchRequest) -> LinkFetchResponse:
         """LINK_FETCH; a link that is far over its quota learns only where the logs end."""
         refuse_repeated_partitions(request.partitions, self._node.logs)
-        if call.withholds_records:
-            request = request._replace(bytes_max=0)
-        found = await self._read_all(request)
+        found = await self._read_all(call, request)
         if request.wait_max_ms and all(
             not data.error and data.end.offset == asked.offset
             for asked, data in zip(request.partitions, found, strict=True)
         ):
             await self._wait(request)
-            found = await self._read_all(request)
-        if request.bytes_max and call.withholds_records:  # other answers were queued meanwhile
-            found = await self._read_all(request._replace(bytes_max=0))
+            found = await self._read_all(call, request)
         return LinkFetchResponse(tuple(found))
 
     async def _wait(self, request: LinkFetchRequest) -> None:
@@ -183,26 +180,40 @@ class Serving:
         finally:
             node.waits.remove(wait)
 
-    async def _read_all(self, request: LinkFetchRequest) -> list[LinkData]:
-        node, found, unsynced = self._node, list[LinkData](), {}
-        room_bytes = bytes_max = min(request.bytes_max, node.config.fetch_bytes_max, _BYTES_MAX)
-        for place, asked in enumerate(request.partitions):
+    async def _read_all(self, call: Call, request: LinkFetchRequest) -> list[LinkData]:
+        """Read after the sync, not before: a thousand waiting fetches would hold gigabytes."""
+        node, found = self._node, list[LinkData]()
+        wants_records = request.bytes_max and not call.withholds_records
+        problems = await self._sync(request) if wants_records else {}
+        asked_bytes = 0 if call.withholds_records else request.bytes_max
+        room_bytes = bytes_max = min(asked_bytes, node.config.fetch_bytes_max, _BYTES_MAX)
+        for asked in request.partitions:
             try:
+                if problem := problems.get(asked):
+                    raise RefusedError(ErrorCode.NOT_LEADER, problem)
                 replica = self._replica(asked)
                 data = self._read(replica, asked, room_bytes, first=room_bytes == bytes_max)
-                if data.end.offset > max(asked.offset, replica.stored.durable):
-                    unsynced[place] = committed(node, replica, data.end.offset)
             except RefusedError as error:
                 data = LinkData(error.code, error.detail)
             except StorageError as error:
                 data = LinkData(*node.storage.failed("read", error))
             room_bytes -= len(data.batches)
             found.append(data)
-        # A partition with one replica shows records before they are synced.
-        for place, problem in zip(unsynced, await asyncio.gather(*unsynced.values()), strict=True):
-            if problem is not None:
-                found[place] = LinkData(ErrorCode.NOT_LEADER, problem)
         return found
+
+    async def _sync(self, request: LinkFetchRequest) -> dict[LinkPosition, str | None]:
+        """Wait until the readable records are synced; return the problem of each wait, if any.
+
+        A partition with one replica shows records before they are synced.
+        """
+        unsynced = {}
+        for asked in dict.fromkeys(request.partitions):
+            with suppress(RefusedError):  # reading reports it
+                replica = self._replica(asked)
+                _, stored = leading_of(self._node, replica)
+                if stored.log.stable_offset > max(asked.offset, stored.durable):
+                    unsynced[asked] = committed(self._node, replica, stored.log.stable_offset)
+        return dict(zip(unsynced, await asyncio.gather(*unsynced.values()), strict=True))
 
     def _replica(self, asked: LinkPosition) -> Replica:
         node = self._node
@@ -229,10 +240,9 @@ class Serving:
         if end.offset < log.log_start_offset:  # the link judges whether that is a gap
             end = LogEnd(log.log_start_offset, -1)
         stable, batches = log.stable_offset, b""
-        if room_bytes > 0 and end.offset < stable:
-            batches = store.read(
-                log, end.offset, room_bytes, at_least_one=first, stop_offset=stable
-            )
+        stop = min(stable, max(stored.durable, leading.high_watermark))  # the rest is not synced
+        if room_bytes > 0 and end.offset < stop:
+            batches = store.read(log, end.offset, room_bytes, at_least_one=first, stop_offset=stop)
             for header, _ in iterate_batches(batches):
                 if header.base_offset < end.offset:
                     raise RefusedError(ErrorCode.IMPORT_CONFLICT, "the copy ends inside a batch")
