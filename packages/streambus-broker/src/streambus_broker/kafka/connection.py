@@ -57,8 +57,6 @@ _ENTRIES_MAX = 100_000
 """Topics, partitions and groups of one request: most are served without a turn for others."""
 _ENTRIES_PER_PARTITION = 5
 """A larger cluster allows more: a reassignment names a topic, a partition and three replicas."""
-_HALVED_APIS = frozenset((0, 1, 2, 3, 8, 9, 21, 23, 34, 61, 75))
-"""Each of their entries is costly, and half as many can name every partition with its topic."""
 
 _RECORD_APIS = (ApiKey.PRODUCE, ApiKey.FETCH)
 """Their responses name only the topics of the request."""
@@ -320,7 +318,7 @@ class KafkaConnection(Connection):
         if header is TOKEN_HEADER:
             request: Any = SaslAuthenticateRequest(bytes(frame))
         else:
-            entries_max = self._entries_max // 2 if key in _HALVED_APIS else self._entries_max
+            entries_max = self._entries_max // 2 if served.is_costly else self._entries_max
             request = kafka.decode_request(frame, header, entries_max=entries_max)
         is_renamed = may_name_it(request, frame)
         request = with_names(self._node, key, version, renamed(request) if is_renamed else request)

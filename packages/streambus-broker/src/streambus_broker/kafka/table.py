@@ -81,6 +81,8 @@ class Served(NamedTuple):
         version_max: The last version that is served.
         translation: Translates the request into a native request.
         offered_min: The first version that clients are told of.
+        is_costly: Whether each entry of a request takes long. Such a request may have half as many
+            entries, which is enough to name every partition with its topic.
     """
 
     key: int
@@ -89,6 +91,7 @@ class Served(NamedTuple):
     version_max: int
     translation: type[Translation]
     offered_min: int
+    is_costly: bool
 
 
 def _row(
@@ -98,22 +101,24 @@ def _row(
     version_max: int,
     translation: type[Translation],
     offered_min: int | None = None,
+    *,
+    is_costly: bool = False,
 ) -> Served:
     first = version_min if offered_min is None else offered_min
-    return Served(key, name, version_min, version_max, translation, first)
+    return Served(key, name, version_min, version_max, translation, first, is_costly)
 
 
 SERVED: dict[int, Served] = {
     row.key: row
     for row in (
         # Old versions of librdkafka compress only where version 0 is on offer (KAFKA-18659).
-        _row(0, "kafka_produce", 3, 13, ProduceTranslation, 0),
+        _row(0, "kafka_produce", 3, 13, ProduceTranslation, 0, is_costly=True),
         # librdkafka 2.6.0 sends version 12 to a broker that offers less (librdkafka#4870).
-        _row(1, "kafka_fetch", 4, 18, FetchTranslation),
-        _row(2, "kafka_list_offsets", 1, 11, ListOffsetsTranslation),
-        _row(3, "kafka_metadata", 0, 13, MetadataTranslation),
-        _row(8, "kafka_offset_commit", 2, 10, OffsetCommit),
-        _row(9, "kafka_offset_fetch", 1, 10, OffsetFetch),
+        _row(1, "kafka_fetch", 4, 18, FetchTranslation, is_costly=True),
+        _row(2, "kafka_list_offsets", 1, 11, ListOffsetsTranslation, is_costly=True),
+        _row(3, "kafka_metadata", 0, 13, MetadataTranslation, is_costly=True),
+        _row(8, "kafka_offset_commit", 2, 10, OffsetCommit, is_costly=True),
+        _row(9, "kafka_offset_fetch", 1, 10, OffsetFetch, is_costly=True),
         _row(10, "kafka_find_coordinator", 0, 6, FindCoordinator),
         _row(11, "kafka_join_group", 0, 9, JoinGroup),
         _row(12, "kafka_heartbeat", 0, 4, Heartbeat),
@@ -123,17 +128,17 @@ SERVED: dict[int, Served] = {
         _row(16, "kafka_list_groups", 0, 5, ListGroups),
         _row(19, "kafka_create_topics", 2, 7, CreateTopicsTranslation),
         _row(20, "kafka_delete_topics", 1, 6, DeleteTopicsTranslation),
-        _row(21, "kafka_delete_records", 0, 2, DeleteRecords),
+        _row(21, "kafka_delete_records", 0, 2, DeleteRecords, is_costly=True),
         _row(22, "kafka_init_producer_id", 0, 5, InitProducerId),
         _row(24, "kafka_add_partitions_to_txn", 0, 3, AddPartitionsToTxn),
         _row(25, "kafka_add_offsets_to_txn", 0, 4, AddOffsetsToTxn),
         _row(26, "kafka_end_txn", 0, 5, EndTxn),
         _row(28, "kafka_txn_offset_commit", 0, 5, TxnOffsetCommit),
-        _row(61, "kafka_describe_producers", 0, 0, DescribeProducers),
+        _row(61, "kafka_describe_producers", 0, 0, DescribeProducers, is_costly=True),
         _row(65, "kafka_describe_transactions", 0, 0, DescribeTransactions),
         _row(66, "kafka_list_transactions", 0, 2, ListTransactions),
         _row(SASL_AUTHENTICATE, "kafka_sasl_authenticate", 0, 2, SaslAuthenticate),
-        _row(23, "kafka_offset_for_leader_epoch", 2, 4, EpochEndsTranslation),
+        _row(23, "kafka_offset_for_leader_epoch", 2, 4, EpochEndsTranslation, is_costly=True),
         _row(32, "kafka_describe_configs", 1, 4, DescribeConfigsTranslation),
         _row(42, "kafka_delete_groups", 0, 3, DeleteGroups),
         _row(33, "kafka_alter_configs", 0, 2, ReplaceConfigsTranslation),
@@ -143,7 +148,7 @@ SERVED: dict[int, Served] = {
         _row(29, "kafka_describe_acls", 1, 3, DescribeAcls),
         _row(30, "kafka_create_acls", 1, 3, CreateAcls),
         _row(31, "kafka_delete_acls", 1, 3, DeleteAcls),
-        _row(34, "kafka_alter_replica_log_dirs", 1, 2, AlterReplicaLogDirs),
+        _row(34, "kafka_alter_replica_log_dirs", 1, 2, AlterReplicaLogDirs, is_costly=True),
         _row(55, "kafka_describe_quorum", 0, 2, DescribeQuorum),
         _row(35, "kafka_describe_log_dirs", 1, 5, DescribeLogDirs),
         _row(43, "kafka_elect_leaders", 0, 2, ElectLeaders),
@@ -152,7 +157,7 @@ SERVED: dict[int, Served] = {
         _row(68, "kafka_consumer_group_heartbeat", 0, 1, ConsumerHeartbeat),
         _row(69, "kafka_consumer_group_describe", 0, 1, DescribeConsumerGroups),
         _row(74, "kafka_list_config_resources", 0, 1, ListConfigResources),
-        _row(75, "kafka_describe_topic_partitions", 0, 0, DescribeTopicPartitions),
+        _row(75, "kafka_describe_topic_partitions", 0, 0, DescribeTopicPartitions, is_costly=True),
         _row(50, "kafka_describe_user_scram_credentials", 0, 0, DescribeScramUsers),
         _row(51, "kafka_alter_user_scram_credentials", 0, 0, AlterScramUsers),
         _row(60, "kafka_describe_cluster", 0, 2, DescribeClusterTranslation),
