@@ -33,6 +33,7 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from streambus_broker.controller.state import ClusterState
     from streambus_broker.coordinators.coordinator import Coordinator
     from streambus_broker.coordinators.office import Coordinators
     from streambus_broker.coordinators.shard import Group
