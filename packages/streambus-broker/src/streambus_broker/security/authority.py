@@ -11,6 +11,7 @@ import hashlib
 import ipaddress
 import os
 import secrets
+import stat
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeAlias
 
@@ -253,7 +254,7 @@ def make_request() -> Pair:
 
 
 def write_files(folder: Path, files: dict[str, bytes]) -> None:
-    """Write files into a folder, all of them or none; only their owner may read them.
+    """Write files into a folder, all of them or none; `_inherit_access` says who may read them.
 
     Each file is synced as ``NAME.new``. A list of the names then commits them: after a crash,
     `finish_writing` renames the rest.
@@ -264,6 +265,7 @@ def write_files(folder: Path, files: dict[str, bytes]) -> None:
         new = folder / f"{name}.new"
         new.unlink(missing_ok=True)
         with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            _inherit_access(file.fileno(), folder / name)
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
@@ -271,6 +273,20 @@ def write_files(folder: Path, files: dict[str, bytes]) -> None:
     (folder / f"{COMMITTED_FILE}.new").replace(folder / COMMITTED_FILE)
     sync_folder(folder)
     finish_writing(folder)
+
+
+def _inherit_access(descriptor: int, replaced: Path) -> None:
+    """Give a private file the owner and mode of the file that it replaces.
+
+    So the broker's account can read what root writes for it. A file that replaces none gets only
+    the owner of the folder's ``ca.crt``. A key stays private if everybody could read the old one.
+    """
+    is_replacing = replaced.exists()
+    with suppress(OSError):  # the folder is new, or this user may not give the file away
+        old = (replaced if is_replacing else replaced.with_name(CERTIFICATE_FILE)).stat()
+        os.fchown(descriptor, old.st_uid, old.st_gid)
+        if is_replacing and not (replaced.suffix == ".key" and old.st_mode & stat.S_IRWXO):
+            os.fchmod(descriptor, old.st_mode & 0o666)
 
 
 def finish_writing(folder: Path) -> None:
