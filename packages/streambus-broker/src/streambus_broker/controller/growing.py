@@ -10,6 +10,7 @@ Rules:
 - It gets the replication factor of new topics, and no more replicas than voters live.
 - A topic whose partitions are moving is left alone. So is one with enough replicas of any
   partition: an operator has placed the others.
+- An operator's order to go below that number is refused: the controller would undo it.
 """
 
 from __future__ import annotations
@@ -17,7 +18,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.commands import SetReplicationFactor
-from streambus_protocol import COORDINATION_TOPIC
+from streambus_broker.errors import RefusedError
+from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -38,12 +40,32 @@ def more_replicas(
         default_factor: The replication factor of new topics.
     """
     topic = state.topics.get(COORDINATION_TOPIC)
-    living = sum(each in state.able for each in voters)
-    if topic is None or living < _VOTERS_MIN:
-        return None
-    factor = min(default_factor, living)
-    if any(
+    factor = _factor_min(state, voters, default_factor)
+    if topic is None or any(
         len(each.replicas) >= factor or each.adding or each.removing for each in topic.partitions
     ):
         return None
     return SetReplicationFactor(COORDINATION_TOPIC, factor)
+
+
+def check_factor(
+    state: ClusterState, voters: Iterable[int], default_factor: int, wanted: int
+) -> None:
+    """Refuse a replication factor of the coordination log that `more_replicas` would raise again.
+
+    Raises:
+        RefusedError: ``wanted`` is such a factor.
+    """
+    factor = _factor_min(state, voters, default_factor)
+    if 1 <= wanted < factor:
+        raise RefusedError(
+            ErrorCode.INVALID_REPLICATION_FACTOR,
+            f"the controller keeps {factor} replicas of {COORDINATION_TOPIC}, by the default for"
+            " new topics; lower that first"
+            f" (`streambus cluster settings -c default_replication_factor={wanted}`)",
+        )
+
+
+def _factor_min(state: ClusterState, voters: Iterable[int], default_factor: int) -> int:
+    living = sum(each in state.able for each in voters)
+    return min(default_factor, living) if living >= _VOTERS_MIN else 1

@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
-from streambus_broker.controller import replacing
+from streambus_broker.controller import growing, replacing
 from streambus_broker.controller.balancing import rebalance
 from streambus_broker.controller.command_kinds import LATER_FIELDS
 from streambus_broker.controller.settings import (
@@ -23,6 +23,7 @@ from streambus_broker.partitions.ranking import fullest_replicas
 from streambus_broker.quorum.describe import describe_cluster
 from streambus_broker.requests.metadata import LISTED_S
 from streambus_protocol import (
+    COORDINATION_TOPIC,
     AlterClusterRequest,
     AlterClusterResponse,
     AlterMemberRequest,
@@ -179,7 +180,15 @@ class OperationsApi:
     ) -> SetReplicationFactorResponse:
         """SET_REPLICATION_FACTOR."""
         del call
-        command = c.SetReplicationFactor(request.topic, request.replication_factor)
+        node, quorum, wanted = self._node, self._quorum, request.replication_factor
+        if request.topic == COORDINATION_TOPIC:
+            await quorum.catch_up(LISTED_S)  # the default may have been lowered a moment ago
+            default = node.default_replication_factor()
+            try:
+                growing.check_factor(node.state, quorum.membership.voters, default, wanted)
+            except RefusedError as error:
+                return SetReplicationFactorResponse(error.code, error.detail)
+        command = c.SetReplicationFactor(request.topic, wanted)
         return SetReplicationFactorResponse(*await self._proposed(command))
 
     async def _proposed(self, command: c.Command) -> tuple[int, str | None]:
