@@ -156,6 +156,17 @@ def test_a_replaced_broker_gives_its_vote_and_goes() -> None:
     assert votes.next_step(state, status(after, (old,))) == Step(command=c.RemoveBroker(old))
 
 
+def test_a_vote_that_was_lost_with_a_disk_goes_to_the_successor() -> None:
+    """Broker 3 came back with an empty disk. It is a learner, and is to vote again."""
+    state, seen = state_of(4, b3=True), status((1, 2), (3, 4))
+    apply(state, c.ReplaceBroker(3, 4))
+    assert votes.next_step(state, seen) == Step(command=c.SetVote(4, wanted=True))
+    apply(state, c.SetVote(4, wanted=True))
+    assert votes.next_step(state, seen) == Step(command=c.RemoveBroker(3))
+    apply(state, c.RemoveBroker(3))
+    assert votes.next_step(state, seen) == Step(changes=(change(ChangeKind.VOTER, 4),))
+
+
 def test_the_only_voter_is_replaced_as_well() -> None:
     """It is the controller: a second one gets a vote, takes control, and lets the first go."""
     state = cluster(3, topic=False)

@@ -13,7 +13,7 @@ Rules:
   dropped from the group after it registered.
 - No step leaves voters of whom a majority cannot be reached.
 - The successor of a replaced broker takes its vote, in one change of the group. Then the replaced
-  broker is removed.
+  broker is removed. The successor also inherits a vote that the replaced broker still waits for.
 - A controller that is being replaced hands control over first. Where no other voter could take it,
   the successor gets a vote beside the controller before that.
 """
@@ -144,12 +144,12 @@ def _replace(state: ClusterState, status: Status, old: BrokerRecord) -> Step:
             return Step(command=c.ReplaceBroker(old.broker_id, old.replaced_by))
         return NOTHING
     number, successor = NodeId(old.broker_id), NodeId(old.replaced_by)
+    heir = state.brokers.get(successor)
     if number in status.membership.voters:
         changes = [Change(ChangeKind.LEARNER, number)]
         if successor not in status.membership.voters:
             if not _is_near(status, successor):
                 return NOTHING
-            heir = state.brokers.get(successor)
             if heir is not None and heir.vote is False:  # an earlier demotion would undo the change
                 return Step(command=c.SetVote(successor, wanted=True))
             changes.append(Change(ChangeKind.VOTER, successor))
@@ -160,6 +160,8 @@ def _replace(state: ClusterState, status: Status, old: BrokerRecord) -> Step:
         return _unless_harmful(status, *changes)
     if number == status.node_id:
         return NOTHING  # it leads no more as soon as that is committed
+    if old.vote and heir is not None and not heir.vote:  # as after the loss of a voter's disk
+        return Step(command=c.SetVote(successor, wanted=True))
     return Step(command=c.RemoveBroker(number))
 
 
