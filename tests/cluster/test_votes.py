@@ -167,6 +167,17 @@ def test_a_vote_that_was_lost_with_a_disk_goes_to_the_successor() -> None:
     assert votes.next_step(state, seen) == Step(changes=(change(ChangeKind.VOTER, 4),))
 
 
+def test_a_replacement_says_that_it_waits_for_an_offline_partition() -> None:
+    state = cluster(3)
+    apply(state, register(4))
+    apply(state, c.ReplaceBroker(3, 4))
+    for each in (1, 2, 3):
+        apply(state, c.FenceBroker(each, state.brokers[each].epoch))
+    assert votes.pending(state, status((1, 2, 3), (4,)), state.brokers[3]) == (
+        "replaced by 4: 1 partitions left, 1 of them offline (see `streambus cluster check`)"
+    )
+
+
 def test_the_only_voter_is_replaced_as_well() -> None:
     """It is the controller: a second one gets a vote, takes control, and lets the first go."""
     state = cluster(3, topic=False)

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.brokers import NOBODY
+from streambus_broker.controller.election import NO_LEADER
 from streambus_broker.controller.replacing import held_by
 from streambus_protocol import NamedTuple
 from streambus_raft import Change, ChangeKind, NodeId
@@ -84,9 +85,11 @@ def pending(state: ClusterState, status: Status, broker: BrokerRecord) -> str | 
     """Describe a pending change of a broker's role and what it waits for; None for none."""
     number = NodeId(broker.broker_id)
     if broker.replaced_by != NOBODY:
-        left = sum(1 for _ in held_by(state, number))
-        what = f"replaced by {broker.replaced_by}"
-        return f"{what}: {left} partitions left" if left else f"{what}: to be removed"
+        leaders = [record.leader for _, _, record in held_by(state, number)]
+        left = f"{len(leaders)} partitions left" if leaders else "to be removed"
+        if offline := leaders.count(NO_LEADER):  # nobody can copy those
+            left += f", {offline} of them offline (see `streambus cluster check`)"
+        return f"replaced by {broker.replaced_by}: {left}"
     known = status.members.get(number)
     if known is not None and known.foreign:
         return "its vote was its old disk's; it gets another one"
