@@ -4,7 +4,7 @@ Three things move a partition's high watermark, and with it what consumers may r
 
 - The leader's own disk has synced. Concurrent writes share one sync.
 - A follower says how far it has synced (`fetch_sessions`).
-- The controller has changed the in-sync set (`node`).
+- The controller has changed the in-sync set (`node`), or refused a change (`in_sync_requests`).
 
 A partition with one replica waits for nobody: its records are readable when they are written. They
 are synced when an acknowledgement needs it.

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
 from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.partitions.committing import watermark_moved
 from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
@@ -118,9 +119,9 @@ class InSyncRequests:
         rows = tuple(each.row for each in asked)
         command = c.AlterInSyncs(self._node.config.node_id, rows)
         try:
-            _settle(asked, await self._node.propose(command))
+            self._settle(asked, await self._node.propose(command))
         except RefusedError:
-            _settle(asked, None)
+            self._settle(asked, None)
         except UncertainError:
             # It may yet be granted: both sets count until the metadata or a later answer says.
             await self._ask_again(command, asked)
@@ -131,15 +132,28 @@ class InSyncRequests:
         while any(each.replica.leading is each.leading for each in asked):
             await asyncio.sleep(CHECK_S)
             try:
-                _settle(asked, await self._node.propose(command))
+                self._settle(asked, await self._node.propose(command))
             except UncertainError:
                 continue
             except RefusedError as error:
                 if error.code != ErrorCode.NO_QUORUM:
-                    _settle(asked, None)  # settled: granted already, or it never will be
+                    self._settle(asked, None)  # settled: granted already, or it never will be
                     return
             else:
                 return
+
+    def _settle(self, asked: list[_Asked], codes: list[int] | None) -> None:
+        """Tell leaders which requests were refused. Granted changes arrive with the metadata.
+
+        Args:
+            asked: The requests.
+            codes: The error code of each request, 0 if granted; None if all were refused.
+        """
+        for place, each in enumerate(asked):
+            if codes is None or codes[place]:
+                each.leading.refused()
+                # Records may have waited for the refused member alone; no fetch would commit them.
+                watermark_moved(self._node, each.replica)
 
 
 def _possible(
@@ -154,15 +168,3 @@ def _possible(
     if missing > 0:  # the set does not shrink below its minimum
         stay |= set(sorted(now - stay)[:missing])
     return None if stay == now else tuple(sorted(stay))
-
-
-def _settle(asked: list[_Asked], codes: list[int] | None) -> None:
-    """Tell leaders which requests were refused. Granted changes arrive with the metadata.
-
-    Args:
-        asked: The requests.
-        codes: The error code of each request, 0 if granted; None if all were refused.
-    """
-    for place, each in enumerate(asked):
-        if codes is None or codes[place]:
-            each.leading.refused()

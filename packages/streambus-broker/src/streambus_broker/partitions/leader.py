@@ -248,5 +248,6 @@ class LeaderReplication:
         self._requested = frozenset(in_sync)
 
     def refused(self) -> None:
-        """Forget a request that the controller has refused, so that a new one can be made."""
+        """Forget a request that the controller has refused: only the present set counts again."""
         self._requested = None
+        self._advance()
