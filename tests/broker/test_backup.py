@@ -158,7 +158,7 @@ def test_an_encrypted_backup_needs_its_key(tmp_path: Path) -> None:
         fill(broker)
         saved(broker)
     assert not any(b"counts" in each.read_bytes() for each in folder.rglob("*") if each.is_file())
-    assert b"is encrypted" in streambus("backup", "verify", str(folder)).stderr
+    assert b"--key" in streambus("backup", "verify", str(folder)).stderr
     assert streambus("backup", "verify", str(folder), "--key", str(key)).returncode == 0
     plain = Sealing(OWNER, None)
     plain.add(b'{"cluster_id": "forged"}')

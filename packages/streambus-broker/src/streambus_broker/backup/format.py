@@ -127,7 +127,7 @@ def unseal(
     if kind != _ENCRYPTED:
         raise DamagedObjectError(name, "is damaged, or of a later release")
     if key is None:
-        raise DamagedObjectError(name, "is encrypted: name the key of the backup")
+        raise DamagedObjectError(name, "is encrypted: name its key with --key or backup_key")
     from cryptography.exceptions import InvalidTag
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
