@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from random import Random
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller import commands as c
 from streambus_client import AsyncProducer
 from tests.cluster.calm import CalmCluster
 from tests.support.clients import TOPIC
+
+if TYPE_CHECKING:
+    from streambus_broker.controller import commands as c
 
 
 def test_the_refusal_commits_what_the_in_sync_set_has() -> None:

@@ -1,4 +1,4 @@
-"""``sudo streambus security rotate`` gave the files to root, and the service could not read them."""
+"""``sudo streambus security rotate`` gave the files to root: the service could not read them."""
 
 from __future__ import annotations
 
