@@ -77,6 +77,19 @@ def test_a_cluster_is_operated_by_its_commands(cluster: Cluster) -> None:
     wait_until(lambda: cluster.broker(1).quorum.controller == successor, "controller moved")
 
 
+def test_the_check_warns_of_two_voters(cluster: Cluster) -> None:
+    def check() -> str:
+        done = CliRunner().invoke(cluster_command.app, ["check", "-b", cluster.bootstrap])
+        assert done.exit_code == 0
+        return done.stderr
+
+    assert "two voters" not in check()
+    follower = next(each for each in (1, 2, 3) if each != cluster.broker(1).quorum.controller)
+    with Admin(cluster.bootstrap) as admin:
+        admin.alter_member(follower, "demote")
+    wait_until(lambda: "two voters" in check(), "the demotion is carried out")
+
+
 def test_a_dead_broker_shows_in_the_check(cluster: Cluster) -> None:
     with Admin(cluster.bootstrap) as admin:
         admin.create_topic("t", partitions=2, replication_factor=3)

@@ -244,6 +244,9 @@ def check(
                     for one in differences
                 ]  # fmt: skip
     write_rows(rows, output)
+    roles = [each.role for each in described.members]
+    if roles.count("voter") == 2 and "learner" in roles:
+        say("the cluster stops if either of its two voters fails: `streambus cluster add` a third")
     if not quick:
         say(f"replicas of {compared} partition(s) compared, {sized(compared_bytes)} of each")
     moving = sum(bool(each["adding"] or each["removing"]) for each in rows)
