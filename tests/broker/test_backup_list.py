@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.backup.format import OWNER, manifest_name
+from streambus_broker.backup.format import OWNER, Manifest, manifest_name
 from streambus_broker.backup.place import opener
 from streambus_broker.commands.backup import EXIT_CHECK_FAILED, when
+from streambus_protocol import SavedObject, SavedPiece
 from tests.broker.test_backup_history import STEP_MS, write_history
 from tests.client.test_command_line import streambus
 
@@ -42,6 +43,20 @@ def test_the_moments_before_a_damaged_manifest_are_listed(folder: Path, is_missi
     assert [each["last_ms"] for each in json.loads(document.stdout)] == [STEP_MS, 2 * STEP_MS]
     planned = streambus("restore", str(folder), "--at", when(2 * STEP_MS), "--dry-run")
     assert planned.returncode == 0, planned.stderr
+
+
+def test_bytes_before_the_first_moment_count_as_saved(tmp_path: Path) -> None:
+    place = opener("", None)(str(tmp_path))
+
+    async def begin() -> None:
+        await place.create(OWNER, b'{"cluster_id": "old"}')
+        early = SavedObject("early", 1_000_000, b"", (SavedPiece(1, 0, 1, 0, 1_000_000, 0),))
+        await place.create_manifest(Manifest(0, b"", (), (early,), (), None))
+        await write_history(place, 2)
+
+    asyncio.run(begin())
+    [stretch] = json.loads(streambus("backup", "list", str(tmp_path), "-o", "json").stdout)
+    assert 1_000_000 < stretch["saved_bytes"] < 1_001_000
 
 
 @pytest.mark.parametrize("stray", [".DS_Store", "000000000002.bak", "old/000000000001"])

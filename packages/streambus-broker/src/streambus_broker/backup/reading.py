@@ -125,26 +125,29 @@ async def stretches(place: Place) -> tuple[list[Stretch], DamagedObjectError | N
         OSError: The store fails.
     """
     found: list[Stretch] = []
+    saved_bytes = 0  # in no stretch yet: a first moment may need many manifests
     try:
         async for manifest, counts in history(place):
-            if counts:
-                _extend(found, manifest)
+            if not counts:
+                continue
+            _extend(found, manifest)
+            saved_bytes += sum(each.size_bytes for each in manifest.objects)
+            if found:
+                found[-1] = found[-1]._replace(saved_bytes=found[-1].saved_bytes + saved_bytes)
+                saved_bytes = 0
     except DamagedObjectError as damage:
         return found, damage
     return found, None
 
 
 def _extend(found: list[Stretch], manifest: Manifest) -> None:
-    """Add the moments and the bytes of the next manifest."""
+    """Add the moments of the next manifest."""
     for moment in manifest.moments:
         follows = found and moment.time_ms - found[-1].last_ms <= STRETCH_MS
         if not follows or moment.is_exact != found[-1].is_exact:
             found.append(Stretch(moment.time_ms, moment.time_ms, 0, 0, moment.is_exact))
         last = found[-1]
         found[-1] = last._replace(last_ms=moment.time_ms, moments=last.moments + 1)
-    if found:
-        saved_bytes = sum(each.size_bytes for each in manifest.objects)
-        found[-1] = found[-1]._replace(saved_bytes=found[-1].saved_bytes + saved_bytes)
 
 
 class Verified(NamedTuple):
