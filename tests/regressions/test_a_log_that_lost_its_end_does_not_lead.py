@@ -12,9 +12,10 @@ import pytest
 
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
+from streambus_storage.testing import SimulatedFileSystem
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Callable, Collection
 
     from streambus_broker.controller.records import PartitionRecord
 
@@ -101,6 +102,79 @@ def test_a_follower_that_lost_a_record_does_not_succeed_its_dead_leader(seed: in
         lose_last_record(cluster, successor)
         cluster.start(successor)
         cluster.start(third)
+        assert await read_all(cluster) == [b"first", LAST]
+
+    cluster.run(program)
+
+
+async def until(holds: Callable[[], bool], step_s: float = 0.05) -> None:
+    while not holds():
+        await asyncio.sleep(step_s)
+
+
+def test_a_new_leader_with_an_old_high_watermark_does_not_clear_a_short_log() -> None:
+    cluster = SimulatedCluster()
+
+    async def program() -> None:
+        short, sound = (await fill(cluster, 2)).replicas
+        cluster.kill(short)  # its follower has not heard yet that the last record is committed
+        lose_last_record(cluster, short)
+        await until(lambda: partition(cluster, sound).leader == sound)
+        cluster.start(short)
+        machine = cluster.machines[short]
+        await until(lambda: bool(machine.broker and machine.broker.node.me), 0.000_2)
+        cluster.kill(sound)
+        await until(lambda: partition(cluster, short).leader != sound)
+        await start(cluster, [sound])
+        assert await read_all(cluster) == [b"first", LAST]
+
+    cluster.run(program)
+
+
+def test_a_log_that_lost_a_truncation_does_not_lead_though_it_is_longer() -> None:
+    cluster = SimulatedCluster(leader_balance_ms=1000)
+
+    async def program() -> None:
+        leader, *others = (await fill(cluster, 3)).replicas
+        async with AsyncProducer(cluster.address, acks=1, random=cluster.random) as producer:
+            await producer.send("t", b"replicated")
+            await asyncio.sleep(0.1)
+            for each in others:
+                cluster.partition(leader, each)
+            for _ in range(3):
+                await producer.send("t", b"never committed")
+        disk = cluster.machines[leader].disk
+        [path] = [each for each in disk.files() if b"never committed" in disk.content(each)]
+        size_bytes = len(disk.content(path))
+        await until(lambda: partition(cluster, others[0]).leader != leader)
+        await produce(cluster, b"committed")
+        cluster.heal()
+        await until(lambda: partition(cluster, others[0]).leader == leader)
+        for each in cluster.machines:
+            cluster.kill(each, power_loss=True)
+        cluster.machines[leader].disk.shorten(path, size_bytes)
+        await start(cluster, cluster.machines)
+        assert await read_all(cluster) == [b"first", LAST, b"replicated", b"committed"]
+
+    cluster.run(program)
+
+
+def test_a_sound_log_does_not_yield_to_a_longer_one_on_a_failed_disk() -> None:
+    cluster = SimulatedCluster()
+
+    async def program() -> None:
+        failing, sound = (await fill(cluster, 2)).replicas
+        cluster.kill(sound)
+        cluster.machines[failing].disk.fail("sync", times=None, path="/broker/data")
+        async with AsyncProducer(cluster.address, acks=1, random=cluster.random) as producer:
+            await producer.send("t", b"never committed")
+        await until(lambda: partition(cluster, failing).leader != failing)
+        cluster.start(sound)
+        await asyncio.sleep(3)
+        assert partition(cluster, sound).leader == sound
+        cluster.kill(failing)
+        cluster.machines[failing].disk = SimulatedFileSystem()
+        await start(cluster, [failing])
         assert await read_all(cluster) == [b"first", LAST]
 
     cluster.run(program)

@@ -307,12 +307,16 @@ class ReplicaEndsRequest(NamedTuple):
 class ReplicaEndsResponse(NamedTuple):
     """An offset for each partition, in the request's order; -1 where the broker has no replica.
 
-    A leader names its high watermark. Any other replica names its log end offset.
+    A leader names its high watermark, or its log end at its election if that is higher. Any other
+    replica names its log end offset.
+
+    ``last_epochs``: the leader epoch of the record before each offset; -1 for none.
     """
 
     error: UInt16
     detail: str | None
     end_offsets: tuple[Int64, ...]
+    last_epochs: tuple[Int32, ...]
 
 
 class KeepaliveRequest(NamedTuple):

@@ -7,7 +7,13 @@ the other replicas would truncate committed records.
 So a starting broker compares its logs with the other in-sync replicas before it registers. Every
 sound in-sync replica has all committed records. So one replica that has no more than this broker
 clears a log. If all replicas that answer have more, the broker leaves that in-sync set, and rejoins
-it once it has caught up. A leader names only its committed records.
+it once it has caught up. A leader names only the records that may be committed.
+
+A replica also has more if its last record is of a later leader epoch. This broker may have lost a
+truncation, and then its log is long with records that were never committed.
+
+A broker whose data tree has failed does not answer. It can never lead, so the in-sync set must not
+shrink to it.
 
 A loss goes unnoticed if no other in-sync replica answers, or if another one has lost as much.
 """
@@ -21,6 +27,7 @@ from streambus_broker.controller.command_kinds import LATER_FIELDS
 from streambus_broker.controller.commands import RegisterBroker
 from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
 from streambus_broker.network.peers import PeerError
+from streambus_broker.partitions.epochs import NO_EPOCH
 from streambus_protocol import ErrorCode, ReplicaEndsRequest, ReplicaEndsResponse
 
 if TYPE_CHECKING:
@@ -58,8 +65,9 @@ async def find_short_logs(node: Node, quorum: MetadataQuorum) -> tuple[int, ...]
             continue
         patience_s = connect_by_s - node.loop.time() if peer in node.state.living else 0.0
         ends = await _ask(node, quorum, peer, shared, patience_s)
-        for replica, end in zip(shared, ends, strict=False):
-            if end > replica.stored.log.next_offset:
+        for replica, (end, last_epoch) in zip(shared, ends, strict=False):
+            stored = replica.stored
+            if end > stored.log.next_offset or NO_EPOCH < stored.epochs.latest < last_epoch:
                 short.add(replica.partition_id)
             elif end != _NO_REPLICA:
                 del unclear[replica.partition_id]
@@ -72,16 +80,16 @@ async def find_short_logs(node: Node, quorum: MetadataQuorum) -> tuple[int, ...]
 
 async def _ask(
     node: Node, quorum: MetadataQuorum, peer: int, replicas: Sequence[Replica], patience_s: float
-) -> tuple[int, ...]:
-    """Return where another broker's replicas end; nothing if it does not answer."""
+) -> list[tuple[int, int]]:
+    """Return (end offset, last epoch) of another broker's replicas; nothing without an answer."""
     link = await quorum.transport.link_within(peer, patience_s)
     ids = tuple(each.partition_id for each in replicas)
     request = ReplicaEndsRequest(node.config.node_id, node.state.index, ids)
     with contextlib.suppress(PeerError):
         if link is not None:
             answer = await link.request(request, ReplicaEndsResponse, 2 * REQUEST_TIMEOUT_S)
-            return answer.end_offsets
-    return ()
+            return list(zip(answer.end_offsets, answer.last_epochs, strict=False))
+    return []
 
 
 async def tell_ends(
@@ -89,14 +97,20 @@ async def tell_ends(
 ) -> ReplicaEndsResponse:
     """REPLICA_ENDS."""
     if node.state.index < request.metadata_index and not await quorum.catch_up(REQUEST_TIMEOUT_S):
-        return ReplicaEndsResponse(ErrorCode.NO_QUORUM, quorum.why_no_quorum(), ())
-    ends = (_end_of(node.replicas.get(each)) for each in request.partition_ids)
-    return ReplicaEndsResponse(0, None, tuple(ends))
+        return ReplicaEndsResponse(ErrorCode.NO_QUORUM, quorum.why_no_quorum(), (), ())
+    if node.storage.is_final:
+        return ReplicaEndsResponse(ErrorCode.STORAGE_FAILED, str(node.storage.error), (), ())
+    ends = [_end_of(node.replicas.get(each)) for each in request.partition_ids]
+    offsets, epochs = tuple(end for end, _ in ends), tuple(epoch for _, epoch in ends)
+    return ReplicaEndsResponse(0, None, offsets, epochs)
 
 
-def _end_of(replica: Replica | None) -> int:
+def _end_of(replica: Replica | None) -> tuple[int, int]:
+    """The offset after the records that may be committed, and the epoch of the last one."""
     if replica is None:
-        return _NO_REPLICA
-    if replica.leading is not None:  # its log also has the records that no follower has fetched yet
-        return replica.leading.high_watermark
-    return replica.stored.log.next_offset
+        return _NO_REPLICA, NO_EPOCH
+    end, leading = replica.stored.log.next_offset, replica.leading
+    if leading is not None:
+        # A new leader's high watermark lags behind the records that its predecessor committed.
+        end = max(leading.high_watermark, leading.epoch_start)
+    return end, replica.stored.epochs.epoch_before(end)
