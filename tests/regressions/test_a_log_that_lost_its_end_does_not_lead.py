@@ -131,8 +131,10 @@ def test_a_new_leader_with_an_old_high_watermark_does_not_clear_a_short_log() ->
     cluster.run(program)
 
 
-def test_a_log_that_lost_a_truncation_does_not_lead_though_it_is_longer() -> None:
-    cluster = SimulatedCluster(leader_balance_ms=1000)
+@pytest.mark.parametrize("seed", range(4))
+def test_a_log_that_lost_a_truncation_does_not_lead_though_it_is_longer(seed: int) -> None:
+    """One sound replica stays down: the other one must not yield to the longer log."""
+    cluster = SimulatedCluster(seed, leader_balance_ms=1000)
 
     async def program() -> None:
         leader, *others = (await fill(cluster, 3)).replicas
@@ -153,7 +155,8 @@ def test_a_log_that_lost_a_truncation_does_not_lead_though_it_is_longer() -> Non
         for each in cluster.machines:
             cluster.kill(each, power_loss=True)
         cluster.machines[leader].disk.shorten(path, size_bytes)
-        await start(cluster, cluster.machines)
+        cluster.start(leader)
+        cluster.start(others[0])
         assert await read_all(cluster) == [b"first", LAST, b"replicated", b"committed"]
 
     cluster.run(program)

@@ -9,8 +9,8 @@ sound in-sync replica has all committed records. So one replica that has no more
 clears a log. If all replicas that answer have more, the broker leaves that in-sync set, and rejoins
 it once it has caught up. A leader names only the records that may be committed.
 
-A replica also has more if its last record is of a later leader epoch. This broker may have lost a
-truncation, and then its log is long with records that were never committed.
+The epoch of the last record counts before the length. A broker may have lost a truncation, and then
+its log is long with records that were never committed.
 
 A broker whose data tree has failed does not answer. It can never lead, so the in-sync set must not
 shrink to it.
@@ -66,8 +66,7 @@ async def find_short_logs(node: Node, quorum: MetadataQuorum) -> tuple[int, ...]
         patience_s = connect_by_s - node.loop.time() if peer in node.state.living else 0.0
         ends = await _ask(node, quorum, peer, shared, patience_s)
         for replica, (end, last_epoch) in zip(shared, ends, strict=False):
-            stored = replica.stored
-            if end > stored.log.next_offset or NO_EPOCH < stored.epochs.latest < last_epoch:
+            if _is_behind(replica, end, last_epoch):
                 short.add(replica.partition_id)
             elif end != _NO_REPLICA:
                 del unclear[replica.partition_id]
@@ -76,6 +75,14 @@ async def find_short_logs(node: Node, quorum: MetadataQuorum) -> tuple[int, ...]
         event = "other in-sync replicas have more records: this broker catches up before it leads"
         node.cluster_logger.warning("register", event, partitions=len(short))
     return tuple(sorted(short))
+
+
+def _is_behind(replica: Replica, end: int, last_epoch: int) -> bool:
+    """Whether another log is more up to date, as in Raft: by its last epoch, then by its end."""
+    own_end, own_epoch = _end_of(replica)
+    if NO_EPOCH in (own_epoch, last_epoch):  # retention may have emptied a log
+        return own_end < end
+    return (own_epoch, own_end) < (last_epoch, end)
 
 
 async def _ask(
