@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import signal
 import threading
 import urllib.request
 from contextlib import suppress
@@ -12,10 +13,12 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.http.console import reading
 from streambus_broker.http.console.positions import NAMED_MAX
 from streambus_client import Admin, Consumer, Producer, TopicPartition
 from tests.broker.conftest import config_for
 from tests.broker.console.conftest import Site
+from tests.broker.test_process import Process
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -160,3 +163,22 @@ def test_a_topic_does_not_look_unread_while_its_coordinator_is_away(tmp_path: Pa
             page = site.get("topic", name="t")
     assert "No group reads" not in page.text
     assert re.search("Some groups have no coordinator|Groups of broker 1 are missing", page.text)
+
+
+def test_a_page_that_has_waited_for_a_silent_broker_refreshes_soon(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reading, "_TIMEOUT_S", 1.0)
+    config = config_for(tmp_path / "1", http="127.0.0.1:0", broker_timeout_ms=60_000)
+    with EmbeddedBroker(config) as first:
+        site = Site(str(first.http_address))
+        second = Process(tmp_path / "2", "--node-id", "2", "--join", first.address)
+        try:
+            wait_until(lambda: "All 2 brokers are in sync" in site.get("").text)
+            second.popen.send_signal(signal.SIGSTOP)
+            page = site.get("")
+        finally:
+            second.end(signal.SIGKILL)
+    assert "Broker 2, no answer" in page.text
+    [pace_s] = re.findall(r'hx-trigger="every (\d+)s"', page.source)
+    assert int(pace_s) < 50, "the second of waiting counts as work"

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 _HERE = os.path.dirname(__file__)
 _REFRESH_S, _REST = 3, 50
-"""How often a page refreshes itself; where that takes long, it rests fifty times as long."""
+"""How often a page refreshes itself; where that is much work, it rests fifty times as long."""
 _SEARCHES_AT_ONCE = 1  # each works half of the time, and the other half is for clients
 _TYPES = {".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml"}
 _SAFE = {
@@ -128,7 +128,7 @@ class Console:
     def render(self, template: str, visit: Visit, context: Context) -> str:
         """Make a page, or a part of one."""
         node = self.broker.node
-        took_s = node.loop.time() - visit.began_s
+        took_s = node.loop.time() - visit.began_s - visit.reader.lost_s
         cluster = node.config.console_name or f"StreamBus {node.state.cluster.cluster_id[:6]}"
         common = {
             "cluster": cluster,

@@ -86,10 +86,13 @@ class Reader:
 
     Attributes:
         began_ms: When it was created, in milliseconds since 1970.
+        lost_s: Time spent waiting for other brokers in vain; waits that overlap count once.
     """
 
     def __init__(self, broker: BrokerView, visitor: Visitor) -> None:
         self.began_ms = broker.node.clock_ms()
+        self.lost_s = 0.0
+        self._lost_until_s = 0.0
         self._node = broker.node
         self._schemas = broker.schemas
         self._visitor = visitor
@@ -121,8 +124,16 @@ class Reader:
         Raises:
             PeerError: It cannot be reached, or has refused.
         """
-        link = await asyncio.shield(self._link(broker_id))
-        return await link.request(request, answer, _TIMEOUT_S)
+        began_s = self._node.loop.time()
+        try:
+            link = await asyncio.shield(self._link(broker_id))
+            return await link.request(request, answer, _TIMEOUT_S)
+        except PeerError as error:
+            if error.code == ErrorCode.INTERNAL:  # it did not answer; any answer was work
+                now_s = self._node.loop.time()
+                self.lost_s += now_s - max(began_s, self._lost_until_s)
+                self._lost_until_s = now_s
+            raise
 
     async def ask_for_caller(
         self, broker_id: int, request: tuple[object, ...], answer: type[_Answer]
