@@ -278,3 +278,19 @@ def test_a_script_of_a_stranger_would_not_run_even_if_it_came_into_a_page(
         page.add_script_tag(content="window.ran = 1")
     assert page.evaluate("window.ran") is None
     context.close()
+
+
+def test_back_keeps_a_value_as_it_was_typed(browser: Browser, tmp_path: Path) -> None:
+    """Browsers drop a line break that follows the start tag of a text area."""
+    with (
+        EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0", console_writes=True)) as broker,
+        Admin(broker.address) as admin,
+        browser.new_context(java_script_enabled=False) as context,
+    ):
+        admin.create_topic("t")
+        page = context.new_page()
+        page.goto(Site(str(broker.http_address)).url("change", do="write", name="t"))
+        page.get_by_label("Value").fill("\nsecond line\n")
+        page.get_by_role("button", name="Show what it does").press("Enter")
+        page.get_by_role("button", name="Back").press("Enter")
+        assert page.get_by_label("Value").input_value() == "\nsecond line\n"
