@@ -138,3 +138,9 @@ def test_strangers_are_asked_for_their_name(town: Town) -> None:
     stranger = Site(town.admin.root.split("/")[2], town._trusted)
     assert stranger.get("").status == 401
     assert stranger.get("static/console.js").status == 401
+
+
+def test_the_pane_of_a_record_says_why_its_fetch_was_refused(town: Town) -> None:
+    pane = town.site("writer").get("topic", name="written", at="0-0", only="record")
+    assert "streambus grant writer read written" in pane.text
+    assert "hidden" not in pane.attributes

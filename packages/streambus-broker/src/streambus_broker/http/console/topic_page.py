@@ -106,10 +106,13 @@ async def topic_page(visit: Visit) -> Context:
             context["records"] = await rows(visit, topic.name, search.text, found.records)
             context["older"] = "" if found.rest is None else write_positions(found.rest)
             is_decoded = any(each.decoded or each.decoded_key for each in found.records)
-        if visit.text("at") and part != "readers":
-            context["record"] = await record_of(visit, topic, extents)
     except RefusedError as error:
         context["refusal"] = str(error)
+    if visit.text("at") and part != "readers" and not context["refusal"]:
+        try:
+            context["record"] = await record_of(visit, topic, extents)
+        except RefusedError as error:
+            context["record"] = {"at": visit.text("at"), "problem": str(error)}
     context["command"], is_partial = consume_command(
         topic.name, extents, search.node, count=PAGE_RECORDS, now_ms=visit.now_ms, decode=is_decoded
     )
