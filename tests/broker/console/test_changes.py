@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_client import Admin, Consumer, Producer
+from streambus_client import Admin, Consumer, Producer, TopicPartition
 from tests.broker.conftest import config_for
 from tests.broker.console.conftest import HOSTILE, Page
 from tests.broker.secured import Certificates
@@ -294,3 +294,31 @@ def test_back_leaves_a_deletion_and_keeps_what_was_typed(
     assert "new" not in topics(writing)
     browser.send("create-topic", name="new", sure="1")
     assert "topic?name=new" in browser.open("delete-topic", "new").links
+
+
+def test_a_group_skips_one_record_of_one_partition(
+    writing: EmbeddedBroker, browser: Browser
+) -> None:
+    with Admin(writing.address) as admin, Producer(writing.address) as producer:
+        admin.create_topic("t", partitions=2)
+        for _ in range(3):
+            producer.send("t", b"x", partition=1)
+
+        def move(**fields: str) -> Page:
+            return browser.send("reset-group", name="g", topic="t", **fields)
+
+        def offsets() -> list[int | None]:
+            return [each.offset for each in admin.describe_group("g").partitions]
+
+        admin.reset_group("g", {TopicPartition("t", 0): 0, TopicPartition("t", 1): 0})
+        assert "name its partition" in move(to="0").text
+        assert "has the partitions 0 to 1" in move(partition="2", to="0").text
+        for beyond in ("4", "1\u202f000", "1000000000"):  # the last one would also be a time
+            assert "t[1] can go on at 0 to 3" in move(partition="1", to=beyond, sure="1").text
+        preview = move(partition="1", to="1")
+        assert "go on at offset 1 in t[1]" in preview.text
+        assert offsets() == [0, 0]
+        run_line(f"{command_of(preview)} -y", writing.address)
+        assert offsets() == [0, 1]
+        assert move(partition="1", to="3", sure="1").status == 303
+        assert offsets() == [0, 3]

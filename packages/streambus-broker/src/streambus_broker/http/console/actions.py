@@ -40,8 +40,10 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
 
+    from streambus_broker.controller.records import TopicRecord
+    from streambus_broker.http.console.reading import Extent
     from streambus_broker.http.console.visit import Visit
 
 _TIMEOUT_MS = 10_000
@@ -108,6 +110,18 @@ def _whole(text: str, what: str, missing: int = -1) -> int:
     if not text.strip().isdecimal() or len(text) > 18:
         raise _wrong(f"{what} is a whole number, not {text!r:.60}")
     return int(text)
+
+
+def _partition(topic: TopicRecord, text: str) -> int | None:
+    """Read the number of a partition; None for an empty field.
+
+    Raises:
+        RefusedError: The topic has no such partition.
+    """
+    partition = _whole(text, "the partition")
+    if partition >= len(topic.partitions):
+        raise _wrong(f"the topic has the partitions 0 to {len(topic.partitions) - 1}")
+    return None if partition < 0 else partition
 
 
 def _settings(text: str) -> dict[str, str]:
@@ -197,9 +211,7 @@ async def _delete_topic(visit: Visit, given: Mapping[str, str], sure: bool) -> O
 async def _write(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
     name = given["name"]
     topic = visit.topic_of(name)
-    partition = _whole(given["partition"], "the partition", 0)
-    if partition >= len(topic.partitions):
-        raise _wrong(f"the topic has the partitions 0 to {len(topic.partitions) - 1}")
+    partition = _partition(topic, given["partition"]) or 0
     key = given["key"].encode() if given["key"] else None
     text = given["value"].replace("\r\n", "\n")
     value = text.encode()
@@ -225,16 +237,22 @@ async def _write(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
 async def _reset_group(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
     name, to = given["name"], given["to"].strip()
     topic = visit.topic_of(given["topic"].strip())
-    extents = await visit.reader.extents(topic)
+    partition = _partition(topic, given["partition"])
+    extents = await visit.reader.extents(topic, None if partition is None else (partition,))
     broken = next((each for each in extents if each.problem), None)
     if broken is not None:
         raise _wrong(f"{topic.name}[{broken.partition}] cannot be asked: {broken.problem}")
-    if to in ("start", "end"):
+    goal, digits = to, "".join(to.split())  # pages write offsets with thin spaces
+    if digits.isdecimal():
+        offset = _whole(digits, "the offset")
+        places = _at_offset(topic.name, extents, offset)
+        to, goal = str(offset), f"offset {offset}"
+    elif to in ("start", "end"):
         places = {e.partition: e.start if to == "start" else e.stop for e in extents}
     else:
-        at_ms = read_time(to, visit.now_ms)
+        at_ms = read_time(to.removeprefix("@"), visit.now_ms)
         if at_ms is None:
-            raise _wrong(f"{to!r:.60} is neither start, end nor a time such as 14:00 or -2h")
+            raise _wrong(f"{to!r:.60} is neither start, end, an offset nor a time such as 14:00")
         places = dict(await visit.reader.offsets_at(topic, extents, at_ms))
         silent = next((each for each in extents if each.partition not in places), None)
         if silent is not None:
@@ -245,11 +263,29 @@ async def _reset_group(visit: Visit, given: Mapping[str, str], sure: bool) -> Ou
     await _alter_group(
         visit, AlterGroupRequest(name, offsets, delete=False, validate_only=not sure)
     )
-    many = counted(len(offsets), "partition")
-    says = f"Has the group {name} go on at {given['to'].strip()} in {many} of {topic.name}."
+    where, chosen = f"{counted(len(offsets), 'partition')} of {topic.name}", topic.name
+    if partition is not None:
+        where, chosen = f"{topic.name}[{partition}]", f"{topic.name}:{partition}"
+    says = f"Has the group {name} go on at {goal} in {where}."
     words = ["streambus group reset", shell_word(name), "--to", shell_word(to)]
-    command = " ".join((*words, "-t", shell_word(topic.name)))
+    command = " ".join((*words, "-t", shell_word(chosen)))
     return Outcome(says, command, f"group?{urlencode({'name': name})}")
+
+
+def _at_offset(topic: str, extents: Sequence[Extent], offset: int) -> dict[int, int]:
+    """Place a group at an offset of the only chosen partition.
+
+    Raises:
+        RefusedError: Several partitions are chosen, or the offset lies outside the partition.
+    """
+    if len(extents) != 1:
+        raise _wrong("an offset means another record in each partition: name its partition")
+    [extent] = extents
+    end = extent.stop + extent.held_count
+    if not extent.start <= offset <= end:
+        where = f"{topic}[{extent.partition}]"
+        raise _wrong(f"readers of {where} can go on at {extent.start} to {end}, not at {offset}")
+    return {extent.partition: offset}
 
 
 async def _delete_group(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
@@ -331,7 +367,12 @@ ACTIONS: dict[str, Action] = {
         "Move group",
         (
             Field("topic", "Topic"),
-            Field("to", "Go on at", "start, end, or a time: 14:00, -2h, 2026-12-17 14:00 (UTC)"),
+            Field("partition", "Partition", "empty: all"),
+            Field(
+                "to",
+                "Go on at",
+                "start, end, an offset, or a time: 14:00, -2h, 2026-12-17 14:00 (UTC)",
+            ),
         ),
         _reset_group,
     ),
