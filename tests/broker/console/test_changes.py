@@ -322,3 +322,21 @@ def test_a_group_skips_one_record_of_one_partition(
         assert offsets() == [0, 1]
         assert move(partition="1", to="3", sure="1").status == 303
         assert offsets() == [0, 3]
+
+
+@pytest.mark.parametrize(
+    ("setting", "refusal"),
+    [
+        ("cleanup_policy=compact", "without a key"),
+        ("importing=true", "takes imported records alone"),
+        ("schema_validation=known", "names a schema"),
+        ("max_message_bytes=1024", "1024"),
+    ],
+)
+def test_a_preview_promises_no_record_that_the_topic_refuses(
+    browser: Browser, setting: str, refusal: str
+) -> None:
+    assert browser.send("create-topic", name="t", settings=setting, sure="1").status == 303
+    preview = browser.send("write", name="t", value="x" * 2000)
+    assert preview.status == 400
+    assert refusal in preview.text

@@ -7,10 +7,11 @@ appended: see `ReplicaLog.follow`.
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
 from streambus_broker.controller.links import refuse_copy
 from streambus_broker.errors import RefusedError
+from streambus_broker.log.rewrite import check_keys
 from streambus_broker.log.transactions import TRANSACTIONAL
 from streambus_broker.partitions.committing import appended
 from streambus_protocol import (
@@ -24,6 +25,8 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
+    from streambus_broker.config.topics import TopicSettings
+    from streambus_broker.controller.records import TopicRecord
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.partitions.leader import LeaderReplication
     from streambus_broker.partitions.node import Node
@@ -71,18 +74,7 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
     leading, stored = leading_of(node, replica)
     log = stored.log
     if log.settings.importing:
-        refuse_copy(node.state, log.topic)
-        if log.settings.moved_to:
-            raise RefusedError(
-                ErrorCode.TOPIC_IS_IMPORTING,
-                f"topic {log.topic!r} was closed for the promotion of its copy: write to the"
-                f" cluster at {log.settings.moved_to}",
-            )
-        raise RefusedError(
-            ErrorCode.TOPIC_IS_IMPORTING,
-            f"topic {log.topic!r} takes imported records alone until its import is ended:"
-            f" `streambus topic alter {log.topic} --unset importing`",
-        )
+        _refuse_importing(node, log.topic, log.settings)
     header = check_produced_batch(batch, log.settings.max_message_bytes)
     if header.flags & TRANSACTIONAL:
         _check_transaction(leading, log, header, acks)
@@ -98,7 +90,7 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
     append_time_ms = -1
     if log.rewrite is not None:
         if log.settings.schema_validation != "off":
-            node.schema_check.check(log, batch)
+            node.schema_check.check(log.topic, log.settings, batch)
         now_ms = node.clock_ms()
         batch = log.rewrite(bytes(batch), header, now_ms)
         header = read_batch_header(batch)
@@ -109,6 +101,39 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
     done = base_offset, log.next_offset, append_time_ms, header.record_count, header.length
     result: Appended = _new_tuple(Appended, done)
     return result
+
+
+def check_settings(node: Node, topic: TopicRecord, batch: bytes) -> None:
+    """Refuse a batch as `append` would for the topic's settings; any broker can tell.
+
+    Raises:
+        RefusedError: The topic takes no records from clients, or not with this schema.
+        ProtocolError: The batch is too large, or lacks a key for a compacted topic.
+    """
+    settings = node.config.topic_defaults().overridden(topic.overrides)
+    if settings.importing:
+        _refuse_importing(node, topic.name, settings)
+    check_produced_batch(batch, settings.max_message_bytes)
+    if settings.schema_validation != "off":
+        node.schema_check.check(topic.name, settings, batch)
+    if settings.compacts:
+        check_keys(batch)
+
+
+def _refuse_importing(node: Node, topic: str, settings: TopicSettings) -> NoReturn:
+    """Say why an importing topic takes no records from clients."""
+    refuse_copy(node.state, topic)
+    if settings.moved_to:
+        raise RefusedError(
+            ErrorCode.TOPIC_IS_IMPORTING,
+            f"topic {topic!r} was closed for the promotion of its copy: write to the"
+            f" cluster at {settings.moved_to}",
+        )
+    raise RefusedError(
+        ErrorCode.TOPIC_IS_IMPORTING,
+        f"topic {topic!r} takes imported records alone until its import is ended:"
+        f" `streambus topic alter {topic} --unset importing`",
+    )
 
 
 def _check_transaction(

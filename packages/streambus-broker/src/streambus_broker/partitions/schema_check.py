@@ -17,8 +17,8 @@ from streambus_protocol import ErrorCode, decode_columns
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from streambus_broker.config.topics import TopicSettings
     from streambus_broker.controller.state import ClusterState
-    from streambus_broker.log.partition import PartitionLog
 
 HEAD_BYTES = 5
 PATIENCE_S = 2.0
@@ -39,7 +39,7 @@ class SchemaCheck:
         self._steady_s = steady_s
         self._missed_s: dict[int, float] = {}
 
-    def check(self, log: PartitionLog, batch: bytes | memoryview) -> None:
+    def check(self, topic: str, settings: TopicSettings, batch: bytes | memoryview) -> None:
         """Refuse a batch with a record whose schema the topic does not take.
 
         Raises:
@@ -48,13 +48,13 @@ class SchemaCheck:
         Cost: the batch is opened; then about 0.1 µs for each record.
         """
         columns = decode_columns(bytes(batch), verify=False)
-        by_subject = log.settings.schema_validation == "subject"
-        values = f"{log.topic}-value" if by_subject else None
-        self._check(log.topic, "value", values, columns.values)
+        by_subject = settings.schema_validation == "subject"
+        values = f"{topic}-value" if by_subject else None
+        self._check(topic, "value", values, columns.values)
         if columns.keys is not None and by_subject:
-            subject = self._state.schemas.subjects.get(f"{log.topic}-key")
+            subject = self._state.schemas.subjects.get(f"{topic}-key")
             if subject is not None and subject.living:
-                self._check(log.topic, "key", f"{log.topic}-key", columns.keys)
+                self._check(topic, "key", f"{topic}-key", columns.keys)
 
     def _check(
         self, topic: str, part: str, subject: str | None, payloads: Iterable[bytes | None]

@@ -14,6 +14,7 @@ from streambus_broker.controller.grants import parse_grant
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.query import read_time
 from streambus_broker.http.console.wording import counted, shell_word
+from streambus_broker.partitions.appending import check_settings
 from streambus_protocol import (
     ACKS_ALL,
     COORDINATION_TOPIC,
@@ -219,6 +220,7 @@ async def _write(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
     request = ProduceRequest(ACKS_ALL, _TIMEOUT_MS, (ProducePartition(name, partition, batch),))
     where = f"{name}[{partition}]"
     visit.visitor.admit(request)
+    check_settings(visit.broker.node, topic, batch)
     if sure:
         visit.note(f"writes a record to {where}")
         leader = topic.partitions[partition].leader
