@@ -340,3 +340,16 @@ def test_a_preview_promises_no_record_that_the_topic_refuses(
     preview = browser.send("write", name="t", value="x" * 2000)
     assert preview.status == 400
     assert refusal in preview.text
+
+
+def test_the_copy_of_a_link_is_shown_as_read_only(
+    shop: EmbeddedBroker, writing: EmbeddedBroker, browser: Browser
+) -> None:
+    with Admin(writing.address) as admin:
+        admin.create_link("prod", shop.address, topics="empty", groups=[])
+        wait_until(admin.list_topics)
+    assert "is a read-only copy" in browser.send("write", name="empty", value="x").text
+    page = browser._ask("GET", "topic?name=empty").text
+    assert "read-only copy, made by the link prod" in page
+    assert "Write a record" not in page
+    assert "streambus produce" not in page
