@@ -353,3 +353,13 @@ def test_the_copy_of_a_link_is_shown_as_read_only(
     assert "read-only copy, made by the link prod" in page
     assert "Write a record" not in page
     assert "streambus produce" not in page
+
+
+def test_a_preview_promises_no_record_in_the_topic_of_the_brokers(
+    writing: EmbeddedBroker, browser: Browser
+) -> None:
+    with Admin(writing.address) as admin:
+        admin.create_topic("t")
+        admin.reset_group("g", {TopicPartition("t", 0): 0})
+    preview = browser.send("write", name="__coordination", key="k", value="x")
+    assert "belongs to the brokers" in preview.text

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 from streambus_broker.controller.grants import parse_grant
+from streambus_broker.coordinators.topic import refuse_clients
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.query import read_time
 from streambus_broker.http.console.wording import counted, shell_word
@@ -220,6 +221,7 @@ async def _write(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
     request = ProduceRequest(ACKS_ALL, _TIMEOUT_MS, (ProducePartition(name, partition, batch),))
     where = f"{name}[{partition}]"
     visit.visitor.admit(request)
+    refuse_clients(name)
     check_settings(visit.broker.node, topic, batch)
     if sure:
         visit.note(f"writes a record to {where}")
