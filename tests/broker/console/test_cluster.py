@@ -160,8 +160,8 @@ def test_a_topic_does_not_look_unread_while_its_coordinator_is_away(tmp_path: Pa
             site = Site(str(second.http_address))
             wait_until(lambda: "g no members" in site.get("topic", name="t").text)
             first.stop()
-            page = site.get("topic", name="t")
-    assert "No group reads" not in page.text
+            page, overview = site.get("topic", name="t"), site.get("")
+    assert "No group reads" not in page.text + overview.text
     assert re.search("Some groups have no coordinator|Groups of broker 1 are missing", page.text)
 
 

@@ -95,6 +95,7 @@ async def overview(visit: Visit) -> Context:
         "topic_count": len(fitting),
         "find": visit.text("find"),
         "groups": [each for each in groups if wanted in each.known.group.lower()][:ROWS_MAX],
+        "group_problems": problems,
         "members": members,
         "controller": broker.quorum.controller,
         "command": "streambus cluster health",
