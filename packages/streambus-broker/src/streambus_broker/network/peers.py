@@ -116,19 +116,20 @@ class PeerConnection(asyncio.Protocol):
             self.close()
 
     def _take(self, frame: Frame) -> None:
-        waiting = self._pending.pop(frame.correlation_id, None)
+        waiting = self._pending.get(frame.correlation_id)
         if waiting is None:
             return
         future, response, version = waiting
         if future.done():
-            return
-        if frame.flags & _ERROR:
+            pass
+        elif frame.flags & _ERROR:
             error = decode_message(ErrorResponse, frame.body, 0)
             future.set_exception(PeerError(error.detail or "refused", error.error))
         elif response is None:
             future.set_result(None)
         else:
             future.set_result(decode_message(response, frame.body, version))
+        del self._pending[frame.correlation_id]  # last: an invalid answer has to fail its request
 
     def _fail_all(self, error: PeerError) -> None:
         pending, self._pending = self._pending, {}
