@@ -173,7 +173,8 @@ class GroupPartition(NamedTuple):
 
     ``member_id`` is empty where nobody reads it. ``offset`` is as in ``GroupClaim``.
     ``finished_count``: offsets beyond it that are done. ``committed_ms``: when, -1 for never.
-    ``moving``: its member was asked to give it back.
+    ``moving``: its member was asked to give it back. ``epoch`` is -1 where a member of one of
+    Kafka's classic groups is assigned the partition, and the group has no offset for it yet.
     """
 
     topic: str
