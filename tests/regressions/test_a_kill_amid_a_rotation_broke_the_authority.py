@@ -12,7 +12,7 @@ import typer
 
 from streambus_broker.commands.certificates import rotate
 from streambus_broker.commands.security import init
-from streambus_broker.security.authority import Authority
+from streambus_broker.security.authority import Authority, write_files
 from streambus_broker.security.credentials import Credentials
 from streambus_broker.security.loading import load_credentials
 from tests.broker.conftest import config_for
@@ -116,6 +116,33 @@ def test_a_repeated_init_keeps_the_profile_of_another_cluster(machine: Path) -> 
     with pytest.raises(typer.Exit):
         init(left / "data", profile=str(left / "theirs"))
     assert (left / "theirs" / "client.key").read_bytes() == key
+
+
+def test_a_repeated_init_keeps_another_profile_of_its_authority(machine: Path) -> None:
+    """Every profile under a company's authority passed for that of the killed command."""
+    company = machine.with_name("company")
+    write_files(company, Authority.found().files())
+    certificate, key = company / "ca.crt", company / "ca.key"
+    theirs = company / "theirs"
+    init(company / "other", "", str(theirs), certificate, key)
+    before = (theirs / "client.key").read_bytes()
+    command = f"init(data, '', profile, Path({str(certificate)!r}), Path({str(key)!r}))"
+    for left in kills_of(command, machine):
+        with pytest.raises(typer.Exit):
+            init(left / "data", "", str(theirs), certificate, key)
+    assert (theirs / "client.key").read_bytes() == before
+
+
+def test_a_repeated_init_can_be_repeated(machine: Path) -> None:
+    """It is killed while it deletes the profile of the first command."""
+    init(machine / "data", profile=str(machine / "profile"))
+    draft = (machine / "data" / "security").rename(machine / "data" / ".streambus-init-draft")
+    (draft / ".own-profile").write_bytes((machine / "profile" / "client.crt").read_bytes())
+    for left in kills_of("init(data, profile=profile)", machine):
+        with suppress(typer.Exit):  # the killed command had finished its work
+            init(left / "data", profile=str(left / "profile"))
+        check_whole(left, 1)
+        profile_in(left / "profile").context()
 
 
 def test_init_deletes_no_folder_of_the_user(machine: Path) -> None:

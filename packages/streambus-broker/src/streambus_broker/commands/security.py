@@ -34,6 +34,9 @@ EXIT_FAILED, EXIT_USAGE, EXIT_EXISTS, EXIT_CHECK_FAILED = 1, 2, 6, 8
 _HERE = ("localhost", "127.0.0.1", "::1")
 _DRAFT = ".streambus-init-draft"
 """`init` deletes a folder of this name, so it must be no name that an operator would choose."""
+_OWN_PROFILE = ".own-profile"
+"""A file in the draft with a copy of its profile's certificate. Other profiles may share the
+authority."""
 
 app = typer.Typer(no_args_is_help=True, help="Manage TLS certificates.")
 
@@ -84,7 +87,7 @@ def init(
         _fail(str(exc), EXIT_USAGE)
     # The draft gets its name last, so a killed command can be repeated. The profile of that
     # command goes first, while the old draft still shows whose it is.
-    for name in ("client.key", "client.crt", "ca.crt"):
+    for name in ("client.key", "ca.crt", "client.crt"):  # the last one identifies the profile
         (home / name).unlink(missing_ok=True)
     shutil.rmtree(draft, ignore_errors=True)
     for each in (data_dir, draft):  # as mere parents they would be open to everybody
@@ -98,10 +101,13 @@ def init(
     written = home.resolve()
     if written.is_relative_to(folder.resolve()):  # it moves there with the draft
         written = draft / written.relative_to(folder.resolve())
-    _write_user(authority, written, "admin")
+    admin = _user_files(authority, "admin")
+    write_files(draft, {_OWN_PROFILE: admin["client.crt"]})
+    write_files(written, admin)
     sync_folder(written.parent)
     draft.rename(folder)
     sync_folder(data_dir)
+    (folder / _OWN_PROFILE).unlink()
     for node_id in others:
         typer.echo(
             f"broker {node_id}: move {folder}/broker-{node_id} to its machine, and name it"
@@ -129,7 +135,7 @@ def issue(
 
     A running broker takes new files over within ten seconds.
     """
-    from streambus_broker.security.authority import Authority
+    from streambus_broker.security.authority import Authority, write_files
 
     folder = data_dir / "security"
     number, is_broker, host = name.partition("@")
@@ -147,7 +153,7 @@ def issue(
     if is_broker:
         _write_broker(authority, target, int(number), host)
     else:
-        _write_user(authority, target, number)
+        write_files(target, _user_files(authority, number))
     typer.echo(str(target))
 
 
@@ -202,7 +208,7 @@ def _is_left_over(home: Path, draft: Path) -> bool:
         finish_writing(home)
         if all(each.suffix == ".new" for each in home.iterdir()):
             return True
-        return (home / "ca.crt").read_bytes() == (draft / "ca.crt").read_bytes()
+        return (home / "client.crt").read_bytes() == (draft / _OWN_PROFILE).read_bytes()
     except OSError:
         return False
 
@@ -215,12 +221,9 @@ def _write_broker(authority: Authority, folder: Path, node_id: int, hosts: str) 
     write_files(folder, files | {"broker.crt": pair.certificate})
 
 
-def _write_user(authority: Authority, folder: Path, name: str) -> None:
-    from streambus_broker.security.authority import write_files
-
+def _user_files(authority: Authority, name: str) -> dict[str, bytes]:
     pair = authority.issue(USER, name)
-    files = {"ca.crt": authority.trusted, "client.key": pair.key}
-    write_files(folder, files | {"client.crt": pair.certificate})
+    return {"ca.crt": authority.trusted, "client.key": pair.key, "client.crt": pair.certificate}
 
 
 def _fail(problem: str, code: int) -> NoReturn:
