@@ -42,7 +42,7 @@ class Admission:
         connections_max: Limit in all.
         per_address_max: Limit from one address; also how many may come in one burst.
         new_per_s_max: New connections per second from one address, in the long run.
-        open_count: Connections that are open, except those in reserved places.
+        open_count: Connections that have not left, except those in reserved places.
         peers: The address at which each other broker was last reached, by node id.
     """
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from itertools import islice
 from time import perf_counter_ns
 from typing import TYPE_CHECKING, Any, Protocol
@@ -119,6 +120,8 @@ class DataServer:
         self._ports: list[Port] = []
         self._held: dict[Connection, int] = {}  # the oldest unfinished frame first
         self._full: dict[Connection, None] = {}
+        self._task_counts: Counter[Connection] = Counter()
+        self._departed: set[Connection] = set()  # closed, but still counted by `admission`
 
     def stay_awake(self) -> None:
         """Busy-poll after requests from now on, if configured and there are several cores."""
@@ -296,13 +299,35 @@ class DataServer:
             self.audit.note("no_login", None, address, problem)
 
     def closed(self, connection: Connection) -> None:
-        """Forget a connection."""
+        """Forget a connection; a client's place is free once its tasks have ended, too.
+
+        Otherwise a client could leave tasks behind, and begin more on each new connection.
+        """
         if connection.address:
             del self.connections[connection]
-            self.admission.leave(connection.address, reserved=bool(connection.exceeds))
+            if connection in self._task_counts and not connection.is_peer:
+                self._departed.add(connection)
+            else:
+                self._free_place(connection)
             self._full.pop(connection, None)
             self.release(connection)
             self.when_closed(connection)
+
+    def task_began(self, connection: Connection) -> None:
+        """Count a task that serves a request; `task_ended` has to follow."""
+        self._task_counts[connection] += 1
+
+    def task_ended(self, connection: Connection) -> None:
+        """Count the end of a task; the last task of a closed connection frees its place."""
+        self._task_counts[connection] -= 1
+        if not self._task_counts[connection]:
+            del self._task_counts[connection]
+            if connection in self._departed:
+                self._departed.remove(connection)
+                self._free_place(connection)
+
+    def _free_place(self, connection: Connection) -> None:
+        self.admission.leave(connection.address, reserved=bool(connection.exceeds))
 
     def garbage(self, connection: Connection, error: ProtocolError) -> None:
         """Close a connection that does not speak the protocol."""

@@ -114,7 +114,7 @@ class Pipeline:
         self.check_current: Callable[[Call, Any], None] = lambda _call, _message: None
         self._server = server
         self._rules: Rules | None = None
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: dict[asyncio.Task[None], Connection] = {}
         self._generation = 0
         self._row_of = {row.api: row for row in self.rows}
         for row in self.rows:
@@ -363,8 +363,12 @@ class Pipeline:
             finding.close()
             raise RefusedError(ErrorCode.TOO_BUSY, ErrorCode.TOO_BUSY.advice)
         task = self._server.loop.create_task(self._answer(Later(call), call.api, finding))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks[task] = call.connection
+        self._server.task_began(call.connection)
+        task.add_done_callback(self._forget)
+
+    def _forget(self, task: asyncio.Task[None]) -> None:
+        self._server.task_ended(self._tasks.pop(task))
 
     async def _answer(self, later: Later, api: ApiKey, finding: Coroutine[Any, Any, Any]) -> None:
         try:
