@@ -55,6 +55,8 @@ if TYPE_CHECKING:
 
 CLOSE_LAG_MS_MAX = 10_000
 """A promotion closes the source only when no copy is further behind."""
+_OFFSETS_MAX = 1_000
+"""Offsets in one request to a coordinator: all of them may exceed the limits of a request."""
 
 
 def plan_for(node: Node, link: Link, listing: Listing) -> Plan:
@@ -263,15 +265,17 @@ class Round:
                 return
             await node.propose(creation(node))
         leaders = [each.leader for each in state.topics[COORDINATION_TOPIC].partitions]
-        asking = []
-        for leader, numbers in _by_leader(leaders).items():
+
+        async def tell(leader: int, numbers: tuple[int, ...]) -> None:
             own = tuple(each for each in offsets if coordination_partition(each.group) in numbers)
-            if own or rewound:
-                request = LinkOffsetsRequest(
-                    node.config.node_id, state.index, numbers, own, rewound
-                )
-                asking.append(self._local.ask(leader, request, LinkResponse))
-        await finish_all(asking)
+            request = LinkOffsetsRequest(node.config.node_id, state.index, numbers, (), ())
+            if rewound:
+                await self._local.ask(leader, request._replace(rewound=rewound), LinkResponse)
+            for start in range(0, len(own), _OFFSETS_MAX):
+                part = request._replace(offsets=own[start : start + _OFFSETS_MAX])
+                await self._local.ask(leader, part, LinkResponse)
+
+        await finish_all(tell(*each) for each in _by_leader(leaders).items())
 
 
 def _by_leader(leaders: Sequence[int]) -> dict[int, tuple[int, ...]]:
