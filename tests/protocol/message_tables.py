@@ -26,8 +26,8 @@ later version stands at the end and is marked with it: a body of an earlier vers
 
 A receiver refuses a body with too few or too many fields for its version, a field of another type,
 or an int out of its range.
-It also refuses an array or map of more than 100,000 entries, and a body of more than
-500,000 objects in all.
+It also refuses a request with an array or map of more than 100,000 entries, or with more than
+500,000 objects in all. An answer may have 5,000,000 objects.
 
 A broker refuses a fetch or a description that repeats its topics or partitions more than 16 times.
 Answers about several

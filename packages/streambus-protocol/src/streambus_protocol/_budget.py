@@ -14,9 +14,11 @@ from typing import Any
 SMALL_BYTES = 64 * 1024
 """Up to here a body needs no budget: 72 times as much is still little."""
 ELEMENTS_MAX = 100_000
-"""The most entries of any one array or map in a message."""
+"""The most entries of any one array or map in a request."""
 ELEMENTS_IN_ALL_MAX = 500_000
-"""The most objects of a whole message."""
+"""The most objects of a whole request."""
+ANSWER_ELEMENTS_MAX = 5_000_000
+"""The most objects of a whole answer, which may describe every topic or group of a cluster."""
 
 _ONE_BYTE = {0xC0, 0xC2, 0xC3}
 _FIXED = {0xCA: 5, 0xCB: 9, 0xCC: 2, 0xCD: 3, 0xCE: 5, 0xCF: 9, 0xD0: 2, 0xD1: 3, 0xD2: 5, 0xD3: 9}

@@ -13,7 +13,8 @@ from typing import Any, TypeVar
 
 import msgpack
 
-from streambus_protocol._budget import ELEMENTS_MAX, SMALL_BYTES, check_budget
+from streambus_protocol._apis import APIS
+from streambus_protocol._budget import ANSWER_ELEMENTS_MAX, ELEMENTS_MAX, SMALL_BYTES, check_budget
 from streambus_protocol._compiled import MismatchError, compiled_decoder
 from streambus_protocol._faults import find_fault
 from streambus_protocol._packing import pack_value
@@ -21,6 +22,7 @@ from streambus_protocol._shape import downgrade, message_shape, newest_version
 from streambus_protocol.errors import MalformedMessageError
 
 _MessageT = TypeVar("_MessageT", bound=tuple[Any, ...])
+_ANSWERS = frozenset(api.response for api in APIS.values())
 
 
 def encode_message(message: tuple[Any, ...], version: int) -> bytes:
@@ -40,10 +42,15 @@ def decode_message(message_type: type[_MessageT], body: bytes, version: int) -> 
             number of fields for the version. Or a field has a wrong type or range; the error names
             the field.
     """
+    entries_max = ELEMENTS_MAX
     try:
         if len(body) > SMALL_BYTES:
-            check_budget(body)
-        fields = msgpack.unpackb(body, max_array_len=ELEMENTS_MAX, max_map_len=ELEMENTS_MAX)
+            if message_type in _ANSWERS:
+                entries_max = ANSWER_ELEMENTS_MAX
+                check_budget(body, ANSWER_ELEMENTS_MAX)
+            else:
+                check_budget(body)
+        fields = msgpack.unpackb(body, max_array_len=entries_max, max_map_len=entries_max)
     except (ValueError, MemoryError, msgpack.UnpackException) as error:
         raise MalformedMessageError(message_type.__name__, "", f"not msgpack: {error}") from error
     try:
