@@ -73,6 +73,7 @@ class Scenario:
         await asyncio.gather(*writers)
         await asyncio.sleep(3)  # for the last compaction
         orders, _ = (await old.caught_up()).topics
+        await asyncio.sleep(3)  # the copy's replicas compact, too, each in its own time
         for topic, count in ((TOPIC, PARTITIONS), (TABLE, 1)):
             assert await old.records(topic) == await new.records(topic)
             for number in range(count):
