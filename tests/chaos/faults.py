@@ -216,6 +216,7 @@ class Faults:
         """Flip a byte, or cut off the end, of one file of one broker that is down.
 
         Not the end of a log: that looks like writes that lost power before their sync.
+        Not the audit log: it has no copy, and `audit verify` would rightly fail the run.
         """
         node = self._someone()
         server = self._cluster.servers[node]
@@ -223,7 +224,7 @@ class Faults:
         data = self._directory / str(node) / "data"
         files = sorted(
             path for path in data.rglob("*") if path.is_file() and path.stat().st_size > 0
-            and not path.name.startswith(("filler", "never"))
+            and not path.name.startswith(("filler", "never")) and path.parent.name != "audit"
         )  # fmt: skip
         path = self._dice.choice(files)
         cut = self._dice.random() < 0.3 and path.suffix != ".wal"
