@@ -133,6 +133,12 @@ def test_a_renewed_certificate_names_its_owner_whatever_was_asked(tmp_path: Path
 # --- the end -----------------------------------------------------------------------------------
 
 
+def test_a_broker_whose_clock_is_behind_its_certificates_names_the_clock(tmp_path: Path) -> None:
+    folder = Certificates(tmp_path / "certificates", ago=-dt.timedelta(days=1)).broker(1)
+    with pytest.raises(CredentialsError, match="not valid yet; set this machine's clock"):
+        load_credentials(config_for(tmp_path, security=folder))
+
+
 def test_after_four_years_a_broker_with_the_authority_starts_and_others_say_what_to_do(
     tmp_path: Path,
 ) -> None:

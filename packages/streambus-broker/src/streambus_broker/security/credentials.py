@@ -38,7 +38,13 @@ KEY_GROUP = "prime256v1"
 """Every client of TLS 1.3 knows it (RFC 8446, 9.1). Strangers could choose ffdhe8192 otherwise, of
 which a few each second keep a broker from everything else."""
 _STEPS_MAX = 10
+_NOT_BEGUN = 9  # X509_V_ERR_CERT_NOT_YET_VALID
 _HAS_ENDED = 10  # X509_V_ERR_CERT_HAS_EXPIRED
+_RENEW = (
+    "make new ones with `streambus security renew` where the authority's key is, or restore the"
+    " files"
+)
+_SET_CLOCK = f"set this machine's clock if it is behind; otherwise {_RENEW}"
 
 
 class CredentialsError(BrokerError):
@@ -50,14 +56,13 @@ class CredentialsError(BrokerError):
         has_ended: Whether the certificate was good, and has ended.
     """
 
-    def __init__(self, folder: str, problem: str, *, has_ended: bool = False) -> None:
+    def __init__(
+        self, folder: str, problem: str, remedy: str = _RENEW, *, has_ended: bool = False
+    ) -> None:
         self.folder = folder
         self.problem = problem
         self.has_ended = has_ended
-        super().__init__(
-            f"certificates in {folder}: {problem}; make new ones with `streambus security renew`"
-            " where the authority's key is, or restore the files"
-        )
+        super().__init__(f"certificates in {folder}: {problem}; {remedy}")
 
 
 class Credentials:
@@ -209,9 +214,11 @@ class Credentials:
         try:
             certificate, in_der = _greet(data, peer)
         except ssl.SSLError as exc:
-            has_ended = getattr(exc, "verify_code", 0) == _HAS_ENDED
+            code = getattr(exc, "verify_code", 0)
+            if code == _NOT_BEGUN:
+                raise CredentialsError(self.folder, "they are not valid yet", _SET_CLOCK) from exc
             problem = f"they do not fit together: {exc}"
-            raise CredentialsError(self.folder, problem, has_ended=has_ended) from exc
+            raise CredentialsError(self.folder, problem, has_ended=code == _HAS_ENDED) from exc
         own = principal_of(certificate)
         if own is None or (own.kind, own.name) != (BROKER, str(self._node_id)):
             whose = "names no broker" if own is None else f"is that of {own}"
