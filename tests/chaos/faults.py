@@ -54,6 +54,8 @@ _SLICE_S = 0.1
 _LINGER_S = 2.0
 """How long a client stays with a broker that is back, and could answer what it may not."""
 _CLOCKS = ("+1h", "-1h", "+1y", "-1y")
+_CLOCKS_WITH_TLS = ("+1h", "-1h")
+"""Certificates are valid from an hour before they were made: a year's error rightly stops TLS."""
 
 _AnswerT = TypeVar("_AnswerT")
 
@@ -393,7 +395,8 @@ class Faults:
     def _clock(self) -> str:
         """Set the clock of one broker or of all; sometimes a broker starts under the wrong one."""
         nodes = list(self._clocks) if self._dice.random() < 0.3 else [self._someone()]
-        offset, for_s = self._dice.choice(_CLOCKS), self._some_time()
+        offsets = _CLOCKS if tls_context() is None else _CLOCKS_WITH_TLS
+        offset, for_s = self._dice.choice(offsets), self._some_time()
         said = ""
         try:
             for node in nodes:
