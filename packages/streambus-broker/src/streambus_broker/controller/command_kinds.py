@@ -15,6 +15,12 @@ LATER_FIELDS: dict[type[Any], tuple[Any, ...]] = {}
 """The fields of each command that a later level brought; the last ones of it."""
 
 
+def level_of_field(command: type[Any], name: str) -> int:
+    """The level that brought one of a command's later fields."""
+    [level] = (each.metadata["level"] for each in LATER_FIELDS[command] if each.name == name)
+    return int(level)
+
+
 def row_of(command: Any) -> list[Any]:
     """The values of a command's fields, in their order."""
     return [getattr(command, name) for name in command.__slots__]

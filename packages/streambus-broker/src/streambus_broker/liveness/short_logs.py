@@ -23,7 +23,7 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.command_kinds import LATER_FIELDS
+from streambus_broker.controller.command_kinds import level_of_field
 from streambus_broker.controller.commands import RegisterBroker
 from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
 from streambus_broker.network.peers import PeerError
@@ -37,8 +37,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica import Replica
     from streambus_broker.quorum.metadata import MetadataQuorum
 
-_LEVEL = LATER_FIELDS[RegisterBroker][1].metadata["level"]
-"""The level that brought `RegisterBroker.short_logs`."""
+_LEVEL = level_of_field(RegisterBroker, "short_logs")
 _NO_REPLICA = -1
 _CONNECT_S = 1.0
 """How long all comparisons together wait for connections: other brokers may be starting, too."""

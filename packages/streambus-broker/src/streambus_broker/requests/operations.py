@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller import commands as c
 from streambus_broker.controller import growing, replacing
 from streambus_broker.controller.balancing import rebalance
-from streambus_broker.controller.command_kinds import LATER_FIELDS
+from streambus_broker.controller.command_kinds import level_of_field
 from streambus_broker.controller.settings import (
     LEVEL,
     list_in_force,
@@ -61,8 +61,7 @@ _RESTART_S = 5.0
 """How long a broker may take to say that it is going to restart."""
 _PROBE_S = 1.0
 """How long a broker may take to show that it lives."""
-_RANKING_LEVEL = LATER_FIELDS[c.ElectLeaders][0].metadata["level"]
-"""The level that brought `ElectLeaders.fullest`."""
+_RANKING_LEVEL = level_of_field(c.ElectLeaders, "fullest")
 
 
 class OperationsApi:
