@@ -101,14 +101,14 @@ def _wrong(detail: str) -> RefusedError:
     return RefusedError(ErrorCode.INVALID_REQUEST, detail)
 
 
-def _whole(text: str, what: str, missing: int = -1) -> int:
-    """Read a whole number.
+def _whole(text: str, what: str) -> int:
+    """Read a whole number; -1 for an empty field.
 
     Raises:
         RefusedError: It is none.
     """
     if not text.strip():
-        return missing
+        return -1
     if not text.strip().isdecimal() or len(text) > 18:
         raise _wrong(f"{what} is a whole number, not {text!r:.60}")
     return int(text)
