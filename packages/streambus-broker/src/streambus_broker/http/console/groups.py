@@ -7,6 +7,7 @@ from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
+from streambus_broker.http.console.wording import lasting
 from streambus_broker.network.peers import PeerError
 from streambus_broker.requests.groups import without_hidden_topics
 from streambus_protocol import (
@@ -130,6 +131,13 @@ class Group(NamedTuple):
         """The age of the oldest of them; None where it is not known."""
         ages = [each.lag_ms for each in self.partitions if each.lag]
         return max((each for each in ages if each is not None), default=None if ages else 0)
+
+    @property
+    def shown_age(self) -> str:
+        """The age of the oldest waiting record, as lists show it; a dash where it is unknown."""
+        if self.shown_lag == 0:
+            return "0 s"
+        return lasting(self.lag_ms if self.lag else None)
 
     @property
     def stalled(self) -> tuple[GroupMember, ...]:
