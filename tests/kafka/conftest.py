@@ -14,9 +14,9 @@ from streambus_broker.demo.server import ServerProcess
 from streambus_client import Admin, Consumer, Producer
 from streambus_client.errors import BrokerUnreachableError
 from streambus_protocol import COORDINATION_TOPIC, coordination_partition
+from tests.repository.conftest import ROOT
 from tests.support.kafka import FRUGAL_JVM, KafkaMissingError, are_wanted, jars, jars_of
 from tests.support.ports import free_ports
-from tests.test_tidy import ROOT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
