@@ -102,16 +102,17 @@ def test_an_upgrade_is_ended_by_hand_and_then_there_is_no_way_back(tmp_path: Pat
     with EmbeddedBroker(config) as running, Admin(running.address) as admin:
         assert admin.describe_cluster().level == 1
         shown = streambus("cluster", "upgrade", address=running.address)
-        assert b"every broker has level 2" in shown.stderr
+        assert b"every broker has level %d" % c.LEVEL_MAX in shown.stderr
         with pytest.raises(ClientError, match="level 9 needs a newer release on broker 1"):
             admin.alter_cluster({"level": 9})
     assert run_earlier(ONCE, data_dir).returncode == 0, "until then it may go back"
     with EmbeddedBroker(config) as running:
         ended = streambus("cluster", "upgrade", "--finalize", "--yes", address=running.address)
-        assert (ended.returncode, b"level 2: nothing to do" in ended.stderr) == (0, True)
+        assert ended.returncode == 0
+        assert b"level %d: nothing to do" % c.LEVEL_MAX in ended.stderr
     refused = run_earlier(SERVE, data_dir)
     assert refused.returncode == 1
-    assert "the cluster is at level 2: install a newer release there" in refused.stderr
+    assert f"the cluster is at level {c.LEVEL_MAX}: install a newer release there" in refused.stderr
 
 
 def test_an_upgrade_ends_by_itself_after_a_while(tmp_path: Path) -> None:
@@ -119,4 +120,4 @@ def test_an_upgrade_ends_by_itself_after_a_while(tmp_path: Path) -> None:
     assert run_earlier(ONCE, config.data_dir).returncode == 0
     soon = replace(config, finalize_upgrade_after_ms=100)
     with EmbeddedBroker(soon) as running, Admin(running.address) as admin:
-        wait_until(lambda: admin.describe_cluster().level == 2, "the upgrade is final")
+        wait_until(lambda: admin.describe_cluster().level == c.LEVEL_MAX, "the upgrade is final")

@@ -1,7 +1,7 @@
 """Two releases in one simulation.
 
-The earlier release is this one without its newest level. It founds clusters and registers at the
-level before, and it fails on a command of the newest level. ``test_mixed_releases`` runs the real
+The earlier release is this one with its oldest level alone. It bootstraps clusters and registers at
+that level, and it fails on a command of any later level. ``test_mixed_releases`` runs the real
 earlier wheels instead, as processes.
 """
 
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import msgpack
 
-from streambus_broker.controller.commands import LEVEL_MAX, brought_by, decode_command
+from streambus_broker.controller.commands import LEVEL_MAX, LEVEL_MIN, brought_by, decode_command
 from streambus_broker.testing.process import current_process
 from tests.cluster.mutant_planting import planted
 from tests.support.seeded_bugs import Mutant
@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from streambus_broker.controller.commands import Command
     from streambus_broker.testing.process import SimulatedProcess
 
-EARLIER, NEW = LEVEL_MAX - 1, LEVEL_MAX
-_UNKNOWN = frozenset(brought_by(NEW))
+EARLIER, NEW = LEVEL_MIN, LEVEL_MAX
+_UNKNOWN = frozenset(name for later in range(EARLIER + 1, NEW + 1) for name in brought_by(later))
 _HERE = f"__import__('sys').modules[{__name__!r}]"
 _DIFFERENCES = (
     ("liveness.registration", "_founding", "c.LEVEL_MAX", f"{_HERE}.level()"),

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 FORMAT_VERSION = 1
-LEVEL_MIN, LEVEL_MAX = 1, 2
+LEVEL_MIN, LEVEL_MAX = 1, 3
 """The levels of metadata that this release takes part in. The first command or field after a
 release raises the newest. The oldest rises when a release stops reading what an earlier one wrote.
 """
