@@ -12,6 +12,7 @@ import pytest
 from streambus_storage import (
     CorruptionError,
     DiskFullError,
+    FormatVersionError,
     InvalidTypeError,
     LockedError,
     LSMTree,
@@ -266,6 +267,47 @@ def test_table_whose_index_is_gone_is_named_with_its_keys() -> None:
     for _ in range(2):  # the second time the file is there under both names
         report = repaired(world)
         assert contents(world) == {b"9": b""}
-    world.disk.unlink(next(path for path in world.disk.files() if "CURRENT" in path))
+    world.disk.unlink(next(path for path in world.disk.files() if "MANIFEST" in path))
     report = repaired(world)
     assert (report.guessed, report.lost) == (True, [])
+
+
+def test_intact_manifest_is_used_when_current_is_damaged() -> None:
+    world, expected, _ = written(2)
+    world.disk.flip_bit(f"{PATH}/CURRENT", 3)
+    report = repaired(world)
+    assert report
+    assert report.damaged == ["CURRENT.damaged"]
+    assert contents(world) == expected
+
+
+def files_of(directory: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in directory.iterdir()}
+
+
+@pytest.mark.parametrize(("pattern", "at"), [("*.sst", -12), ("*.wal", 8), ("MANIFEST-*", 8)])
+@pytest.mark.parametrize("version", [0, 77])
+def test_unknown_format_version_is_refused_untouched(
+    tmp_path: Path, pattern: str, at: int, version: int
+) -> None:
+    with LSMTree.open(tmp_path) as tree:
+        tree.put(b"a", b"1")
+        tree.flush()
+    (tmp_path / "CURRENT").unlink()  # real damage, which must not be repaired either
+    path = max(tmp_path.glob(pattern))
+    data = bytearray(path.read_bytes())
+    data[at] = version
+    data[at - 4 if at < 0 else at + 4] ^= 1  # the other fields have another meaning, too
+    path.write_bytes(data)
+    before = files_of(tmp_path)
+    with pytest.raises(FormatVersionError) as refusal:
+        repair(tmp_path)
+    assert (refusal.value.path, refusal.value.found) == (str(path), version)
+    assert files_of(tmp_path) == before
+
+
+def test_flipped_bit_in_a_version_field_is_damage() -> None:
+    world, _, _ = written(1)
+    table = next(path for path in world.disk.files() if path.endswith(".sst"))
+    world.disk.flip_bit(table, world.disk.files()[table] - 12, 5)
+    assert repaired(world).damaged == [table.rpartition("/")[2] + ".damaged"]

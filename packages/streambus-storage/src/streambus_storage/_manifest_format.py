@@ -168,7 +168,7 @@ def decode_manifest(data: bytes, number: int, path: str) -> tuple[ManifestState,
     (checksum,) = _CHECKSUM.unpack_from(data, _HEADER.size)
     if magic != MANIFEST_MAGIC or checksum != xxh3_64_intdigest(data[: _HEADER.size]):
         raise CorruptionError(path, 0, "the manifest's header is damaged")
-    if version > MANIFEST_VERSION:
+    if not 1 <= version <= MANIFEST_VERSION:
         raise FormatVersionError(path, version, MANIFEST_VERSION)
     if found != number:
         raise CorruptionError(path, 16, f"the header is that of manifest {found}")

@@ -8,7 +8,7 @@ Rules:
 - Damaged files stay, under a name that ends in ``.damaged``. A missing file leaves an empty one of
   such a name: the tree's owner recognises a repair by these names.
 - A file that the system refuses to open, for lack of rights for example, is not damaged. It ends
-  the repair.
+  the repair. So does a file of an unknown format version. Neither changes the directory.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from streambus_storage._cache import BlockCache
 from streambus_storage._data_block import RawValue
 from streambus_storage._directories import as_path
 from streambus_storage._errors_io import translate
+from streambus_storage._format_check import check_formats
 from streambus_storage._intervals import flatten
 from streambus_storage._jobs import single_table, write_memtable
 from streambus_storage._kept_segment import LogPart
@@ -30,9 +31,10 @@ from streambus_storage._keys import successor
 from streambus_storage._levels import TableMeta, Version, VersionEdit
 from streambus_storage._locking import lock_directory
 from streambus_storage._log_salvage import salvage_log
-from streambus_storage._manifest import Manifest, load
-from streambus_storage._manifest_format import ManifestState, Segment
+from streambus_storage._manifest import Manifest, load, read_whole
+from streambus_storage._manifest_format import ManifestState, Segment, decode_manifest
 from streambus_storage._names import (
+    CURRENT,
     DAMAGED,
     Listing,
     manifest_path,
@@ -121,7 +123,7 @@ def repair(path: str | os.PathLike[str], options: Options | None = None) -> Repa
         InvalidTypeError, InvalidArgumentError: The path is not valid.
         NotATreeError: The directory has no file of a tree.
         LockedError: It is open for writing.
-        FormatVersionError: A file is of a later format.
+        FormatVersionError: A file is of an unknown format. Nothing was changed.
         StorageIOError, DiskFullError: The system refused. The tree is as it was, or repaired.
     """
     directory = as_path(path)
@@ -152,15 +154,19 @@ class _Repair:
             self._listing: Listing = sort_names(self._fs.list_directory(directory))
         self._next_table = max(self._listing.tables, default=0) + 1
         self._made: list[str] = []
+        self._damaged: dict[str, None] = {}  # paths, in the order in which they were found
 
     def run(self) -> RepairReport:
         """Read everything, write the missing files, and switch to the new manifest."""
+        check_formats(self._fs, self._directory, self._listing)
         state = self._state()
         self._next_table = max(self._next_table, state.next_table)
         try:
             with translate(self._directory, "repair"):
                 version = self._sound_version(state.version)
                 version = self._with_log(version, state)
+                for path in self._damaged:
+                    self._set_aside(path)
                 self._switch(version, state)
         except BaseException:
             for path in self._made:
@@ -175,9 +181,15 @@ class _Repair:
             return load(self._fs, self._directory)[0]
         except (CorruptionError, StorageIOError) as exc:
             _raise_unless_damage(exc)
-            self._report.guessed = True
-        for number in self._listing.manifests or [0]:  # a missing manifest's number is unknown
-            self._keep(manifest_path(self._directory, number))
+            unreadable = exc.path
+        self._keep(unreadable)
+        if unreadable == os.path.join(self._directory, CURRENT):
+            state = self._only_manifest()
+            if state is not None:
+                return state
+            for number in self._listing.manifests:
+                self._keep(manifest_path(self._directory, number))
+        self._report.guessed = True
         found: list[tuple[int, TableMeta]] = []
         for number in self._listing.tables:
             try:
@@ -186,6 +198,22 @@ class _Repair:
                 self._lose(exc, None, None, None)
                 self._keep(table_path(self._directory, number))
         return ManifestState(version=Version().apply(VersionEdit(added=found)))
+
+    def _only_manifest(self) -> ManifestState | None:
+        """Return the state of the only manifest, if it is intact and all its files exist."""
+        listing = self._listing
+        if len(listing.manifests) != 1:
+            return None
+        [number] = listing.manifests
+        path = manifest_path(self._directory, number)
+        try:
+            state, _ = decode_manifest(read_whole(self._fs, path), number, path)
+        except (CorruptionError, StorageIOError) as exc:
+            _raise_unless_damage(exc)
+            return None
+        tables = {table.number for _, table in state.version.tables()}
+        is_current = tables <= set(listing.tables) and set(state.segments) <= set(listing.segments)
+        return state if is_current else None
 
     def _described(self, number: int) -> TableMeta:
         """Reconstruct a table's manifest entry."""
@@ -349,6 +377,10 @@ class _Repair:
         remove_orphans(self._fs, self._directory, listing, fresh, manifest.number, RecoveryReport())
 
     def _keep(self, path: str) -> None:
+        """Note a damaged file. It is set aside only after every file has been read."""
+        self._damaged[path] = None
+
+    def _set_aside(self, path: str) -> None:
         """Give a damaged file a name under which it stays; else make an empty file of that name."""
         name = path + DAMAGED
         try:

@@ -16,7 +16,7 @@ from streambus_storage.errors import CorruptionError, FormatVersionError
 
 TABLE_MAGIC = b"SBUSSST\n"
 TABLE_VERSION = 2
-"""Version 1 has no values in the log; a table that has none is written in version 1 still."""
+"""Version 1 has no values in the log, and one of two block layouts: see `_legacy_block`."""
 
 _FOOTER = struct.Struct("<QIQIQQI8s")
 _CHECKSUM = struct.Struct("<Q")
@@ -43,7 +43,7 @@ class Footer(NamedTuple):
     tombstones: int
 
 
-def encode_footer(footer: Footer, version: int = 1) -> bytes:
+def encode_footer(footer: Footer, version: int = TABLE_VERSION) -> bytes:
     """Return the last bytes of a table file."""
     head = _FOOTER.pack(*footer, version, TABLE_MAGIC)
     return _CHECKSUM.pack(xxh3_64_intdigest(head)) + head
@@ -54,7 +54,7 @@ def decode_footer(data: bytes, path: str, offset: int) -> Footer:
 
     Raises:
         CorruptionError: They are not a footer, or a damaged one.
-        FormatVersionError: The table is of a later format.
+        FormatVersionError: The table is of an unknown format.
     """
     if len(data) != FOOTER_BYTES:
         raise CorruptionError(path, offset, "the table's footer is cut short")
@@ -64,7 +64,7 @@ def decode_footer(data: bytes, path: str, offset: int) -> Footer:
     *parts, version, magic = _FOOTER.unpack_from(data, _CHECKSUM.size)
     if magic != TABLE_MAGIC:
         raise CorruptionError(path, offset, "not a table: its last bytes are not the magic")
-    if version > TABLE_VERSION:
+    if not 1 <= version <= TABLE_VERSION:
         raise FormatVersionError(path, version, TABLE_VERSION)
     footer = Footer(*parts)
     if (

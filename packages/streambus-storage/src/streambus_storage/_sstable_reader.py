@@ -24,6 +24,7 @@ from streambus_storage._cache import new_history
 from streambus_storage._data_block import MISSING, Columns, Missing, Packed, RawValue, StoredValue
 from streambus_storage._errors_io import translate, translated
 from streambus_storage._keys import successor
+from streambus_storage._legacy_block import COLUMNS_HEAD, columns_to_rows
 from streambus_storage._merge import PlainSlice, Slice
 from streambus_storage._sstable_format import FOOTER_BYTES, Footer, decode_footer
 from streambus_storage.errors import CorruptionError, StorageIOError
@@ -276,6 +277,9 @@ class Table:
         last_keys, offsets, lengths, _ = self._index or self.index()
         offset, path = offsets[number], self.path
         payload, size = opened(self._stored(offset, lengths[number]), path, offset)
+        if size and payload[0] == COLUMNS_HEAD:
+            payload = columns_to_rows(payload[:size], path, offset)
+            size = len(payload)
         block = Packed(payload, size, path, offset)
         if not block.ends_with(last_keys[number]):
             raise CorruptionError(path, offset, "a block does not end as the index says")

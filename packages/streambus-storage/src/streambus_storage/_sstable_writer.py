@@ -181,7 +181,7 @@ class TableWriter:
         footer = Footer(
             index_offset, len(stored), filter_offset, filter_length, self.entries, self._tombstones
         )
-        self._file.append(stored + encode_footer(footer, 1 if self._log is None else 2))
+        self._file.append(stored + encode_footer(footer))
         self._file.sync()
         self._file.close()
         return TableMeta(

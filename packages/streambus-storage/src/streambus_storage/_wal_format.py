@@ -108,7 +108,7 @@ def check_wal_header(data: bytes, segment: int, path: str) -> int:
     magic, version, _, found = _HEADER.unpack_from(data)
     if magic != WAL_MAGIC or wal_seed(data) != xxh3_64_intdigest(data[: _HEADER.size]):
         raise CorruptionError(path, 0, "the segment's header is damaged")
-    if version > WAL_VERSION:
+    if not 1 <= version <= WAL_VERSION:
         raise FormatVersionError(path, version, WAL_VERSION)
     if found != segment:
         raise CorruptionError(path, 16, f"the header is that of segment {found}")
