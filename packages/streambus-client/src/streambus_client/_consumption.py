@@ -6,17 +6,24 @@ committed in another way, and their partitions stay until the end.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from functools import partial
 from typing import TYPE_CHECKING
 
+from streambus_client._grouping import Span
 from streambus_client._membership import claim_offset
 from streambus_client._operations import Operation, Pause
 from streambus_client._transactions import Consumed
-from streambus_client.errors import PartitionLostError, TransactionStateError
+from streambus_client._types import Record
+from streambus_client.errors import InvalidArgumentError, PartitionLostError, TransactionStateError
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
-    from streambus_client._grouping import GroupCore, Span
+    from collections.abc import Callable
+
+    from streambus_client._grouping import GroupCore
     from streambus_client._membership import Claim
+    from streambus_client._polled import Loop
     from streambus_client._progress import Committable
 
 _TURN_S = 0.005
@@ -46,7 +53,15 @@ class Consumption:
 
     def begin(self) -> None:
         """From now on the consumer's records count with the transaction."""
-        self._group.consumption = self
+        group = self._group
+        group.rewind_aborted(group.session.clock())
+        if group.count_in_hand() > 1:
+            group.warn_of_several()
+        group.consumption = self
+
+    def asks(self) -> None:
+        """The program asks for more records inside the block."""
+        self.take()
 
     def _hold(self, group: GroupCore, spans: list[Span]) -> None:
         self._group = group
@@ -137,3 +152,117 @@ class Consumption:
             claim.ended(now)
         self._group.consumption = None
         self._release()
+
+
+class _Selection(Consumption):
+    """A transaction over some of the delivered records; the others stay in the program's hand."""
+
+    def begin(self) -> None:
+        self._group.consumption = self
+
+    def _cover(self, claim: Claim, offset: int) -> None:
+        self._spans.append(Span(claim, offset, offset + 1))
+        claim.begun(self._group.session.clock())
+
+    def take(self) -> None:
+        """Leave the other records in hand."""
+
+    def go_back(self, now: float) -> None:
+        self._group.aborted(span.claim for span in self._spans)
+        self._end(now)
+
+    def give_up(self, now: float) -> None:
+        super().give_up(now)
+        self._group.aborted(())
+
+
+class _Named(_Selection):
+    """A transaction over the records that the program has named.
+
+    Raises:
+        PartitionLostError: others read the partition of a record from an earlier poll.
+        TransactionStateError: a record is done already.
+    """
+
+    def __init__(self, group: GroupCore, records: list[Record]) -> None:
+        super().__init__(group)
+        self._named = [
+            (group.claim_in_hand(record) or group.claim_of(record), record.offset)
+            for record in records
+        ]
+        for claim, offset in self._named:
+            if claim.progress.is_finished(offset):
+                raise TransactionStateError(
+                    f"the record at offset {offset} of {claim.where} is done already, so it would"
+                    ' count twice; to collect records over several polls use commit="manual"'
+                )
+
+    def begin(self) -> None:
+        super().begin()
+        for claim, offset in self._named:
+            self._cover(claim, offset)
+
+    def asks(self) -> None:
+        raise TransactionStateError(
+            "the open transaction names its records: read more after the end of its block"
+        )
+
+
+class _InLoop(_Selection):
+    """A transaction inside a loop over a poll: it covers the records that the loop has reached."""
+
+    def __init__(self, group: GroupCore, loop: Loop) -> None:
+        super().__init__(group)
+        self._loop = loop
+        self._covered = 0
+        self._has_polled = False
+
+    def begin(self) -> None:
+        super().begin()
+        self._loop.begin_transaction()
+        self.take()
+
+    def asks(self) -> None:
+        """Another poll finishes the previous one, so the transaction covers both."""
+        self._has_polled = True
+        self.take()
+
+    def take(self) -> None:
+        group = self._group
+        if self._has_polled:
+            group.leave_hand(self._spans)
+            return
+        reached = self._loop.reached()
+        for record in reached[self._covered :]:
+            if (claim := group.claim_in_hand(record)) is not None:
+                self._cover(claim, record.offset)
+        self._covered = len(reached)
+        if self._covered > 1:
+            group.warn_of_several()
+
+    def go_back(self, now: float) -> None:
+        self.take()
+        super().go_back(now)
+
+
+def consumption_of(
+    consumer: object, records: Iterable[Record] | None
+) -> Callable[[GroupCore], Consumption]:
+    """Choose the records that a transaction commits, from the arguments of ``transaction``.
+
+    Raises:
+        InvalidArgumentError: ``records`` holds something else, or comes without a consumer.
+    """
+    if records is None:
+        return _unnamed
+    if consumer is None:
+        raise InvalidArgumentError("records", "need the consumer that has read them")
+    named = list(records) if isinstance(records, Iterable) else None
+    if named is None or not all(isinstance(each, Record) for each in named):
+        raise InvalidArgumentError("records", "must be a list of records that were read")
+    return partial(_Named, records=named)
+
+
+def _unnamed(group: GroupCore) -> Consumption:
+    loop = group.loop
+    return Consumption(group) if loop is None else _InLoop(group, loop)

@@ -11,12 +11,14 @@ is in hand.
 from __future__ import annotations
 
 import contextlib
+from contextvars import ContextVar
 from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_client._backoff import FAILOVER_S
 from streambus_client._group_operations import LEAVE_S, beat, commit, cut_below, leave
 from streambus_client._membership import Membership, Stage
+from streambus_client._polled import Polled
 from streambus_client._progress import UNKNOWN
 from streambus_client._types import Record, RecordColumns, TopicPartition
 from streambus_client.errors import (
@@ -37,6 +39,11 @@ if TYPE_CHECKING:
     from streambus_client._group_options import GroupOptions
     from streambus_client._membership import Claim
     from streambus_client._operations import Operation
+    from streambus_client._polled import Loop
+
+_UNFINISHED_WARNED = 10_000
+HANDLING: ContextVar[tuple[Claim, int] | None] = ContextVar("handling", default=None)
+"""The claim and offset of the record whose handler is the running code."""
 
 
 class Span(NamedTuple):
@@ -77,6 +84,10 @@ class GroupCore:
         self.session = core.session
         self.options = options
         self._in_hand: list[Span] = []
+        self._polled: Polled | None = None
+        self._aborted: set[Claim] = set()  # to be rewound before the next record is delivered
+        self._warned_of_several = False
+        self._expects_done = True  # until the first `done` or `commit`, or the warning about it
         self.delivers = False
         self._unsaved: list[TopicPartition] = []  # lost with records that nobody called done
         self._announced: list[Claim] = []  # asked back, and listed in `revoked`
@@ -140,6 +151,7 @@ class GroupCore:
 
     def part(self) -> Operation[None]:
         """Commit finished records and leave; a named member may return, so it only commits."""
+        self._warn_of_unfinished()
         yield from self.commit_done()
         if self.options.member_name is None:
             yield from leave(self.session, self.membership)
@@ -300,6 +312,8 @@ class GroupCore:
         if claim is not None and claim.stage is not Stage.GAINED and reader is not None:
             self._in_hand = [span for span in self._in_hand if span.claim is not claim]
             claim.working = 0
+            claim.handled.clear()
+            self._aborted.discard(claim)
             move = claim.progress.move if self.options.manual else claim.progress.begin
             move(UNKNOWN if reader.start is not None else reader.position)
             if claim.awaits_seek:
@@ -311,12 +325,77 @@ class GroupCore:
         """The program asks for more: finish the records in hand, unless it does so manually."""
         self.membership.asks(now)
         if self.consumption is not None:
-            self.consumption.take()
+            self.consumption.asks()
+        elif self._aborted:
+            self.rewind_aborted(now)
         for claim, start, stop in self._in_hand:
             claim.ended(now)
             if not self.options.manual:
                 claim.progress.done(start, stop)
         self._in_hand.clear()
+        self._polled = None
+
+    @property
+    def loop(self) -> Loop | None:
+        """The program's running loop over the last poll; None if there is none."""
+        return None if self._polled is None else self._polled.loop
+
+    def count_in_hand(self) -> int:
+        """The number of offsets that the records in hand span."""
+        return sum(stop - start for _, start, stop in self._in_hand)
+
+    def claim_in_hand(self, record: Record) -> Claim | None:
+        """The claim under which a record in hand was delivered; None if it is not in hand."""
+        for claim, start, stop in self._in_hand:
+            if start <= record.offset < stop and claim.where == _partition(record):
+                return claim
+        return None
+
+    def claim_of(self, record: Record) -> Claim:
+        """The claim on the partition of a delivered record.
+
+        Raises:
+            PartitionLostError: others read its partition by now.
+        """
+        where = TopicPartition(record.topic, record.partition)
+        claim = self.membership.claims.get(where)
+        if claim is None or not (
+            record.offset < claim.progress.handed_to or record.offset in claim.handled
+        ):
+            raise PartitionLostError(
+                ErrorCode.CLAIM_LOST, str(where), "another member reads it by now"
+            )
+        return claim
+
+    def warn_of_several(self) -> None:
+        """Warn once that a transaction commits several records that were read before its block."""
+        if not self._warned_of_several:
+            self._warned_of_several = True
+            self.session.warn(
+                "a transaction commits several records that were read before its block; any that"
+                " the block does not handle can be lost. Name them with"
+                " `transaction(consumer, records=[...])`, or poll inside the block"
+            )
+
+    def aborted(self, claims: Iterable[Claim]) -> None:
+        """A transaction over some of the delivered records has failed.
+
+        The program may go on with the other records in hand, or may have left its loop. So the
+        unfinished records are redelivered only when it asks for more.
+        """
+        self._aborted.update(claims, (span.claim for span in self._in_hand))
+
+    def rewind_aborted(self, now: float) -> None:
+        """After `aborted`, redeliver the unfinished records instead of finishing them."""
+        if not self._aborted:
+            return
+        for claim in self._aborted:
+            if UNKNOWN < claim.progress.done_to < claim.progress.handed_to:
+                self.read_again(claim, claim.progress.done_to)
+                claim.progress.go_back()
+        while self._in_hand:
+            self._in_hand.pop().claim.ended(now)
+        self._aborted.clear()
 
     def leave_hand(self, spans: list[Span]) -> None:
         """Move the records in hand to a transaction's list, in a step that no signal divides."""
@@ -361,7 +440,7 @@ class GroupCore:
             self.work(parallel=False)
         if not self.membership.may_read(now):
             return []
-        taken: list[Record] = []
+        self._polled = taken = Polled()
         for _, run in groupby(self._core.fetcher.take_records(records_max), key=_partition):
             taken += self._hand(list(run), now)
         return taken
@@ -422,10 +501,29 @@ class GroupCore:
         """
         if self.membership.parallel:
             for claim in self.membership.claims.values():
-                if UNKNOWN < claim.progress.done_to < claim.progress.handed_to:
-                    self.read_again(claim, claim.progress.done_to)
-                    claim.progress.go_back()
+                unhandled = claim.progress.after((at, at + 1) for at in claim.handled).offset
+                if UNKNOWN < unhandled < claim.progress.handed_to:
+                    self.read_again(claim, unhandled)
+                    claim.progress.take_back(unhandled)
         self.membership.parallel = parallel
+
+    def handled(self, claim: Claim, offset: int) -> None:
+        """A record's handler has returned: that finishes it, unless commits are manual."""
+        if not self.options.manual:
+            claim.progress.done(offset, offset + 1)
+        elif not claim.progress.is_finished(offset):
+            claim.handled.add(offset)
+            if len(claim.handled) == _UNFINISHED_WARNED:
+                self._warn_of_unfinished()
+
+    def _warn_of_unfinished(self) -> None:
+        """Warn once if handlers have returned, and the program has never finished a record."""
+        if self._expects_done and any(each.handled for each in self.membership.claims.values()):
+            self._expects_done = False
+            self.session.warn(
+                'with commit="manual", `run` commits no record until `done` or `commit` is called,'
+                ' and neither was: call one of them, or use commit="done"'
+            )
 
     def take_for_workers(self, records_max: int, now: float) -> list[tuple[Record, Claim]]:
         """Up to so many records, each of which is finished by itself."""
@@ -462,15 +560,21 @@ class GroupCore:
         if not isinstance(record, Record):
             raise InvalidArgumentError("record", f"is {record!r}; use one that was read")
         self._refuse_within_transaction()
-        where = TopicPartition(record.topic, record.partition)
-        claim = self.membership.claims.get(where)
-        if claim is None or record.offset >= claim.progress.handed_to:
-            raise PartitionLostError(
-                ErrorCode.CLAIM_LOST, str(where), "another member reads it by now"
-            )
+        claim = self.claim_of(record)
         self.membership.asks(now)
+        self._expects_done = False
         claim.moved_s = now
+        claim.handled.discard(record.offset)
         claim.progress.done(record.offset, record.offset + 1)
+
+    def _finish_handled(self) -> None:
+        """Finish the records of returned handlers, and that of the handler that commits."""
+        if self.options.manual and (own := HANDLING.get()) and self.membership.owns(own[0]):
+            own[0].handled.add(own[1])
+        for claim in self.membership.claims.values():
+            for offset in sorted(claim.handled):
+                claim.progress.done(offset, offset + 1)
+            claim.handled.clear()
 
     def commit_all(self, deadline: float, *, amid_call: bool = False) -> Operation[None]:
         """Everything that was handed out is done; store it.
@@ -485,6 +589,9 @@ class GroupCore:
         """
         self._refuse_within_transaction()
         claims = self.membership.claims
+        self._expects_done = False
+        self.rewind_aborted(self.session.clock())
+        self._finish_handled()
         unsaved, self._unsaved = self._unsaved, []
         unsaved += [
             claim.where for claim, _, _ in self._in_hand if claims.get(claim.where) is not claim

@@ -71,12 +71,14 @@ class Claim:
         moved_s: When the first of these was begun, or one was finished, last.
         taken_from: The first offset of the records that the program took last.
         with_workers: When a worker began each record, by its offset; the oldest first.
+        handled: With manual commits, the unfinished offsets whose handlers have returned.
     """
 
     __slots__ = (
         "awaits_seek",
         "begins",
         "epoch",
+        "handled",
         "leader_epoch",
         "moved_s",
         "progress",
@@ -100,6 +102,7 @@ class Claim:
         self.taken_from = UNKNOWN
         self.moved_s = now
         self.with_workers: dict[int, float] = {}
+        self.handled: set[int] = set()
 
     def begun(self, now: float) -> None:
         """The program begins with a record, or a run of them."""

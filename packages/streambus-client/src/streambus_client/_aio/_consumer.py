@@ -293,6 +293,8 @@ class AsyncConsumer(AsyncMemberClient):
         that are done beyond a slow one are not delivered again. A topic that is deleted meanwhile
         is a warning in the log, and is read again when it is re-created.
 
+        With ``commit="manual"`` only ``done`` or ``commit`` finishes a handled record.
+
         Args:
             handler: called with each record, in several tasks; may be async.
             workers: how many tasks.
@@ -322,7 +324,8 @@ class AsyncConsumer(AsyncMemberClient):
     async def commit(self, timeout: float | None = None) -> None:
         """Mark all records handed out so far as done, and wait until that is committed.
 
-        During ``run`` it commits only the records whose handlers have returned.
+        During ``run`` it commits only the records whose handlers have returned; with
+        ``commit="manual"`` also the record of the handler that calls it.
 
         Args:
             timeout: seconds; the request timeout by default.

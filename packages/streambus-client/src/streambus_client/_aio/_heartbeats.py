@@ -20,7 +20,7 @@ import anyio
 
 from streambus_client._aio._signal import Signal
 from streambus_client._callbacks import told_again_if_interrupted
-from streambus_client._grouping import GroupCore
+from streambus_client._grouping import HANDLING, GroupCore
 from streambus_client._workers import Workers, busy_running, check_start
 from streambus_client.errors import ClientClosedError, ClientError
 
@@ -303,7 +303,7 @@ class _Crew:
                     task.claim.worker_ends(task.record.offset, self.clock())
                 if not done:
                     continue
-                task.claim.progress.done(task.record.offset, task.record.offset + 1)
+                self._group.handled(task.claim, task.record.offset)
             following = self._workers.finished(task)
             if following is not None:
                 self.put([following])
@@ -311,6 +311,7 @@ class _Crew:
 
     async def _try(self, task: Task) -> bool:
         """Whether a record is done with."""
+        HANDLING.set((task.claim, task.record.offset))
         try:
             result = self._handle(task.record)
             if inspect.isawaitable(result):

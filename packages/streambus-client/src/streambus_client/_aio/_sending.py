@@ -19,6 +19,7 @@ from streambus_client._callbacks import call_back
 from streambus_client._encoding import encode_record
 from streambus_client._operations import OVERDUE_S, partition_count, refresh
 from streambus_client._options import EXIT_S, time_of_record
+from streambus_client._plain_sends import PlainSends
 from streambus_client._producing import (
     GIVE_WAY_S,
     RECORD_BYTES_MAX,
@@ -74,6 +75,7 @@ class AsyncSendingClient(AsyncClient):
         self._options = options
         self._now_ms = options.now_ms
         self._tracing = Tracing() if options.tracing else None
+        self._plain_sends = PlainSends()
         super().__init__(client_options)
         self._core = ProducerCore(self._session, options)
         self._sends = anyio.Semaphore(_SENDS_AT_ONCE_MAX)

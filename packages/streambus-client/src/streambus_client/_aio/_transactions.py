@@ -153,6 +153,7 @@ class AsyncTransaction:
                 client.transactions.ended()
                 raise
         self._state = ""
+        self._producer._plain_sends.enter()
         return self
 
     async def send(
@@ -195,6 +196,7 @@ class AsyncTransaction:
         traceback: TracebackType | None,
     ) -> None:
         self._state = "has ended"
+        self._producer._plain_sends.leave()
         try:
             if exc_type is not None:
                 await self._abort()

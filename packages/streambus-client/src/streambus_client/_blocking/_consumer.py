@@ -296,6 +296,8 @@ class Consumer(MemberClient):
         that are done beyond a slow one are not delivered again. A topic that is deleted meanwhile
         is a warning in the log, and is read again when it is re-created.
 
+        With ``commit="manual"`` only ``done`` or ``commit`` finishes a handled record.
+
         Args:
             handler: called with each record, from several threads.
             workers: how many threads.
@@ -325,7 +327,8 @@ class Consumer(MemberClient):
     def commit(self, timeout: float | None = None) -> None:
         """Mark all records handed out so far as done, and wait until that is committed.
 
-        During ``run`` it commits only the records whose handlers have returned.
+        During ``run`` it commits only the records whose handlers have returned; with
+        ``commit="manual"`` also the record of the handler that calls it.
 
         Args:
             timeout: seconds; the request timeout by default.

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from streambus_client._arguments import timeout_of
 from streambus_client._blocking._sending import SendingClient
+from streambus_client._consumption import consumption_of
 from streambus_client._options import (
     Acks,
     ClientOptions,
@@ -19,14 +20,14 @@ from streambus_client._options import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
     from random import Random
 
     from streambus_client._blocking._consumer import Consumer
     from streambus_client._blocking._futures import SendFuture, SendManyFuture
     from streambus_client._blocking._transactions import Transaction
     from streambus_client._security import Security
-    from streambus_client._types import ClientHealth, Headers, RecordMetadata
+    from streambus_client._types import ClientHealth, Headers, Record, RecordMetadata
 
 
 class Producer(SendingClient):
@@ -173,6 +174,8 @@ class Producer(SendingClient):
         Cost:
             One round trip, once topic and leader are known.
         """
+        if self._plain_sends.block is not None:
+            self._plain_sends.check(topic)
         return self._send(topic, value, key, partition, headers, timestamp_ms)
 
     # --- Many records -----------------------------------------------------------------------------
@@ -200,6 +203,8 @@ class Producer(SendingClient):
             InvalidArgumentError, TopicNotFoundError, PartitionNotFoundError,
                 RecordTooLargeError: found before the record was taken over; nothing was submitted.
         """
+        if self._plain_sends.block is not None:
+            self._plain_sends.check(topic)
         if partition is None and timestamp_ms is None and type(topic) is str:
             burst = self._core.bursts.get(topic)
             if burst is not None:
@@ -234,28 +239,38 @@ class Producer(SendingClient):
             InvalidArgumentError, TopicNotFoundError, PartitionNotFoundError,
                 RecordTooLargeError: found before any record was taken over; nothing was submitted.
         """
+        if self._plain_sends.block is not None:
+            self._plain_sends.check(topic)
         return self._submit_many(topic, values, keys, partition, timestamp_ms)
 
-    def transaction(self, consumer: Consumer | None = None) -> Transaction:
+    def transaction(
+        self, consumer: Consumer | None = None, *, records: Iterable[Record] | None = None
+    ) -> Transaction:
         """Begin a transaction, for a ``with`` block: its records count together, or not.
 
         It is committed at the end of the block, and aborted by an exception. Readers see its
-        records once it is committed; a program that dies leaves none.
+        records once it is committed; a program that dies leaves none. Only the transaction's own
+        ``send`` adds records: a send of the producer inside the block logs a warning.
 
         Args:
             consumer: a member of a group. The records that it hands out within the block are
                 committed with the transaction, and delivered again if the transaction is aborted.
                 So each record counts once. Failures that reading again can fix are not raised then:
                 the next block gets the same records.
+            records: the consumer's records to commit, where they were read before the block. By
+                default, a block inside a loop over a poll commits the records that the loop has
+                reached, and any other block the whole last poll; several records log a warning.
 
         Raises:
-            InvalidArgumentError: the consumer is in no group.
+            InvalidArgumentError: the consumer is in no group, or ``records`` are not records.
+            PartitionLostError: on entering, if one of ``records`` is from an earlier poll, and its
+                partition belongs to another member by now.
             TransactionStateError: on entering, while another transaction of this producer, or of
-                the consumer, is open.
+                the consumer, is open, or if one of ``records`` is done already.
             ClientError: on leaving, when it could not be committed. None of its records count,
                 except after ``TransactionUncertainError``: all of them may.
         """
-        return self._transaction(consumer)
+        return self._transaction(consumer, consumption_of(consumer, records))
 
     def flush(self, timeout: float | None = None) -> None:
         """Send all records submitted so far; wait until each is acknowledged or has failed.

@@ -9,6 +9,7 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import not_awaited
+from streambus_client._grouping import HANDLING
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -108,7 +109,7 @@ class WorkerThreads:
         finally:
             with lock:  # one step: a partition without a busy worker may go back at once
                 if done:
-                    claim.progress.done(task.record.offset, task.record.offset + 1)
+                    group.handled(claim, task.record.offset)
                 claim.worker_ends(task.record.offset, time.monotonic())
         if not done:
             return None
@@ -117,6 +118,7 @@ class WorkerThreads:
 
     def _try(self, task: Task) -> bool:
         """Whether a record is done with."""
+        HANDLING.set((task.claim, task.record.offset))
         try:
             result = self._handle(task.record)
         except BaseException as error:  # noqa: BLE001 - raised by `run`, or tried again

@@ -20,6 +20,7 @@ from streambus_client._encoding import encode_record
 from streambus_client._idempotence import SEQUENCE_CODES
 from streambus_client._operations import OVERDUE_S, answer_timeout_s, partition_count, refresh
 from streambus_client._options import EXIT_S, time_of_record
+from streambus_client._plain_sends import PlainSends
 from streambus_client._producing import (
     OneRecord,
     ProducerCore,
@@ -76,6 +77,7 @@ class SendingClient(Client):
         self._options = options
         self._now_ms = options.now_ms
         self._tracing = Tracing() if options.tracing else None
+        self._plain_sends = PlainSends()
         super().__init__(client_options)
 
     def _begin(self) -> None:

@@ -101,6 +101,7 @@ class TransactingClient(SendingClient):
     def __init__(self, producer: SendingClient) -> None:
         self._delivery_timeout_s = producer._options.delivery_timeout_s
         super().__init__(producer._client_options, transactional(producer._options))
+        self._plain_sends = producer._plain_sends
 
     def _begin(self) -> None:
         super()._begin()
@@ -192,6 +193,7 @@ class Transaction:
                     self._consumption = self._consume(member.group)
                     self._consumption.begin()
             self._thread = threading.get_ident()
+            client._plain_sends.enter()
             return self
         except BaseException:
             self._release()
@@ -282,6 +284,7 @@ class Transaction:
         """Free producer and consumer, also where a signal handler's exception cut a step off."""
         if not self._owns:
             return
+        self._client._plain_sends.leave()
         self._settle(None)
         if not self._decided:
             self._client.abort()

@@ -1,0 +1,49 @@
+"""Warns about a plain ``send`` inside a transaction block of the same producer.
+
+In Kafka's clients such a record belongs to the transaction. Here it does not, so it survives an
+abort. Sends of unrelated threads and tasks are normal use, and cause no warning.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextvars import ContextVar
+
+_log = logging.getLogger("streambus_client")
+_ENTERED: ContextVar[tuple[tuple[PlainSends, object], ...]] = ContextVar("blocks", default=())
+"""The blocks around the running code; tasks that start inside a block inherit them."""
+
+
+class PlainSends:
+    """Tracks the transaction block of one producer.
+
+    Attributes:
+        block: identifies the open block; None if there is none.
+    """
+
+    __slots__ = ("_warned", "block")
+
+    def __init__(self) -> None:
+        self.block: object | None = None
+        self._warned = False
+
+    def enter(self) -> None:
+        """A block begins in the calling thread or task."""
+        self.block = object()
+        still_open = [(sends, block) for sends, block in _ENTERED.get() if sends.block is block]
+        _ENTERED.set((*still_open, (self, self.block)))
+
+    def leave(self) -> None:
+        """The block has ended."""
+        self.block = None
+
+    def check(self, topic: str) -> None:
+        """Warn, once for each producer, if the caller is inside the block."""
+        if not self._warned and (self, self.block) in _ENTERED.get():
+            self._warned = True
+            _log.warning(
+                "a record for %r was sent with the producer inside its transaction block: it is not"
+                " part of the transaction, and stays if that is aborted. Use `tx.send` of"
+                " `producer.transaction() as tx`, or a second producer for records that must stay",
+                topic,
+            )

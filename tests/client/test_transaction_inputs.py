@@ -1,0 +1,163 @@
+"""Which consumed records a transaction or ``run`` commits, and when the client warns."""
+
+import pickle
+import threading
+from contextlib import suppress
+
+import anyio
+import pytest
+
+from streambus_client import Consumer, Producer
+from streambus_client.errors import InvalidArgumentError, TransactionStateError
+from tests.client.both import SHELLS, ready, run_on
+from tests.client.test_groups import PATIENCE_S, fill, group_name
+from tests.client.test_transactions import OurError, block, values
+from tests.support.waiting import wait_until
+
+
+def committed(address, topic, group):
+    with Consumer(address, topic, group=group) as consumer:
+        return sum(consumer.committed().values())
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+@pytest.mark.parametrize("named", [False, True])
+@pytest.mark.parametrize("after_error", ["continue", "poll", "restart", "retry"])
+def test_a_transaction_per_record_counts_each_once(shell, named, after_error, address, new_topic):
+    source, target, group = new_topic(partitions=2), new_topic(), group_name()
+    fill(address, source, 12)
+    failing, seen = {b"2", b"7"}, []
+
+    async def copy(producer, consumer, record):
+        transaction = producer.transaction(consumer, records=[record] if named else None)
+        async with block(transaction) as tx:
+            await ready(tx.send(target, record.value))
+            if record.value in failing:
+                failing.remove(record.value)
+                raise OurError
+        seen.append(record.value)
+
+    async def work(producer, consumer):
+        for record in await ready(consumer.poll(timeout=0.2)):
+            try:
+                await copy(producer, consumer, record)
+            except OurError:
+                if after_error == "retry":
+                    await copy(producer, consumer, record)
+                elif after_error == "poll":
+                    return
+                elif after_error == "restart":
+                    raise
+
+    async def scenario(clients):
+        with anyio.fail_after(PATIENCE_S):
+            while len(seen) < 12:
+                with suppress(OurError):
+                    async with (
+                        clients.producer(address) as producer,
+                        clients.consumer(address, source, group=group, start="earliest") as reader,
+                    ):
+                        while len(seen) < 12:
+                            await work(producer, reader)
+                        assert await ready(reader.poll(timeout=0.05)) == []
+
+    run_on(shell, scenario)
+    wait_until(lambda: sorted(map(int, values(address, target))) == list(range(12)))
+    assert committed(address, source, group) == 12
+
+
+@pytest.mark.parametrize("named", [False, True])
+def test_a_transaction_around_a_poll_commits_all_of_it(named, address, new_topic, caplog):
+    source, group = new_topic(), group_name()
+    fill(address, source, 6)
+    with (
+        Producer(address) as producer,
+        Consumer(address, source, group=group, start="earliest") as consumer,
+    ):
+        records = consumer.poll(timeout=PATIENCE_S)
+        assert next(iter(records)).offset == 0  # an abandoned loop narrows nothing
+        assert pickle.loads(pickle.dumps(records)) == records
+        with producer.transaction(consumer, records=records if named else None):
+            pass
+        assert sum(consumer.committed().values()) == len(records) > 1
+    assert ("records=[...]" in caplog.text) is not named
+
+
+def test_named_records_are_checked(address, new_topic):
+    source = new_topic()
+    fill(address, source, 3)
+    with (
+        Producer(address) as producer,
+        Consumer(address, source, group=group_name(), start="earliest") as consumer,
+    ):
+        [first] = consumer.poll(1, timeout=PATIENCE_S)
+        for owner, records in ((None, [first]), (consumer, first), (consumer, 3)):
+            with pytest.raises(InvalidArgumentError, match="records"):
+                producer.transaction(owner, records=records)
+        with (
+            producer.transaction(consumer, records=[first]),
+            pytest.raises(TransactionStateError, match="names its records"),
+        ):
+            consumer.poll()
+        with pytest.raises(TransactionStateError, match="done already"):
+            producer.transaction(consumer, records=[first]).__enter__()
+        assert consumer.poll(1, timeout=PATIENCE_S)[0].offset == 1
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+@pytest.mark.parametrize("call", ["send", "submit", "submit_many"])
+def test_a_plain_send_inside_the_block_warns(shell, call, address, new_topic, caplog):
+    topic, value = new_topic(), [b"x"] if call == "submit_many" else b"x"
+
+    async def scenario(clients):
+        async with clients.producer(address) as producer:
+            async with block(producer.transaction()) as tx:
+                await ready(tx.send(topic, b"inside"))
+            await ready(getattr(producer, call)(topic, value))
+            assert "not part of the transaction" not in caplog.text
+            async with block(producer.transaction()):
+                await ready(getattr(producer, call)(topic, value))
+
+    run_on(shell, scenario)
+    assert "not part of the transaction" in caplog.text
+
+
+def test_a_plain_send_of_another_thread_does_not_warn(address, new_topic, caplog):
+    topic = new_topic()
+    with Producer(address) as producer, producer.transaction():
+        thread = threading.Thread(target=producer.send, args=(topic, b"x"))
+        thread.start()
+        thread.join()
+    assert values(address, topic) == [b"x"]
+    assert "not part of the transaction" not in caplog.text
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+@pytest.mark.parametrize(
+    ("finish", "offset"), [("never", 0), ("done", 2), ("commit", 3), ("later", 5), ("each", 5)]
+)
+def test_run_honours_manual_commits(shell, finish, offset, address, new_topic, caplog):
+    source, group, seen = new_topic(), group_name(), []
+    fill(address, source, 5)
+
+    async def scenario(clients):
+        options = {"group": group, "start": "earliest", "commit": "manual"}
+        async with clients.consumer(address, source, **options) as consumer:
+
+            def handle(record):
+                seen.append(record)
+                if len(seen) == 5:
+                    consumer.stop()
+                if finish == "done" and record.offset < 2:
+                    consumer.done(record)
+                return consumer.commit() if finish == "commit" and record.offset == 2 else None
+
+            await ready(consumer.run(handle, order="partition"))
+            if finish == "later":
+                await ready(consumer.commit())
+            for record in seen if finish == "each" else ():
+                consumer.done(record)
+
+    run_on(shell, scenario)
+    assert committed(address, source, group) == offset
+    assert ("commits no record" in caplog.text) == (finish == "never")
