@@ -21,10 +21,9 @@ from tests.repository.test_distributions import UV, run
 if TYPE_CHECKING:
     from pathlib import Path
 
-EARLIER = "e5bcdca"
-"""The last commit whose brokers know level 1 alone. As long as nothing was released it stands for
-the release before this one; from then on name the commit of the newest release."""
-EARLIER_LEVEL = 1
+EARLIER = "12d05ce1"
+"""The commit of the newest release."""
+EARLIER_LEVEL = 2
 PARTITIONS = 3
 
 
@@ -90,14 +89,14 @@ def test_an_upgrade_and_its_way_back_fail_no_send(
 
     try:
         cluster.start()
-        assert status() == (-1, [None] * 3), "the earlier release knows no levels"
+        assert status() == (EARLIER_LEVEL, [f"1 to {EARLIER_LEVEL}"] * 3)
         with Admin(cluster.address) as admin:
             admin.create_topic(TOPIC, partitions=PARTITIONS, replication_factor=3)
         with Loads(cluster.address, PARTITIONS) as loads:
             replace_all(new, loads)
             assert status() == (EARLIER_LEVEL, [f"1 to {LEVEL_MAX}"] * 3)
             replace_all(earlier, loads)
-            assert status() == (-1, [None] * 3)
+            assert status() == (EARLIER_LEVEL, [f"1 to {EARLIER_LEVEL}"] * 3)
         loads.check()
     finally:
         cluster.stop()

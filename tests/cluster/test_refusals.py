@@ -250,19 +250,19 @@ def test_a_directory_that_is_not_whole_is_refused_and_an_empty_one_rebuilt(
         shutil.rmtree(mine)
 
     shutil.copytree(whole / "meta", mine / "meta")
-    refused("has metadata, and its records are gone .*; empty it: the broker is rebuilt")
+    refused("has metadata, and its records are gone .*; keep it; .* rebuilt from its peers")
     shutil.copytree(whole / "data", mine / "data")
-    refused("has records, and its metadata is gone; empty it: the broker is rebuilt")
+    refused("has records, and its metadata is gone; keep it; .* rebuilt from its peers")
     shutil.copytree(whole / "meta", mine / "meta")
     shutil.copytree(others / "data", mine / "data")
-    refused("its records are gone or another broker's; empty it")
+    refused("its records are gone or another broker's; keep it")
     shutil.copytree(others / "meta", mine / "meta")
     shutil.copytree(whole / "data", mine / "data")
     refused("belongs to node 2, this is node 3; give each broker a directory of its own")
     shutil.copytree(whole, mine)
     with LSMTree.open(str(mine / "meta")) as meta:
         meta.delete(b"cluster/identity", sync=True)
-    refused("has records, and its metadata is gone; empty it")
+    refused("has records, and its metadata is gone; keep it")
     for tree in ("meta", "data"):
         for file in sorted((whole / tree).iterdir()):
             if not file.stat().st_size or file.name in ("LOCK", "RESERVE"):

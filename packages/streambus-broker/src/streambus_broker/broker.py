@@ -45,9 +45,10 @@ from streambus_broker.partitions.in_sync_requests import CHECK_S, InSyncRequests
 from streambus_broker.partitions.node import Node
 from streambus_broker.partitions.throttle import Throttle
 from streambus_broker.partitions.upkeep import CHECKPOINT_S, Upkeep
-from streambus_broker.quorum.identity import keep_group, load_identity, note_damage, note_repair
+from streambus_broker.quorum.identity import keep_group, note_damage, note_repair
 from streambus_broker.quorum.joining import be_taken_in, withdraw
 from streambus_broker.quorum.metadata import MetadataQuorum
+from streambus_broker.quorum.opening import identify, inspect
 from streambus_broker.quorum.origin import find_origin
 from streambus_broker.requests.guarding import begin_upkeep, problems, set_rules
 from streambus_broker.requests.links import LinksApi
@@ -195,6 +196,7 @@ class Broker:
         if config.tracing != OFF:
             check_tracing()
         self._directory.make()
+        await inspect(self._directory, config)
         await self._open_trees(stack)
         server = DataServer(config, self.logger("network"))
         if config.token:
@@ -271,8 +273,8 @@ class Broker:
     async def _make_parts(self, server: DataServer) -> None:
         """Create the stateful parts, and the request pipeline that leads to them."""
         config, random = self.config, self._doors.random
-        identity = load_identity(
-            self.meta_tree, self.data_tree, config.data_dir, config.node_id, random
+        identity = identify(
+            self.meta_tree, self.data_tree, self._directory, config, random, self._logger
         )
         origin = await find_origin(config, identity, random, server.credentials, self._logger)
         keep_group(self.meta_tree, self.data_tree, identity, origin.group, origin.founders)

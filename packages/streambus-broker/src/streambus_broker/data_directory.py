@@ -15,6 +15,7 @@ from streambus_storage import (
     FormatVersionError,
     LockedError,
     LSMTree,
+    NotATreeError,
     Options,
     RealFileSystem,
     StorageError,
@@ -91,6 +92,21 @@ class DataDirectory:
             filter_bits_per_key=0,  # reads are by order, a filter would only cost memory
         )
 
+    @contextlib.contextmanager
+    def reading(self, name: str) -> Iterator[LSMTree | None]:
+        """Open the tree ``meta`` or ``data`` for reading only; None if there is none.
+
+        Raises:
+            StorageError: It cannot be read.
+        """
+        try:
+            tree = LSMTree.open(f"{self.path}/{name}", self._options(), read_only=True)
+        except NotATreeError:
+            yield None
+        else:
+            with tree:
+                yield tree
+
     def damaged_files(self) -> list[str]:
         """The files that `streambus storage repair` has set aside in the tree of the records."""
         files = self._doors.file_system or RealFileSystem()
@@ -136,9 +152,12 @@ class DataDirectory:
         return DataDirectoryError(self.path, f"is damaged: {error}", remedy)
 
     def _open(self, name: str, **options: Any) -> LSMTree:
+        with self.errors():
+            return LSMTree.open(f"{self.path}/{name}", self._options(**options))
+
+    def _options(self, **options: Any) -> Options:
         if self._doors.file_system is not None:
             options["file_system"] = self._doors.file_system
         if self._doors.scheduler is not None:
             options["scheduler"] = self._doors.scheduler()
-        with self.errors():
-            return LSMTree.open(f"{self.path}/{name}", Options(**options))
+        return Options(**options)

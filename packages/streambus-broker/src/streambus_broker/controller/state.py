@@ -458,6 +458,8 @@ class ClusterState:
             decoded = [TopicRecord.decode(topic) for topic in stored]
             records = [BrokerRecord.from_row(row) for row in brokers]
             self.cluster = ClusterRecord(*cluster[:4])
+            if len(cluster) == 2:  # a snapshot of format 1, which had no level: see `format_1`
+                self.cluster = self.cluster._replace(level=0)
             granted = row[8] if len(row) > 8 else {}
             self.grants = {user: tuple(map(Grant._make, each)) for user, each in granted.items()}
             audited = row[9] if len(row) > 9 else {}

@@ -72,6 +72,10 @@ class PeerError(BrokerError):
         super().__init__(problem)
 
 
+class OutdatedPeerError(PeerError):
+    """Another broker runs release d22ac96, whose metadata log differs; restart it with this one."""
+
+
 class PeerConnection(asyncio.Protocol):
     """A connection to another broker, made by `connect`.
 
@@ -273,6 +277,12 @@ def _check_versions(answer: HandshakeResponse, versions: dict[int, int]) -> None
     Raises:
         PeerError: It is of a release too far from this one.
     """
+    if versions.get(ApiKey.HEALTH) == 0:  # every later release has version 1
+        raise OutdatedPeerError(
+            f"broker {answer.broker_id} runs release d22ac96, which cannot be in one cluster with"
+            " later ones; stop all brokers, then start all of them with this release",
+            ErrorCode.UNSUPPORTED_VERSION,
+        )
     missing = [key.name for key in _BETWEEN_BROKERS if key not in versions]
     if missing:
         raise PeerError(
@@ -369,7 +379,7 @@ async def connect(
         try:
             await peer.greet(cluster_id or None, timeout_s)
         except PeerError as exc:
-            raise PeerError(f"{host}:{port}: {exc}", exc.code) from exc
+            raise type(exc)(f"{host}:{port}: {exc}", exc.code) from exc
         if expect is not None and peer.broker_id != expect:
             raise PeerError(f"{host}:{port} is broker {peer.broker_id}, not {expect}")
         if cluster_id and peer.cluster_id and peer.cluster_id != cluster_id:

@@ -7,6 +7,7 @@ a broker that comes back with another directory, or with half of its own.
 from __future__ import annotations
 
 import contextlib
+from enum import Enum, auto
 from typing import TYPE_CHECKING
 
 import msgpack
@@ -30,6 +31,21 @@ _SCRUB_KEY = b"cluster/scrubbed"
 _REPAIR_KEY = b"cluster/repaired"
 _CLUSTER_KEY = b"cluster/id"
 _OWN, _OWN_END = b"cluster/", b"cluster0"
+FORMAT_KEY = b"format"
+"""Present in the directories of single brokers of format 1."""
+REPLACE_REMEDY = (
+    "keep it; if other brokers hold its partitions, start this one with an empty directory, and it"
+    " is rebuilt from its peers; otherwise restore a copy or a backup"
+)
+
+
+class Format(Enum):
+    """The kinds of data directories; `format_1` has the two of release d22ac96."""
+
+    NONE = auto()
+    SINGLE_1 = auto()
+    MEMBER_1 = auto()
+    CURRENT = auto()
 
 
 class Identity(NamedTuple):
@@ -49,50 +65,82 @@ class Identity(NamedTuple):
 
 
 def load_identity(
-    meta: LSMTree, data: LSMTree, path: str, node_id: int, random: Random
+    meta: LSMTree, data: LSMTree, path: str, node_id: int, random: Random, *, repaired: bool = False
 ) -> Identity:
     """Read the identity; draw one for a new directory, which `keep_group` writes down.
 
+    A directory is new only if both trees are empty. Nothing is written here.
+
+    Args:
+        meta: The metadata tree.
+        data: The tree of the records.
+        path: The directory, for errors.
+        node_id: This broker.
+        random: Draws the storage id of a new directory.
+        repaired: Whether `storage repair` has changed ``data``, which may have cost its storage id.
+
     Raises:
-        StoredStateError: The directory is another broker's, only half of one,
-            of another format, or damage was found in it (see `note_damage`).
+        StoredStateError: The directory is another broker's, only half of one, of another format,
+            has contents and no identity, or damage was found in it (see `note_damage`).
     """
     stored, mark = meta.get(_META_KEY), data.get(_DATA_KEY)
     damage = meta.get(_DAMAGE_KEY)
     if damage is not None:
-        raise StoredStateError(
-            path,
-            f"was found damaged: {damage.decode(errors='replace')}",
-            "keep a copy, and empty it: the broker is rebuilt from its peers",
-        )
+        problem = f"was found damaged: {damage.decode(errors='replace')}"
+        raise StoredStateError(path, problem, REPLACE_REMEDY)
     if stored is None:
-        if mark is not None and not _is_all(data, _DATA_KEY):
-            raise StoredStateError(
-                path,
-                "has records, and its metadata is gone",
-                "empty it: the broker is rebuilt from its peers",
-            )
+        check_no_records(data, path)
+        if meta.first() is not None:
+            raise StoredStateError(path, "has metadata without an identity", REPLACE_REMEDY)
         return Identity(node_id, random.randbytes(16))
+    identity = _decode(stored, path, node_id)
+    if mark != identity.storage_id and not (repaired and mark is None):
+        problem = "has metadata, and its records are gone or another broker's"
+        raise StoredStateError(path, problem, REPLACE_REMEDY)
+    return identity
+
+
+def check_no_records(data: LSMTree | None, path: str) -> None:
+    """Check the tree of the records, if there is one, of a directory without an identity.
+
+    The storage id alone is left by a first start that was interrupted between two writes.
+
+    Raises:
+        StoredStateError: It holds anything else.
+    """
+    ends = () if data is None else (data.first(), data.last())
+    if any(end is not None and end[0] != _DATA_KEY for end in ends):
+        raise StoredStateError(path, "has records, and its metadata is gone", REPLACE_REMEDY)
+
+
+def stored_format(meta: LSMTree, path: str, node_id: int) -> Format:
+    """Identify a directory by its metadata tree, which may be open for reading only.
+
+    Raises:
+        StoredStateError: The identity is of a later format, invalid, or another broker's.
+    """
+    stored = meta.get(_META_KEY)
+    if stored is None:
+        return Format.NONE if meta.get(FORMAT_KEY) is None else Format.SINGLE_1
+    _decode(stored, path, node_id)
+    has_founders = len(msgpack.unpackb(stored)) > len(Identity._fields)
+    return Format.CURRENT if has_founders or noted_cluster_id(meta) else Format.MEMBER_1
+
+
+def _decode(stored: bytes, path: str, node_id: int) -> Identity:
     try:
         version, *fields = msgpack.unpackb(stored, use_list=False)
         if version != FORMAT_VERSION:
             raise ValueError(f"format version {version}, this broker reads {FORMAT_VERSION}")
         identity = Identity(*fields)
     except (TypeError, ValueError, msgpack.UnpackException) as exc:
-        raise StoredStateError(
-            path, f"has an identity that cannot be read: {exc}", "empty it, or restore it"
-        ) from exc
+        remedy = "nothing was changed; start the release that wrote it, or restore it"
+        raise StoredStateError(path, f"has an identity that cannot be read: {exc}", remedy) from exc
     if identity.node_id != node_id:
         raise StoredStateError(
             path,
             f"belongs to node {identity.node_id}, this is node {node_id}",
             "give each broker a directory of its own",
-        )
-    if mark != identity.storage_id:
-        raise StoredStateError(
-            path,
-            "has metadata, and its records are gone or another broker's",
-            "empty it: the broker is rebuilt from its peers",
         )
     return identity
 
@@ -100,11 +148,16 @@ def load_identity(
 def keep_group(
     meta: LSMTree, data: LSMTree, identity: Identity, group: str, founders: tuple[int, ...]
 ) -> None:
-    """Store a new directory's identity, before the log of its metadata quorum begins."""
-    if not identity.group:
+    """Store the identity where it is missing: in a new directory, or after a repair."""
+    if data.get(_DATA_KEY) != identity.storage_id:
         data.put(_DATA_KEY, identity.storage_id, sync=True)
-        whole = identity._replace(group=group, founders=founders)
-        meta.put(_META_KEY, msgpack.packb([FORMAT_VERSION, *whole]), sync=True)
+    if not identity.group:
+        meta.put(*identity_entry(identity._replace(group=group, founders=founders)), sync=True)
+
+
+def identity_entry(identity: Identity) -> tuple[bytes, bytes]:
+    """The key and the value that hold the identity in the metadata tree."""
+    return _META_KEY, msgpack.packb([FORMAT_VERSION, *identity])
 
 
 def note_cluster_id(meta: LSMTree, cluster_id: str) -> None:
@@ -181,8 +234,3 @@ def note_damage(meta: LSMTree, problem: str) -> None:
     """
     with contextlib.suppress(StorageError):
         meta.put(_DAMAGE_KEY, problem.encode(), sync=True)
-
-
-def _is_all(tree: LSMTree, key: bytes) -> bool:
-    """Whether a tree holds this key alone: a first start was interrupted between two writes."""
-    return all(end is not None and end[0] == key for end in (tree.first(), tree.last()))

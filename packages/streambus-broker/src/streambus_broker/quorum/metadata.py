@@ -10,8 +10,9 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller import votes
+from streambus_broker.controller import format_1, votes
 from streambus_broker.controller.commands import (
+    LEVEL_MIN,
     FormCluster,
     NoteStamp,
     RegisterBroker,
@@ -97,10 +98,10 @@ class MetadataMachine:
 
     def _apply(self, index: int, data: bytes) -> list[Any]:
         state = self.state
-        command = decode_command(data)  # a later release's command must stop this node
+        command = decode_command(format_1.convert(state, data))  # an unknown one stops this node
         state.index = index
         try:
-            changes = state.judge(index, command)
+            changes = format_1.judge(state, index, command)
         except RefusedError as error:
             # The operators of the other brokers should know, too.
             if isinstance(command, RegisterBroker) and index > self.history_end:
@@ -512,7 +513,7 @@ class MetadataQuorum:
         Raises:
             RefusedError: The cluster is at a lower level.
         """
-        present, needed = self.state.cluster.level, level_needed(command)
+        present, needed = max(self.state.cluster.level, LEVEL_MIN), level_needed(command)
         if isinstance(command, SetLevel):
             check_rise(self.state, command.level)
         elif needed > present and not isinstance(command, FormCluster):

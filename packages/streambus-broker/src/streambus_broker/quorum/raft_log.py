@@ -334,6 +334,12 @@ class TreeLogStorage:
         """See ``LogStorage``; the tree is its owner's to close."""
 
 
+def begin_with_snapshot(batch: WriteBatch, index: int, membership: Membership, data: bytes) -> None:
+    """Add the writes that give a tree without a log a committed snapshot of the first term."""
+    _put_snapshot(SnapshotMeta(index, Term(1), membership, len(data), _checksum(data)), data, batch)
+    batch.put(_HARD, pack_value(HardState()._replace(term=Term(1), commit=index)))
+
+
 def _with_pieces(
     partial: SnapshotMeta | None, received: bytearray, pieces: Iterable[SnapshotPiece]
 ) -> tuple[SnapshotMeta, bytearray]:

@@ -1,0 +1,72 @@
+"""Identify a data directory before anything is written to it, and bring it up to date.
+
+Opening a tree for writing can rewrite its files in today's layout. So a directory that may be
+refused is first opened for reading only: after a refusal, the release that wrote it still starts.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING
+
+from streambus_broker.quorum.identity import Format, check_no_records, load_identity, stored_format
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    from random import Random
+
+    from streambus_broker.config.broker import BrokerConfig
+    from streambus_broker.data_directory import DataDirectory
+    from streambus_broker.quorum.identity import Identity
+    from streambus_broker.telemetry.logs import Logger
+    from streambus_storage import LSMTree
+
+
+async def inspect(directory: DataDirectory, config: BrokerConfig) -> None:
+    """Refuse a directory that this broker must not use, without changing it.
+
+    Raises:
+        DataDirectoryError: It is another broker's or of an unknown format, has records and no
+            metadata, or belongs to a cluster that needs a full stop for its upgrade.
+    """
+    found = Format.NONE
+    # A tree that cannot be read is reported when it is opened for writing.
+    with contextlib.suppress(StorageError, OSError):
+        with directory.reading("meta") as meta:
+            if meta is not None:
+                found = stored_format(meta, config.data_dir, config.node_id)
+            if meta is not None and found == Format.SINGLE_1:
+                from streambus_broker.quorum.format_1 import read_single  # rarely needed
+
+                read_single(meta, config)
+        if found == Format.NONE:
+            with directory.reading("data") as data:
+                check_no_records(data, config.data_dir)
+    if found == Format.MEMBER_1:
+        from streambus_broker.quorum.format_1 import refuse_mixed_start
+
+        await refuse_mixed_start(config)
+
+
+def identify(
+    meta: LSMTree,
+    data: LSMTree,
+    directory: DataDirectory,
+    config: BrokerConfig,
+    random: Random,
+    logger: Logger,
+) -> Identity:
+    """Migrate the directory if it is of an earlier format, and return its identity.
+
+    Raises:
+        StoredStateError: As `load_identity`.
+        StorageError: A tree cannot be read or written.
+    """
+    path, node_id = config.data_dir, config.node_id
+    if stored_format(meta, path, node_id) == Format.SINGLE_1:
+        from streambus_broker.quorum.format_1 import migrate
+
+        migrate(meta, data, config, random)
+        logger.info("start", "the data directory was migrated from format 1")
+    repaired = bool(directory.damaged_files())
+    return load_identity(meta, data, path, node_id, random, repaired=repaired)
