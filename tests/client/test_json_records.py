@@ -30,6 +30,13 @@ def test_nothing_is_lost(
     assert from_json(line) == (key, value, headers, timestamp_ms, 3)
 
 
+@pytest.mark.parametrize(
+    "headers", [b'[["id", "77"]]', b'{"id": "77"}', b'[{"key": "id", "value": "77"}]']
+)
+def test_headers_are_pairs_or_objects(headers) -> None:
+    assert from_json(b'{"value": "x", "headers": %s}' % headers).headers == [("id", b"77")]
+
+
 def test_text_stays_readable() -> None:
     record = Record("t", 0, 0, 0, None, "Grüße".encode(), ())
     assert '"value":"Grüße"' in record_as_json(record)
@@ -47,7 +54,13 @@ def test_text_stays_readable() -> None:
         (b'{"value": {"base64": 1}}', "not base64"),
         (b'{"value": "x", "time": 1}', "'time'"),
         (b'{"value": "x", "timestamp_ms": "now"}', "timestamp_ms"),
-        (b'{"value": "x", "headers": {"a": "b"}}', "headers"),
+        (b'{"value": "x", "headers": ["id", "77"]}', "headers"),
+        (b'{"value": "x", "headers": "id"}', "headers"),
+        (b'{"value": "x", "headers": [{"id": "7", "no": "8"}]}', "headers"),
+        (b'{"value": "x", "headers": {"id": "7", "id": "8"}}', "twice"),
+        (b'{"value": "\\ud800"}', "surrogate"),
+        (b'[{"value": "x"}]', "one object per line"),
+        pytest.param(b'{"value": ' + b"[" * 100_000, "nested", id="deep"),
         (b'{"value": "x", "headers": [[1, "b"]]}', "headers"),
     ],
 )

@@ -14,8 +14,6 @@ from streambus_client._cli._lines import (
     Lines,
     LineSplitter,
     LineWriter,
-    RowSplitter,
-    UnclosedQuoteError,
     split_keys,
 )
 from streambus_client._cli._options import unescape
@@ -54,23 +52,6 @@ def test_what_is_split_is_written_again_to_the_byte(
             written += writer.values(("t", 0), lines[part], open_ended[part])
     assert written == data
     assert delimiter.join([*lines, *([] if last.texts else [b""])]) == data
-
-
-def test_a_quoted_newline_does_not_end_a_row() -> None:
-    splitter = RowSplitter()
-    first = splitter.feed(b'id,note\n1,"two\nlines"\n2,"a ""quote"""\n3,"open')
-    assert first.texts == [b"id,note", b'1,"two\nlines"', b'2,"a ""quote"""']
-    assert list(first.numbers) == [1, 2, 4]
-    with pytest.raises(UnclosedQuoteError) as caught:
-        splitter.last()
-    assert caught.value.number == 5
-
-
-def test_the_last_row_may_lack_its_newline() -> None:
-    splitter = RowSplitter()
-    assert splitter.feed(b'1,"a\n').texts == []
-    assert splitter.feed(b'b"\n2,end').texts == [b'1,"a\nb"']
-    assert splitter.last() == Lines([3], [b"2,end"])
 
 
 def test_newline_is_put_in_where_another_partition_follows_an_open_line() -> None:

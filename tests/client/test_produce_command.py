@@ -72,6 +72,29 @@ def test_a_csv_row_may_hold_newlines(address: str, new_topic: NewTopic) -> None:
     assert b"line 2: a quote is opened and not closed" in broken.stderr
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_csv_from_a_spreadsheet_gives_clean_keys_and_tombstones(address, new_topic, encoding):
+    topic = new_topic()
+    data = 'ä,24" wide\r\n"b, c",2\r\n\r\ntitle\r\nä,\r\n'.encode(encoding)
+    done = streambus("produce", topic, "-i", "csv", "-k", ",", "-Z", address=address, data=data)
+    assert done.returncode == 0
+    assert b"1 row(s) have no ','" in done.stderr
+    assert [(each.key, each.value) for each in records(address, topic)] == [
+        ("ä".encode(), b'24" wide'),
+        (b"b, c", b"2"),
+        (None, b"title"),
+        ("ä".encode(), None),
+    ]
+
+
+def test_raw_lines_keep_their_byte_order_mark_and_line_ends(address, new_topic):
+    topic = new_topic()
+    done = streambus("produce", topic, "-k", ":", address=address, data=b"\xef\xbb\xbfa:1\r\n")
+    assert b"byte order mark" in done.stderr
+    (record,) = records(address, topic)
+    assert (record.key, record.value) == (b"\xef\xbb\xbfa", b"1\r")
+
+
 @pytest.mark.parametrize("keyed", [False, True])
 def test_lines_that_failed_are_counted_and_named(
     address: str, new_topic: NewTopic, *, keyed: bool

@@ -11,7 +11,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from streambus_client._arguments import check_function, text_of
-from streambus_client.errors import ConnectionLostError, InvalidArgumentError
+from streambus_client.errors import ConnectionLostError, InputError, InvalidArgumentError
+from streambus_client.inputs.paths import expand_path
+from streambus_client.inputs.text import read_secret
 from streambus_protocol import AuthenticateRequest
 
 if TYPE_CHECKING:
@@ -62,7 +64,7 @@ class Security:
             value, is_secret = getattr(self, name), name in ("password", "token")
             if isinstance(value, os.PathLike) or (isinstance(value, str) and not is_secret):
                 # Files are read again later, perhaps after the program has changed its directory.
-                object.__setattr__(self, name, Path(value).absolute())
+                object.__setattr__(self, name, Path(expand_path(value or ".")).absolute())
             elif name == "token" and callable(value):
                 check_function(name, value)
             elif value is not None and not isinstance(value, str):
@@ -116,9 +118,9 @@ class Security:
 
     @staticmethod
     def folder_of(name: str) -> Path:
-        """A profile's folder, below XDG_CONFIG_HOME or ~/.config; a path is returned unchanged."""
-        if os.sep in name:
-            return Path(name)
+        """A profile's folder, below XDG_CONFIG_HOME or ~/.config, unless the name is a path."""
+        if os.sep in name or "/" in name:
+            return Path(expand_path(name))
         home = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
         return Path(home) / "streambus" / name
 
@@ -130,6 +132,8 @@ class Security:
         """
         import ssl  # only clients with TLS pay for this import
 
+        from streambus_client.inputs.pem import pem_file
+
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.set_ecdh_curve("prime256v1")  # the brokers' curve: it saves a round trip
@@ -137,10 +141,12 @@ class Security:
             if self.authority is None:
                 context.load_default_certs()
             else:
-                context.load_verify_locations(self.authority)
+                with pem_file(self.authority) as authority:
+                    context.load_verify_locations(authority)
             if self.certificate is not None and self.key is not None:
-                context.load_cert_chain(self.certificate, self.key)
-        except ssl.SSLError as error:
+                with pem_file(self.certificate) as certificate, pem_file(self.key) as key:
+                    context.load_cert_chain(certificate, key)
+        except (ssl.SSLError, InputError) as error:
             problem = f"has a file that is no certificate or no key to it: {error}"
             raise InvalidArgumentError("security", problem) from error
         except OSError as error:
@@ -254,9 +260,8 @@ def _read(path: Path) -> str:
         InvalidArgumentError: It cannot be read, or is empty.
     """
     try:
-        text = path.read_text(encoding="utf-8").rstrip("\r\n")
-    except (OSError, UnicodeDecodeError) as error:
+        return read_secret(path)
+    except OSError as error:
         raise InvalidArgumentError("security", f"cannot read {path}: {error}") from error
-    if not text:
-        raise InvalidArgumentError("security", f"has an empty file: {path}")
-    return text
+    except InputError as error:
+        raise InvalidArgumentError("security", f"cannot be used: {error}") from error

@@ -46,6 +46,19 @@ class InvalidArgumentError(ClientError, ValueError):
         self.argument = argument
 
 
+class InputError(InvalidArgumentError):
+    """A file, path, time, duration or size is invalid or ambiguous; correct it as the message says.
+
+    Attributes:
+        argument: the name of the file, or the quoted value.
+        problem: the cause, without that name.
+    """
+
+    def __init__(self, argument: str, problem: str) -> None:
+        super().__init__(argument, problem)
+        self.problem = problem
+
+
 class ClientClosedError(ClientError):
     """The client was closed before or during the call; open a new one."""
 

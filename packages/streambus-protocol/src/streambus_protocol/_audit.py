@@ -76,7 +76,7 @@ class AuditReader:
             number = int(entry["number"])
             if not seal.startswith(_SEAL):
                 raise ValueError("it has no seal")
-        except (ValueError, KeyError, TypeError):
+        except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
             self.problems.append(f"the line after entry {self.number} is no entry")
             return None
         found = seal[len(_SEAL) : -2].decode("ascii", "replace")

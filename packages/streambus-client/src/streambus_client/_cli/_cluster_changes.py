@@ -21,6 +21,7 @@ from streambus_client._cli._options import (
 from streambus_client._cli._output import write_one, write_rows
 from streambus_client._cli._running import ExitCode, say
 from streambus_client._cluster_operations import MemberAction
+from streambus_client.inputs import options
 
 Node = Annotated[int, typer.Argument(metavar="NODE", help="Node id of the broker.")]
 Wait = Annotated[bool, typer.Option("--wait/--no-wait", help="Wait until it is done.")]
@@ -121,7 +122,12 @@ def add(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: Annotated[
         float,
-        typer.Option("--timeout", min=0.1, metavar="SECONDS", help="Wait no longer than this."),
+        typer.Option(
+            "--timeout",
+            parser=options.seconds(0.1),
+            metavar="SECONDS",
+            help="Wait no longer than this.",
+        ),
     ] = 300.0,
 ) -> None:
     """Give a broker a vote on metadata.

@@ -10,6 +10,9 @@ import binascii
 import json
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from streambus_client.errors import InputError
+from streambus_client.inputs.documents import parse_json
+
 if TYPE_CHECKING:
     from streambus_client._types import Headers, Record
 
@@ -47,19 +50,23 @@ def from_json(line: bytes) -> ReadRecord:
         ValueError: the line is not a valid record; the message gives the reason.
     """
     try:
-        thing = json.loads(line)
-    except ValueError as error:  # not JSON, or not UTF-8
+        thing = parse_json(line.decode(), "it")
+    except UnicodeDecodeError:
+        raise ValueError("is not a JSON object: it is not text in UTF-8") from None
+    except InputError as error:
         raise ValueError(f"is not a JSON object: {error}") from None
+    if isinstance(thing, list):
+        raise ValueError("is a JSON array; write one object per line, as `jq -c '.[]'` does")
     if not isinstance(thing, dict) or "value" not in thing:
         raise ValueError("is not a record as `consume -o jsonl` writes it: it has no 'value'")
     unknown = sorted(thing.keys() - _NAMES)
     if unknown:
         raise ValueError(f"has {unknown[0]!r}, which is not one of {', '.join(sorted(_NAMES))}")
-    headers = thing.get("headers") or []
     try:
-        pairs = [(_name(name), _read("a header", value)) for name, value in headers]
+        pairs = [(_name(name), _read("header", value)) for name, value in _pairs(thing)]
     except (TypeError, ValueError) as error:
-        raise ValueError(f"has headers that are not [[name, value], ...]: {error}") from None
+        forms = "[[name, value], ...] or {name: value, ...}"
+        raise ValueError(f"has headers that are not {forms}: {error}") from None
     return ReadRecord(
         _read("key", thing.get("key")),
         _read("value", thing["value"]),
@@ -90,7 +97,10 @@ def _read(what: str, written: Any) -> bytes | None:
     if written is None:
         return None
     if isinstance(written, str):
-        return written.encode()
+        try:
+            return written.encode()
+        except UnicodeEncodeError:
+            raise ValueError(f"has a {what} with an unpaired surrogate escape") from None
     if isinstance(written, dict) and written.keys() == {"base64"}:
         try:
             return base64.b64decode(written["base64"], validate=True)
@@ -99,9 +109,27 @@ def _read(what: str, written: Any) -> bytes | None:
     raise ValueError(f'has a {what} that is neither text, null nor {{"base64": "..."}}')
 
 
+def _pairs(thing: dict[str, Any]) -> list[tuple[Any, Any]]:
+    """List a record's headers: from an object, from pairs, or from objects with key and value."""
+    headers = thing.get("headers") or []
+    if isinstance(headers, dict):
+        return list(headers.items())
+    pairs = []
+    for header in headers if isinstance(headers, list) else [headers]:
+        match header:
+            case [name, value]:
+                pairs.append((name, value))
+            case {"key": name, "value": value} | {"name": name, "value": value} if len(header) == 2:
+                pairs.append((name, value))
+            case _:
+                raise TypeError(f"{header!r:.60} is not a name with a value")
+    return pairs
+
+
 def _name(name: Any) -> str:
     if not isinstance(name, str):
-        raise TypeError(f"{name!r} is no name")
+        raise TypeError(f"{name!r:.60} is not a name")
+    name.encode()  # refuses an unpaired surrogate
     return name
 
 

@@ -12,9 +12,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from streambus_client._types import Record
+
+    Split = Callable[[bytes, bytes], tuple[bytes, bytes, bytes]]
 
 NO_NEWLINE = "streambus-no-newline"
 LINE_BYTES_MAX = 16 * 1024 * 1024
@@ -33,18 +35,6 @@ class Lines(NamedTuple):
     numbers: Sequence[int]
     texts: list[bytes]
     too_long: tuple[int, ...] = ()
-
-
-class UnclosedQuoteError(ValueError):
-    """A field of a CSV row begins with a quote that nothing closes.
-
-    Attributes:
-        number: the line in which the row begins, from 1.
-    """
-
-    def __init__(self, number: int) -> None:
-        super().__init__("a quote is opened and not closed")
-        self.number = number
 
 
 class LineSplitter:
@@ -98,59 +88,8 @@ class LineSplitter:
             self._rest, self._rest_bytes = [self._edge], 0
 
 
-class RowSplitter:
-    """Chunks of a CSV file in, whole rows out: a newline within quotes does not end one.
-
-    RFC 4180 doubles a quote within quotes, so a row is whole when its quotes are even in number.
-    """
-
-    def __init__(self) -> None:
-        self._lines = LineSplitter()
-        self._row: list[bytes] = []
-        self._row_bytes = 0
-        self._quotes = 0
-        self._begins = 1
-
-    def feed(self, chunk: bytes) -> Lines:
-        """Take the next bytes and give the rows that are now whole.
-
-        Raises:
-            UnclosedQuoteError: a row grows beyond ``LINE_BYTES_MAX``.
-        """
-        return self._rows(self._lines.feed(chunk))
-
-    def last(self) -> Lines:
-        """The rest of the input: at most one row, which has no newline.
-
-        Raises:
-            UnclosedQuoteError: the input ends within quotes.
-        """
-        rows = self._rows(self._lines.last())
-        if self._row:
-            raise UnclosedQuoteError(self._begins)
-        return rows
-
-    def _rows(self, lines: Lines) -> Lines:
-        numbers: list[int] = []
-        rows: list[bytes] = []
-        for number, line in zip(lines.numbers, lines.texts, strict=True):
-            if not self._row:
-                self._begins = number
-            self._row.append(line)
-            self._row_bytes += len(line)
-            self._quotes += line.count(b'"')
-            if self._quotes % 2 == 0:
-                numbers.append(self._begins)
-                rows.append(b"\n".join(self._row))
-                self._row.clear()
-                self._row_bytes = 0
-            elif self._row_bytes > LINE_BYTES_MAX:
-                raise UnclosedQuoteError(self._begins)
-        return Lines(numbers, rows, lines.too_long)
-
-
 def split_keys(
-    lines: Sequence[bytes], separator: bytes
+    lines: Sequence[bytes], separator: bytes, split: Split = bytes.partition
 ) -> tuple[list[bytes | None], list[bytes | None]]:
     """Cut each line at the first separator; a line without one has no key.
 
@@ -160,9 +99,9 @@ def split_keys(
     keys: list[bytes | None] = []
     values: list[bytes | None] = []
     for line in lines:
-        key, found, value = line.partition(separator)
+        key, found, value = split(line, separator)
         keys.append(key if found else None)
-        values.append(value if found else key)
+        values.append(value if found else line)
     return keys, values
 
 

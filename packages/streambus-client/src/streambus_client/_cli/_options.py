@@ -5,15 +5,14 @@ from __future__ import annotations
 import datetime as dt
 import re
 from enum import StrEnum
-from typing import TYPE_CHECKING, Annotated, TypeAlias
+from typing import Annotated, TypeAlias
 
 import typer
 
 from streambus_client._cli import BROKERS_VARIABLE
-from streambus_client._cli._places import parse_time
-
-if TYPE_CHECKING:
-    from streambus_client._types import Timestamp
+from streambus_client._cli._places import Place, parse_place
+from streambus_client._types import Timestamp
+from streambus_client.inputs import options
 
 DEFAULT_BROKERS = "127.0.0.1:9092"
 RACK_VARIABLE = "STREAMBUS_CLIENT_RACK"
@@ -29,7 +28,9 @@ Brokers: TypeAlias = Annotated[
 ]
 TimeoutS: TypeAlias = Annotated[
     float,
-    typer.Option("--timeout", min=0.1, metavar="SECONDS", help="Give up after so long."),
+    typer.Option(
+        "--timeout", parser=options.seconds(0.1), metavar="SECONDS", help="Give up after so long."
+    ),
 ]
 DryRun: TypeAlias = Annotated[
     bool, typer.Option("--dry-run", help="Only say whether it could be done.")
@@ -105,8 +106,19 @@ def time_of(text: str, option: str) -> Timestamp:
     Raises:
         typer.BadParameter: it is none.
     """
+    return Timestamp(options.time_ms(text, option))
+
+
+def place_of(text: str, option: str) -> Place:
+    """Read the position that an option gives: start, end, an offset, -N, or @ and a time.
+
+    Raises:
+        typer.BadParameter: it is none of them.
+    """
+    if text.startswith("@"):
+        return time_of(text[1:], option)
     try:
-        return parse_time(text, dt.datetime.now(dt.UTC))
+        return parse_place(text, dt.datetime.now(dt.UTC))
     except ValueError as error:
         raise typer.BadParameter(str(error), param_hint=option) from error
 

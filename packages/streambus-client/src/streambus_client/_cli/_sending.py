@@ -15,6 +15,7 @@ from streambus_client.errors import ClientError, RecordTooLargeError
 
 if TYPE_CHECKING:
     from streambus_client import Producer, SendFuture, SendManyFuture
+    from streambus_client._cli._lines import Split
     from streambus_client._types import Headers
 
 _Column = list[bytes | None]
@@ -106,10 +107,14 @@ class Sender:
             they are acknowledged together, and the tally is right.
         key: the key of all records, or None.
         separator: the separator between key and value in a line; None for no keys.
+        split: cuts a line at the separator.
         null: whether an empty key or value is none.
         headers: the headers of all records.
         partition: all go there; None leaves it to the keys.
         partitioner: the producer's, by name.
+
+    Attributes:
+        keyless: the number of lines that lacked the separator.
     """
 
     def __init__(
@@ -121,6 +126,7 @@ class Sender:
         batch_bytes_max: int,
         key: bytes | None = None,
         separator: bytes | None = None,
+        split: Split = bytes.partition,
         null: bool = False,
         headers: Headers = (),
         partition: int | None = None,
@@ -132,6 +138,8 @@ class Sender:
         self._batch_bytes_max = batch_bytes_max
         self._key = key
         self._separator = separator
+        self._split = split
+        self.keyless = 0
         self._null = null
         self._headers = headers
         self._partition = partition
@@ -152,7 +160,8 @@ class Sender:
         keys: list[bytes | None] | None = None
         values: list[bytes | None] = list(lines.texts)
         if self._separator is not None:
-            keys, values = split_keys(lines.texts, self._separator)
+            keys, values = split_keys(lines.texts, self._separator, self._split)
+            self.keyless += keys.count(None)
         elif self._key is not None:
             keys = [self._key] * len(values)
         if self._null:

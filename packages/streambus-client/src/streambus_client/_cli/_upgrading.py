@@ -21,6 +21,7 @@ from streambus_client._cli._options import (
 from streambus_client._cli._output import write_one, write_rows
 from streambus_client._cli._running import ExitCode, say
 from streambus_client.errors import ClientError
+from streambus_client.inputs import options
 
 _LOOK_S = 0.2
 _GOOD = ("alive", "maintenance")
@@ -42,7 +43,12 @@ def restart(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: Annotated[
         float,
-        typer.Option("--timeout", min=1, metavar="SECONDS", help="Wait so long for each broker."),
+        typer.Option(
+            "--timeout",
+            parser=options.seconds(1),
+            metavar="SECONDS",
+            help="Wait so long for each broker.",
+        ),
     ] = 600.0,
 ) -> None:
     """Restart brokers, one after the other.

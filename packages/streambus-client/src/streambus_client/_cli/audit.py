@@ -1,15 +1,19 @@
 """``streambus audit``: who did what."""
 
 import json
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
 from streambus_client._cli._admin import admin_of
+from streambus_client._cli._lines import LINE_BYTES_MAX
 from streambus_client._cli._options import DEFAULT_BROKERS, Brokers, Output, OutputOption, TimeoutS
 from streambus_client._cli._output import write_rows
 from streambus_client._cli._running import say
+from streambus_client.inputs import options
+from streambus_client.inputs.paths import read_chunks, source_name, too_large
 from streambus_protocol import AuditReader
 
 EXIT_CHECK_FAILED = 8
@@ -51,7 +55,11 @@ def list_(
 def verify(
     files: Annotated[
         list[Path] | None,
-        typer.Argument(metavar="[FILE]...", help="Copies of one broker's files. [all brokers]"),
+        typer.Argument(
+            parser=options.path,
+            metavar="[FILE]...",
+            help="Copies of one broker's files. [all brokers]",
+        ),
     ] = None,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
@@ -64,7 +72,9 @@ def verify(
     """
     if files:
         reader = AuditReader()
-        count = sum(1 for each in sorted(files) for _ in reader.read(each.read_bytes()))
+        count = sum(
+            1 for each in sorted(files) for piece in _pieces(each) for _ in reader.read(piece)
+        )
         found = [("files", count, tuple(reader.finish()))]
     else:
         with admin_of(brokers, timeout_s) as admin:
@@ -89,3 +99,14 @@ def _row(entry: dict[str, Any]) -> dict[str, Any]:
     told = json.dumps(rest, separators=(", ", ": ")) if rest else ""
     row["what"] = f"{entry.get('what', '')} {told}".strip()
     return row
+
+
+def _pieces(path: Path) -> Iterator[bytes]:
+    """Read a file in pieces of whole lines, byte for byte: the hash chain covers the bytes."""
+    rest = b""
+    for chunk in read_chunks(path):
+        whole, newline, rest = (rest + chunk).rpartition(b"\n")
+        if len(rest) > LINE_BYTES_MAX:
+            raise too_large(f"a line of {source_name(path)}", LINE_BYTES_MAX)
+        yield whole + newline
+    yield rest

@@ -12,6 +12,7 @@ from streambus_client._cli._output import write_rows
 from streambus_client._cli._profile import profile
 from streambus_client._cli._running import say
 from streambus_client._options import Acks
+from streambus_client.inputs import options
 
 _COLUMN = 10_000
 
@@ -24,7 +25,7 @@ def bench(
         int, typer.Option("--sends", min=1, metavar="N", help="Single sends to time.")
     ] = 2_000,
     size_bytes: Annotated[
-        int, typer.Option("--size", "-s", min=0, metavar="BYTES", help="Of a value.")
+        int, typer.Option("--size", "-s", parser=options.size, metavar="BYTES", help="Of a value.")
     ] = 100,
     partitions: Annotated[
         int, typer.Option("--partitions", "-p", min=1, metavar="N", help="The topic's partitions.")

@@ -101,7 +101,7 @@ def _login_shell() -> Shell:
 def _load_from(rc: Path, script: Path) -> None:
     """Make a shell's start-up file load the script, once."""
     line = f'source "{script}"\n'
-    present = rc.read_text(encoding="utf-8") if rc.exists() else ""
+    present = rc.read_text(encoding="utf-8", errors="replace") if rc.exists() else ""
     if line in present:
         return
     with rc.open("a", encoding="utf-8") as file:

@@ -1,7 +1,6 @@
 """``streambus consume``: records become lines of standard output."""
 
 import contextlib
-import datetime as dt
 import sys
 import time
 from collections.abc import Iterable
@@ -19,10 +18,11 @@ from streambus_client._cli._options import (
     RACK_VARIABLE,
     Brokers,
     TimeoutS,
+    place_of,
     time_of,
     unescape,
 )
-from streambus_client._cli._places import Last, Place, parse_place
+from streambus_client._cli._places import Last, Place
 from streambus_client._cli._profile import profile
 from streambus_client._cli._reading import (
     as_member,
@@ -198,10 +198,7 @@ def _asked(
         if text in set(Shape):
             shape = Shape(text)
             continue
-        try:
-            places.append(parse_place(text, dt.datetime.now(dt.UTC)))
-        except ValueError as error:
-            raise typer.BadParameter(str(error), param_hint="--offset") from error
+        places.append(place_of(text, "--offset"))
     if len(places) > 1:
         raise typer.BadParameter("there are several places to begin", param_hint="--offset")
     return _Asked(places[0] if places else "earliest", shape or Shape.lines)

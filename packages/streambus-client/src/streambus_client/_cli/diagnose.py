@@ -26,12 +26,16 @@ from streambus_client._cli._running import say
 from streambus_client._security import authorization_of
 from streambus_client._version import __version__
 from streambus_client.errors import ClientError
+from streambus_client.inputs import options
+from streambus_client.inputs.paths import check_readable, read_bytes, read_chunks, source_name
+from streambus_client.inputs.text import detect_encoding, to_utf8, with_lf
 
 if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable, Iterator
 
     from streambus_client import Admin
+
 
 LOG_BYTES_MAX = 20 << 20
 """Only the end of each log file is included."""
@@ -43,17 +47,31 @@ _NO_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 def diagnose(
     file: Annotated[
         Path | None,
-        typer.Argument(metavar="[FILE]", help="Write it here; streambus-DATE.tar.gz without."),
+        typer.Argument(
+            parser=options.path,
+            metavar="[FILE]",
+            help="Write it here; streambus-DATE.tar.gz without.",
+        ),
     ] = None,
     log: Annotated[
         list[Path] | None,
         typer.Option(
-            "--log", "-l", metavar="LOG", help="Log of a broker, with older ones; repeatable."
+            "--log",
+            "-l",
+            parser=options.path,
+            metavar="LOG",
+            help="Log of a broker, with older ones; repeatable.",
         ),
     ] = None,
     config: Annotated[
         list[Path] | None,
-        typer.Option("--config", "-c", metavar="TOML", help="Settings of a broker; repeatable."),
+        typer.Option(
+            "--config",
+            "-c",
+            parser=options.path,
+            metavar="TOML",
+            help="Settings of a broker; repeatable.",
+        ),
     ] = None,
     http: Annotated[
         list[str] | None,
@@ -68,6 +86,8 @@ def diagnose(
     the file before you send it.
     """
     target = file or Path(time.strftime("streambus-%Y%m%d-%H%M%S.tar.gz"))
+    for path in (*(log or ()), *(config or ())):
+        check_readable(path)  # before the archive is created
     # Nobody else on this machine shall read it, and no older file is lost.
     handle = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     count = 0
@@ -103,7 +123,7 @@ def _parts(
             except (OSError, HTTPException) as error:
                 yield name, f"cannot be read: {error}"
     for number, path in enumerate(configs, 1):
-        yield f"settings/{number}-{path.name}", path.read_text(encoding="utf-8", errors="replace")
+        yield f"settings/{number}-{path.name}", _settings_in(path)
     for number, path in enumerate(logs, 1):
         for each in (path, *sorted(path.parent.glob(f"{path.name}.[0-9]*"))):
             yield f"logs/{number}-{each.name}", _end_of(each)
@@ -135,14 +155,28 @@ def _read(request: urllib.request.Request, timeout_s: float, tls: ssl.SSLContext
     return text
 
 
+def _settings_in(path: Path) -> str:
+    """Read a settings file, valid or not. UTF-16 must be decoded, or redaction would miss it."""
+    content = b"".join(with_lf(to_utf8((read_bytes(path),), source_name(path))))
+    return content.decode(errors="replace")
+
+
 def _end_of(path: Path) -> str:
     """The last lines of a log, whole ones."""
-    with path.open("rb") as file:
-        beyond = path.stat().st_size - LOG_BYTES_MAX
-        if beyond > 0:
-            file.seek(beyond)
-            file.readline()
-        return file.read().decode(errors="replace")
+    end = bytearray()
+    is_cut = path.is_file() and path.stat().st_size > LOG_BYTES_MAX
+    if is_cut:
+        with path.open("rb") as file:
+            encoding, _ = detect_encoding(file.read(4))
+            file.seek(-LOG_BYTES_MAX, os.SEEK_END)
+            text = file.read(LOG_BYTES_MAX).decode(encoding, errors="replace")
+    else:  # also a pipe, whose size is unknown
+        for chunk in to_utf8(read_chunks(path), source_name(path)):
+            end += chunk
+            is_cut = is_cut or len(end) > LOG_BYTES_MAX
+            del end[:-LOG_BYTES_MAX]
+        text = end.decode(errors="replace")
+    return text.partition("\n")[2] if is_cut else text
 
 
 def _topics(admin: Admin) -> Any:

@@ -1,7 +1,6 @@
 """``streambus group``: list, describe, offsets, reset, delete."""
 
 import datetime as dt
-import json
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated, Any
@@ -10,6 +9,7 @@ import typer
 
 from streambus_client import Admin, GroupInfo, TopicPartition
 from streambus_client._cli._admin import admin_of
+from streambus_client._cli._offsets_file import read_offsets
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
     Brokers,
@@ -19,12 +19,14 @@ from streambus_client._cli._options import (
     TimeoutS,
     Yes,
     confirm,
+    place_of,
 )
 from streambus_client._cli._output import lasting, write_one, write_rows
-from streambus_client._cli._places import Last, parse_place
+from streambus_client._cli._places import Last
 from streambus_client._cli._running import say
 from streambus_client._types import Timestamp
 from streambus_client.errors import GroupNotFoundError
+from streambus_client.inputs import options
 
 app = typer.Typer(
     help="List, describe, reset and delete consumer groups.",
@@ -175,7 +177,9 @@ def reset(
     from_file: Annotated[
         Path | None,
         typer.Option(
-            metavar="FILE", help="Offsets as `group offsets -o json` or `-o jsonl` wrote them."
+            parser=options.path,
+            metavar="FILE",
+            help="Offsets as `group offsets -o json` or `-o jsonl` wrote them.",
         ),
     ] = None,
     output: OutputOption = Output.table,
@@ -252,10 +256,7 @@ def _find(
     admin: Admin, to: str, partitions: Iterable[TopicPartition]
 ) -> dict[TopicPartition, int | None]:
     """Resolve a place to an offset in each partition, within the log's range."""
-    try:
-        place = parse_place(to, dt.datetime.now(dt.UTC))
-    except ValueError as error:
-        raise typer.BadParameter(str(error), param_hint="--to") from error
+    place = place_of(to, "--to")
     time = place if isinstance(place, Timestamp) else None
     found: dict[TopicPartition, int | None] = {}
     ends: dict[str, dict[int, Any]] = {}
@@ -287,19 +288,10 @@ def _find(
 def _read(path: Path, topics: list[str] | None) -> dict[TopicPartition, int | None]:
     """Read offsets from a file; of some topics alone, where these are named."""
     try:
-        text = path.read_text(encoding="utf-8")
-        rows = json.loads(text) if text.lstrip()[:1] == "[" else map(json.loads, text.splitlines())
-        found = {
-            TopicPartition(row["topic"], int(row["partition"])): int(row["offset"])
-            for row in rows
-            if row["offset"] is not None and row["offset"] != "expired"
-        }
+        with options.usage_errors():
+            found = read_offsets(path)
     except OSError as error:
         raise typer.BadParameter(f"{path}: {error.strerror}") from None
-    except (ValueError, KeyError, TypeError, OverflowError, RecursionError) as error:
-        raise typer.BadParameter(
-            f"{path} is not what `streambus group offsets -o json` writes: {error}"
-        ) from None
     return {
         where: offset
         for where, offset in found.items()

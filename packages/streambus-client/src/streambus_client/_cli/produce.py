@@ -1,6 +1,5 @@
 """``streambus produce``: lines, files, CSV rows and JSON objects become records."""
 
-import os
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
@@ -11,12 +10,11 @@ import typer
 
 from streambus_client import Producer
 from streambus_client._cli._admin import admin_of
+from streambus_client._cli._csv_rows import QuoteError, RowSplitter, split_row
 from streambus_client._cli._lines import (
     LINE_BYTES_MAX,
     Lines,
     LineSplitter,
-    RowSplitter,
-    UnclosedQuoteError,
 )
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
@@ -27,16 +25,23 @@ from streambus_client._cli._options import (
 from streambus_client._cli._profile import profile
 from streambus_client._cli._running import ExitCode, exit_code_for, say
 from streambus_client._cli._sending import BadLineError, Sender, Tally
-from streambus_client.errors import BrokerError, ClientError
+from streambus_client.errors import BrokerError, ClientError, InputError
+from streambus_client.inputs import options
+from streambus_client.inputs.paths import (
+    STDIN,
+    check_readable,
+    read_bytes,
+    read_chunks,
+    source_name,
+)
+from streambus_client.inputs.text import UTF_8, detect_encoding, to_utf8, with_lf
 
 if TYPE_CHECKING:
     from streambus_client._options import Acks, Compression
 
-_CHUNK_BYTES = 1024 * 1024
 _BATCH_BYTES_MAX = 512 * 1024
 _BATCH_OVERHEAD_BYTES = 128
 _DEFAULT_MESSAGE_BYTES_MAX = 1024 * 1024
-STDIN = "-"
 
 
 class Form(StrEnum):
@@ -139,7 +144,12 @@ def produce(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: Annotated[
         float,
-        typer.Option("--timeout", min=0.1, metavar="SECONDS", help="A record fails after so long."),
+        typer.Option(
+            "--timeout",
+            parser=options.seconds(0.1),
+            metavar="SECONDS",
+            help="A record fails after so long.",
+        ),
     ] = 30.0,
 ) -> None:
     """Send lines as records, byte for byte, without their newlines.
@@ -153,8 +163,7 @@ def produce(
     headers = parse_headers(header)
     sources = files or [STDIN]
     for path in sources:
-        if path != STDIN:  # before anything is sent
-            open(path, "rb").close()
+        check_readable(path)  # before anything is sent
     wanted_acks: Acks = "all" if acks is AcksChoice.all else 1 if acks is AcksChoice.leader else 0
     chosen: Compression = compression.value
     limit_bytes = _limit_bytes(brokers, topic, timeout_s)
@@ -179,6 +188,7 @@ def produce(
             batch_bytes_max=batch_bytes_max,
             key=None if key is None else unescape(key),
             separator=separator,
+            split=split_row if form is Form.csv else bytes.partition,
             null=null,
             headers=headers,
             partition=partition,
@@ -187,10 +197,12 @@ def produce(
         producer.partition_count(topic)  # a topic that is not there is found out before the input
         try:
             for path in sources:
-                _pump(sender, path, form, ending, keep_partitions=keep_partitions)
+                _pump(sender, path, form, ending, separator, keep_partitions=keep_partitions)
         except (BadLineError, ClientError) as error:  # the lines before it are still counted
             stop = error
         tally.reap(under_way_max=0)
+    if form is Form.csv and sender.keyless:
+        say(f"{sender.keyless} row(s) have no {key_separator!r}, and so no key")
     _conclude(topic, tally, stop, quiet=quiet)
 
 
@@ -225,55 +237,71 @@ def _limit_bytes(brokers: str, topic: str, timeout_s: float) -> int:
     return _DEFAULT_MESSAGE_BYTES_MAX  # the topic may be created by the first record
 
 
-def _pump(sender: Sender, path: str, form: Form, ending: bytes, *, keep_partitions: bool) -> None:
+def _pump(
+    sender: Sender,
+    path: str,
+    form: Form,
+    ending: bytes,
+    separator: bytes | None,
+    *,
+    keep_partitions: bool,
+) -> None:
     """Send what a file, or standard input, holds.
 
     Raises:
-        BadLineError: it is not in the form that was announced.
+        BadLineError, InputError: it is not in the form that was announced.
     """
     source = "" if path == STDIN else f"{path} "
     if path == STDIN and sys.stdin.isatty():
         say("reading from the terminal; Ctrl-D ends it")
     if form is Form.whole:
         sender.lines(source, _whole(path))
-        return
-    splitter = RowSplitter() if form is Form.csv else LineSplitter(ending)
-    try:
-        for chunk in _chunks(path):
-            lines = splitter.feed(chunk)
-            if form is Form.jsonl:
-                sender.objects(source, lines, keep_partitions=keep_partitions)
-            else:
-                sender.lines(source, lines)
-        last = splitter.last()
-    except UnclosedQuoteError as error:
-        raise BadLineError(f"{source}line {error.number}: {error}") from error
-    if form is Form.jsonl:
-        sender.objects(source, last, keep_partitions=keep_partitions)
+    elif form is Form.csv:
+        _send_rows(sender, source, to_utf8(read_chunks(path), source_name(path)), separator)
+    elif form is Form.jsonl:
+        splitter = LineSplitter()
+        for chunk in with_lf(to_utf8(read_chunks(path), source_name(path))):
+            sender.objects(source, splitter.feed(chunk), keep_partitions=keep_partitions)
+        sender.objects(source, splitter.last(), keep_partitions=keep_partitions)
     else:
-        sender.lines(source, last, open_ended=True)
+        splitter = LineSplitter(ending)
+        for index, chunk in enumerate(read_chunks(path)):
+            if index == 0:
+                _warn_of_mark(path, chunk, has_keys=separator is not None)
+            sender.lines(source, splitter.feed(chunk))
+        sender.lines(source, splitter.last(), open_ended=True)
+
+
+def _send_rows(
+    sender: Sender, source: str, chunks: Iterator[bytes], separator: bytes | None
+) -> None:
+    splitter = RowSplitter(separator)
+    try:
+        for chunk in chunks:
+            sender.lines(source, splitter.feed(chunk))
+            splitter.check()
+        ended, open_ended = splitter.end()
+    except QuoteError as error:
+        raise BadLineError(f"{source}line {error.number}: {error}") from error
+    sender.lines(source, ended)
+    sender.lines(source, open_ended, open_ended=True)
+
+
+def _warn_of_mark(path: str, head: bytes, *, has_keys: bool) -> None:
+    """Lines are never decoded, so point out a byte order mark that would spoil the records."""
+    encoding, mark_bytes = detect_encoding(head)
+    if mark_bytes and (has_keys or encoding != UTF_8):
+        say(
+            f"{source_name(path)} starts with a byte order mark ({encoding.upper()}); lines are"
+            " sent byte for byte, while -i csv and -i jsonl decode their input"
+        )
 
 
 def _whole(path: str) -> Lines:
-    parts, size_bytes = [], 0
-    for chunk in _chunks(path):
-        parts.append(chunk)
-        size_bytes += len(chunk)
-        if size_bytes > LINE_BYTES_MAX:
-            return Lines((), [], (1,))
-    return Lines((1,), [b"".join(parts)])
-
-
-def _chunks(path: str) -> Iterator[bytes]:
-    """Read a file, or standard input, as it comes."""
-    if path == STDIN:
-        descriptor = sys.stdin.fileno()
-        while chunk := os.read(descriptor, _CHUNK_BYTES):
-            yield chunk
-        return
-    with open(path, "rb", buffering=0) as file:
-        while chunk := file.read(_CHUNK_BYTES):
-            yield chunk
+    try:
+        return Lines((1,), [read_bytes(path, LINE_BYTES_MAX)])
+    except InputError:  # the path was checked before, so the content is too large
+        return Lines((), [], (1,))
 
 
 def _conclude(topic: str, tally: Tally, stop: Exception | None, *, quiet: bool) -> None:

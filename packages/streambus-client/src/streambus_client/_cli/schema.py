@@ -21,8 +21,11 @@ from streambus_client._cli._options import (
 from streambus_client._cli._output import write_one, write_rows
 from streambus_client._cli._running import say
 from streambus_client.errors import SchemaNotFoundError
+from streambus_client.inputs import options
+from streambus_client.inputs.text import read_text
 
 EXIT_CHECK_FAILED = 8
+_SCHEMA_BYTES_MAX = 16 * 1024 * 1024  # no request is larger; the registry has its own limit
 _HIDDEN = 40404, 40406
 """The registry's codes for a subject and a version that are deleted already, but not for good."""
 _NOT_SET = 40408, 40409
@@ -40,7 +43,12 @@ Subject = Annotated[
     str, typer.Argument(metavar="SUBJECT", help="Such as orders-value, for the topic orders.")
 ]
 File = Annotated[
-    Path, typer.Argument(metavar="FILE", help="The schema: .avsc, .json or .proto; - reads input.")
+    Path,
+    typer.Argument(
+        parser=options.path,
+        metavar="FILE",
+        help="The schema: .avsc, .json or .proto; - reads input.",
+    ),
 ]
 Kind = Annotated[
     str | None,
@@ -91,7 +99,7 @@ def show(
     timeout_s: TimeoutS = 10.0,
 ) -> None:
     """Print a schema as it was registered; with -o json all that is known of it."""
-    by_id = subject.isdigit() and version is None
+    by_id = subject.isdecimal() and version is None
     path = (
         f"/schemas/ids/{subject}" if by_id else f"{_path(subject)}/versions/{version or 'latest'}"
     )
@@ -234,10 +242,8 @@ def _read(file: Path, kind: str | None, references: list[str] | None) -> dict[st
     found = kind.upper() if kind else _KINDS.get(file.suffix.lower())
     if found is None:
         raise typer.BadParameter(f"{file} has no name that says what it is", param_hint="--type")
-    try:
-        text = sys.stdin.read() if str(file) == "-" else file.read_text(encoding="utf-8")
-    except UnicodeDecodeError as error:  # such as an Avro data file
-        raise typer.BadParameter(f"{file} is not text in UTF-8", param_hint="FILE") from error
+    with options.usage_errors("FILE"):
+        text = read_text(file, _SCHEMA_BYTES_MAX)
     parsed = []
     for each in references or ():
         name, _, place = each.partition("=")

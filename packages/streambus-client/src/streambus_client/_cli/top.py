@@ -24,6 +24,7 @@ from streambus_client._cli._options import (
 )
 from streambus_client._cli._output import cell, write_one
 from streambus_client.errors import ClientError
+from streambus_client.inputs import options
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -140,7 +141,10 @@ def top(
         str, typer.Option("--topic", "-t", metavar="PATTERN", help="Only these, as orders-*.")
     ] = "*",
     every_s: Annotated[
-        float, typer.Option("--every", min=0.2, metavar="SECONDS", help="Look so often.")
+        float,
+        typer.Option(
+            "--every", parser=options.seconds(0.2), metavar="SECONDS", help="Look so often."
+        ),
     ] = 2.0,
     once: Annotated[bool, typer.Option("--once", help="Print two looks' difference, end.")] = False,
     output: OutputOption = Output.table,

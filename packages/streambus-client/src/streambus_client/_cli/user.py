@@ -22,9 +22,11 @@ from streambus_client._cli._output import write_rows
 from streambus_client._cli._profile import profile
 from streambus_client._security import AUTHORITY, PASSWORD, USER
 from streambus_client._users import new_password
+from streambus_client.inputs import options
+from streambus_client.inputs.pem import read_pem
+from streambus_client.inputs.text import read_secret
 
 _TIMEOUT_S = 30.0
-_STANDARD_INPUT = "-"
 
 app = typer.Typer(no_args_is_help=True, help="Manage users and their passwords.")
 
@@ -110,14 +112,13 @@ def _password(user: str, file: str, ask: bool) -> str:
         found = getpass.getpass(f"Password of {user}: ")
         if found != getpass.getpass("Repeat the password: "):
             raise typer.BadParameter("the two are not the same", param_hint="--ask")
-    elif file == _STANDARD_INPUT:
-        found = sys.stdin.readline().rstrip("\r\n")
     elif file:
-        found = Path(file).read_text(encoding="utf-8").rstrip("\r\n")
+        with options.usage_errors("--password-file"):
+            return read_secret(file)
     else:
         return new_password()
     if not found:
-        raise typer.BadParameter("the password is empty", param_hint="--password-file")
+        raise typer.BadParameter("the password is empty", param_hint="--ask")
     return found
 
 
@@ -126,9 +127,7 @@ def _folder(user: str, name: str) -> Path | None:
     if not name:
         return None
     folder = Security.folder_of(name)
-    if folder.exists() and (
-        not (folder / USER).exists() or (folder / USER).read_text(encoding="utf-8") != user
-    ):
+    if folder.exists() and (not (folder / USER).exists() or read_secret(folder / USER) != user):
         raise typer.BadParameter(f"{folder} exists, and is not {user}'s", param_hint="--profile")
     return folder
 
@@ -143,7 +142,7 @@ def _hand_over(user: str, password: str, folder: Path | None, *, made: bool) -> 
     own = profile()
     files = {USER: user.encode(), PASSWORD: password.encode()}
     if own is not None and own.authority is not None:
-        files[AUTHORITY] = Path(own.authority).read_bytes()
+        files[AUTHORITY] = read_pem(own.authority)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     for name, content in files.items():
         new = folder / f"{name}.new"

@@ -1,0 +1,147 @@
+"""CSV input: where rows end, and where a row's key ends. Pure.
+
+The ``csv`` module decides whether a line end lies within a quoted field. The row itself is not
+rewritten: a record holds its bytes, without the line end (LF, CRLF or CR). Blank lines and Excel's
+``sep=`` line are not rows.
+"""
+
+from __future__ import annotations
+
+import csv
+import re
+
+from streambus_client._cli._lines import LINE_BYTES_MAX, Lines, LineSplitter
+
+_DELIMITERS = b";\t|"
+_AS_COMMAS = bytes.maketrans(_DELIMITERS, b"," * len(_DELIMITERS))
+_LONE_CR = re.compile(rb"\r(?!\n)")
+_MARKED_CR = b"\r\r\n"
+"""A lone CR, rewritten so that splitting at LF finds it. No other line then ends with two CRs."""
+_EXCEL_HINT = re.compile(rb"sep=.")
+_QUOTED = re.compile(rb'"(?:[^"]|"")*+"')
+
+
+class QuoteError(ValueError):
+    """The quotes of a CSV row do not show where the row ends.
+
+    Attributes:
+        number: The line in which the row starts, from 1.
+    """
+
+    def __init__(self, number: int, problem: str = "a quote is opened and not closed") -> None:
+        super().__init__(problem)
+        self.number = number
+
+
+class RowSplitter:
+    """Splits chunks of a CSV file into rows.
+
+    A quote opens a field only at the start of a row or after a delimiter: a comma, a semicolon, a
+    tab, a vertical bar, or the key separator.
+
+    After an invalid row, the rows before it are returned, and the next call raises.
+
+    Args:
+        key_separator: The bytes between key and value, if rows have keys.
+    """
+
+    def __init__(self, key_separator: bytes | None = None) -> None:
+        csv.field_size_limit(max(csv.field_size_limit(), 2 * LINE_BYTES_MAX))
+        self._key_separator = key_separator
+        self._lines = LineSplitter()
+        self._held = b""  # a CR at the end of a chunk: its LF may follow
+        self._row = bytearray()  # the lines so far of a row with an open quote
+        self._first = 1
+        self._error: QuoteError | None = None
+
+    def feed(self, chunk: bytes) -> Lines:
+        """Take the next bytes, and return the rows that are now complete.
+
+        Raises:
+            QuoteError: An earlier chunk had an invalid row.
+        """
+        self.check()
+        data = self._held + chunk
+        self._held = b"\r" if data.endswith(b"\r") else b""
+        return self._rows(self._lines.feed(_LONE_CR.sub(_MARKED_CR, data.removesuffix(b"\r"))))
+
+    def end(self) -> tuple[Lines, Lines]:
+        """Return the remaining rows: those with a line end, and a last one without.
+
+        Raises:
+            QuoteError: A row is invalid, or the input ends within quotes.
+        """
+        ended = self.feed(b"\n" if self._held else b"")
+        self.check()
+        open_ended = self._rows(self._lines.last())
+        self.check()
+        if self._row:
+            raise QuoteError(self._first)
+        return ended, open_ended
+
+    def check(self) -> None:
+        """Raise the `QuoteError` of an invalid row, if there was one."""
+        if self._error is not None:
+            raise self._error
+
+    def _rows(self, lines: Lines) -> Lines:
+        numbers: list[int] = []
+        rows: list[bytes] = []
+        try:
+            if lines.too_long and self._row:
+                raise QuoteError(self._first)
+            for number, line in zip(lines.numbers, lines.texts, strict=True):
+                row = self._take(number, line)
+                if row and not (number == 1 and _EXCEL_HINT.fullmatch(row)):
+                    numbers.append(self._first)
+                    rows.append(row)
+        except QuoteError as error:
+            self._error = error
+        return Lines(numbers, rows, lines.too_long)
+
+    def _take(self, number: int, line: bytes) -> bytes:
+        """Add a line; return the row that it completes, or nothing."""
+        if not self._row:
+            self._first = number
+        if self._ends_in_quotes(number, line):
+            self._row += line + b"\n"
+            if len(self._row) > LINE_BYTES_MAX:
+                raise QuoteError(self._first)
+            return b""
+        if self._row:
+            line = (bytes(self._row) + line).replace(_MARKED_CR, b"\r")
+            self._row.clear()
+        return line.rstrip(b"\r")
+
+    def _ends_in_quotes(self, number: int, line: bytes) -> bool:
+        in_quotes = bool(self._row)
+        if b'"' not in line:
+            return in_quotes
+        if self._key_separator is not None and b'"' not in self._key_separator:
+            line = line.replace(self._key_separator, b",")
+        # Latin-1 maps bytes to characters one to one, so any ASCII-based encoding works.
+        text = '"' * in_quotes + line.translate(_AS_COMMAS, b" \r").decode("latin-1")
+        # The reader takes the second line only if a quoted field is still open. It is strict for a
+        # row of several lines, where a stray quote would join rows.
+        reader = csv.reader((text, '"'), strict=in_quotes)
+        try:
+            next(reader)
+        except csv.Error:
+            problem = (
+                f"a quote is opened, and line {number} has text after the closing quote;"
+                ' write a quote within a quoted field as ""'
+            )
+            raise QuoteError(self._first, problem) from None
+        return reader.line_num > 1
+
+
+def split_row(row: bytes, separator: bytes) -> tuple[bytes, bytes, bytes]:
+    """Split a row after its first field, like ``partition``; a quoted key loses its quotes."""
+    quoted = _QUOTED.match(row)
+    if quoted is None:
+        return row.partition(separator)
+    more, found, value = row[quoted.end() :].partition(separator)
+    if more or not found:  # the key is not this one field
+        return quoted[0] + more, found, value
+    (key,) = next(csv.reader((quoted[0].decode("latin-1"),)))
+    return key.encode("latin-1"), found, value

@@ -1,0 +1,18 @@
+"""Readers for what users supply: paths, text files, times, durations and sizes.
+
+Every command and setting of the client, the broker and the migration tools uses these, so a form
+that works in one place works in all. An ordinary variant (a byte order mark, CRLF, ``1h30m``) gives
+the same result as the clean form. An ambiguous or invalid one raises
+``streambus_client.errors.InputError``, which names the cause. A file that cannot be opened raises
+``OSError``.
+
+- ``paths``: ``~``, ``-`` for standard input, pipes, size limits.
+- ``text``: encodings and line ends; files with one secret.
+- ``documents``: JSON, JSON lines and TOML.
+- ``pem``: certificates and keys.
+- ``quantities``: integers, durations and sizes.
+- ``times``: points in time.
+- ``options``: the same readers as parsers of command line options.
+
+Import the module that you need. This package imports none of them, to keep start-up short.
+"""

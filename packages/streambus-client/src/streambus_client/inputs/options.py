@@ -1,0 +1,76 @@
+"""Parsers for the options and arguments of commands, as typer's ``parser=`` takes them."""
+
+from __future__ import annotations
+
+import datetime as dt
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import typer
+
+from streambus_client.errors import InputError
+from streambus_client.inputs.paths import expand_path
+from streambus_client.inputs.quantities import invalid, parse_duration_s, parse_size
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+_SECONDS_MAX = 10 * 366 * 86_400.0  # no limit in practice, and within the range of timers
+_UNLIMITED = ("inf", "infinity")
+
+
+@contextmanager
+def usage_errors(option: str | None = None) -> Iterator[None]:
+    """Report an `InputError` as an invalid value of an option; None is the one being parsed."""
+    try:
+        yield
+    except InputError as error:
+        raise typer.BadParameter(str(error), param_hint=option) from error
+
+
+def seconds(minimum: float = 0.0) -> Callable[[str | float], float]:
+    """Make the parser of a duration in seconds: ``30``, ``0.5``, ``2m``, ``inf``."""
+
+    def duration(value: str | float) -> float:
+        with usage_errors():
+            text = str(value)
+            found = _SECONDS_MAX if text.lower() in _UNLIMITED else parse_duration_s(text)
+            if found < minimum:
+                raise invalid(text, f"is less than the minimum of {minimum:g} s")
+        return min(found, _SECONDS_MAX)
+
+    return duration
+
+
+def size(value: str | int) -> int:
+    """Parse a size in bytes that is not negative: ``100``, ``1KiB``."""
+    with usage_errors():
+        found = parse_size(str(value))
+        if found < 0:
+            raise invalid(str(value), "is negative")
+    return found
+
+
+def path(value: str | Path) -> Path:
+    """Parse a path; a leading ``~`` is expanded."""
+    with usage_errors():
+        return Path(expand_path(value))
+
+
+def optional_path(value: str) -> str:
+    """Parse the path of an option that is empty by default."""
+    with usage_errors():
+        return expand_path(value) if value else ""
+
+
+def time_ms(text: str, option: str) -> int:
+    """Read a time as milliseconds since 1970; print its interpretation if that is not obvious."""
+    from streambus_client.inputs.times import parse_moment
+
+    with usage_errors(option):
+        moment = parse_moment(text, dt.datetime.now(dt.UTC))
+    if moment.note:
+        sys.stderr.write(f"streambus: {moment.note}\n")
+    return moment.ms
