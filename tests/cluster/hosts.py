@@ -80,6 +80,7 @@ class Host(Machine):
     """One broker's machine, and what the tests know of it.
 
     Attributes:
+        flags: Further settings of its broker, from the next start on.
         serving: Whether its program runs.
         damaged: Whether its disk was damaged, and not emptied since.
         failing: Whether its disk fails, so that the broker may give up at any time.
@@ -97,6 +98,7 @@ class Host(Machine):
     def __init__(self, simulation: Simulation, node_id: int, *, joins: bool) -> None:
         super().__init__(simulation, node_id)
         self.joins = joins
+        self.flags: dict[str, Any] = {}
         self.serving = False
         self.damaged = False
         self.failing = False
@@ -239,7 +241,7 @@ class Hosts:
         shape = self.shape
         others = [each for each in self.all if each is not host]
         living = [each for each in others if each.node is not None and each.node.me is not None]
-        first = (living or others)[0]
+        first = (living or others or [host])[0]
         return BrokerConfig(
             data_dir="/broker",
             listen=f"{host.name}:{PORT}",
@@ -258,6 +260,7 @@ class Hosts:
             tail_cache_bytes=random.choice((0, 4096, 1 << 20)),
             scrub_interval_ms=shape.scrub_interval_ms,
             scrub_bytes_per_s=1 << 30,
+            **host.flags,
         )
 
     def _ended(self, host: Host, serving: asyncio.Task[None]) -> None:

@@ -34,6 +34,7 @@ from streambus_broker.liveness.control import Control
 from streambus_broker.liveness.outage import LOOK_S as OUTAGE_LOOK_S
 from streambus_broker.liveness.outage import Outage, why_apart
 from streambus_broker.liveness.registration import IncompatibleReleaseError, Registration
+from streambus_broker.liveness.reporting import REPORT_S, DefaultsReporter
 from streambus_broker.liveness.storage_watch import LOOK_S, StorageWatch
 from streambus_broker.log.store import LogStore
 from streambus_broker.network.listener import bind
@@ -358,6 +359,7 @@ class Broker:
         jobs.every(ASK_S, "group_lag", self.ends.ask)
         jobs.every(LOOK_S, "watch_storage", storage.look)
         jobs.every(LOOK_S, "stamp_directory", self.registration.stamps.look)
+        jobs.every(REPORT_S, "topic_defaults", DefaultsReporter(node, quorum).look)
         outage = Outage(self._cluster_problem, node.cluster_logger, node.steady_s)
         jobs.every(OUTAGE_LOOK_S, "watch_outage", outage.look)
         jobs.every(CHECKPOINT_S, "checkpoints", upkeep.checkpoint)

@@ -10,9 +10,11 @@ from typing import TYPE_CHECKING
 from streambus_broker.backup.format import DamagedObjectError, PackedObjects
 from streambus_broker.backup.reading import history
 from streambus_broker.backup.restoring import restore_records
-from streambus_broker.config.table import setting_text
+from streambus_broker.config.table import parse_setting, setting_text
+from streambus_broker.config.topics import TopicSettings
 from streambus_broker.controller.backup import marked, other_moment, source_of
 from streambus_broker.controller.state import ClusterState
+from streambus_broker.controller.topic_defaults import AT_CREATION, in_force, restored_value
 from streambus_broker.errors import BackupError
 
 if TYPE_CHECKING:
@@ -136,9 +138,26 @@ async def restore_topics(
             config={**config, "importing": "true", "imported_from": source},
             if_not_exists=True,
         )
+    await _keep_defaults(plan, admin, names)
     await restore_records(place, plan, importer, names, whole=False, told=told)
     for topic in plan.topics:
         await admin.alter_topic(names[topic.name], config={"importing": None})
+
+
+async def _keep_defaults(plan: Plan, admin: AsyncAdmin, names: dict[str, str]) -> None:
+    """Give restored topics the saved cluster's defaults, where the target's differ."""
+    saved = ClusterState()
+    saved.load(plan.metadata)
+    defaults = in_force(saved.settings, saved.topic_defaults)
+    for topic in plan.topics:
+        present = (await admin.describe_topic(names[topic.name])).config
+        config: dict[str, str | None] = {}
+        for key in defaults.keys() - {AT_CREATION, *topic.overrides}:
+            here = parse_setting(TopicSettings, key, present[key])
+            if (value := restored_value(key, defaults[key], here)) != here:
+                config[key] = setting_text(value)
+        if config:
+            await admin.alter_topic(names[topic.name], config=config)
 
 
 async def _unfinished(plan: Plan, admin: AsyncAdmin, names: dict[str, str]) -> Plan:

@@ -1,7 +1,7 @@
 """Settings of a topic: one typed table with ranges and defaults.
 
-A topic stores only the settings that differ from the broker's defaults (``default_<setting>`` in
-the broker's configuration). So a changed default reaches every topic that does not override it.
+A topic stores only the settings that differ from the cluster's defaults
+(``default_<setting>``). So a changed default reaches every topic that does not override it.
 """
 
 from __future__ import annotations

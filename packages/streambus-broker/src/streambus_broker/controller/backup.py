@@ -154,6 +154,7 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
     saved.next_producer_id = max(saved.next_producer_id + PRODUCERS_AHEAD, state.next_producer_id)
     saved.schemas.next_id += SCHEMAS_AHEAD
     saved.settings = {**saved.settings, **state.settings}
+    saved.topic_defaults = state.topic_defaults.after_restore(saved.topic_defaults)
     saved.grants = {**saved.grants, **state.grants}
     saved.quotas = {**saved.quotas, **state.quotas}
     saved.revoked = {**saved.revoked, **state.revoked}

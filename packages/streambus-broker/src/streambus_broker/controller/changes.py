@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.link_records import LinkRecord
     from streambus_broker.controller.records import ClusterRecord, PartitionRecord, TopicRecord
     from streambus_broker.controller.state import ClusterState
+    from streambus_broker.controller.topic_defaults import TopicDefaults
     from streambus_broker.controller.users import Users
 
 
@@ -32,6 +33,7 @@ class Changes(NamedTuple):
         removed: Ids of removed brokers.
         next_producer_id: The first id not yet handed out; None where unchanged.
         settings: The settings of the cluster; None where unchanged.
+        topic_defaults: The defaults of topic settings; None where unchanged.
         grants: The grants of all users and roles; None where unchanged.
         quotas: All quotas; None where unchanged.
         revoked: For each owner, the time before which its certificates are revoked; None where
@@ -55,7 +57,8 @@ class Changes(NamedTuple):
     brokers: tuple[BrokerRecord, ...] = ()
     removed: tuple[int, ...] = ()
     next_producer_id: int | None = None
-    settings: dict[str, int] | None = None
+    settings: dict[str, int | str] | None = None
+    topic_defaults: TopicDefaults | None = None
     grants: dict[str, tuple[Grant, ...]] | None = None
     quotas: dict[str, Mapping[str, int]] | None = None
     revoked: dict[str, int] | None = None

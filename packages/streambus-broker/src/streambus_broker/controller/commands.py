@@ -213,7 +213,22 @@ class CancelReplace:
 class SetClusterSettings:
     """Set settings of the whole cluster, already typed; None resets one."""
 
-    settings: tuple[tuple[str, int | None], ...]
+    settings: tuple[tuple[str, int | str | None], ...]
+
+
+@_kind(61, level=3)
+class ReportTopicDefaults:
+    """A broker reports its ``default_*`` flags (`controller.topic_defaults`).
+
+    Attributes:
+        flags: Topic setting → the broker's default for it.
+        voters: The metadata voters, some of which may not have registered yet.
+    """
+
+    broker_id: int
+    epoch: int
+    flags: Mapping[str, int | str]
+    voters: tuple[int, ...]
 
 
 @_kind(60, level=2)
@@ -465,6 +480,7 @@ Command = (
     | ReplaceBroker
     | CancelReplace
     | SetClusterSettings
+    | ReportTopicDefaults
     | SetLevel
     | AlterGrants
     | AlterQuota

@@ -1,20 +1,26 @@
 """Cluster-wide settings, which override each broker's own and can change at run time.
 
-If the cluster has no value for a setting, each broker uses its own.
+If the cluster has no value for a setting, each broker uses its own. Topic defaults then follow the
+rules of `topic_defaults`.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.table import parse_setting, setting, settings_of, unknown_key
+from streambus_broker.controller.command_kinds import LEVEL_OF
+from streambus_broker.controller.commands import ReportTopicDefaults
+from streambus_broker.controller.topic_defaults import BUILT_IN, PREFIX
 from streambus_broker.errors import RefusedError, SettingError
 from streambus_protocol import ClusterSetting, ErrorCode
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
+
+    from streambus_broker.config.topics import TopicSettings
 
 REPLICATION_FACTOR_MAX = 3
 """The largest default replication factor: three replicas survive the loss of one."""
@@ -24,14 +30,13 @@ LEVEL = "level"
 """The level of the cluster, shown and raised as a setting; it is no setting of a broker."""
 
 
-def _as_broker(key: str) -> int:
+def _as_broker(key: str) -> Any:
     """The same setting of a single broker: its default and range hold here too."""
     _, default, facts = settings_of(BrokerConfig)[key]
-    made: int = setting(
+    return setting(
         default, facts.help, minimum=facts.minimum, maximum=facts.maximum,
-        unlimited=facts.unlimited,
+        choices=facts.choices, unlimited=facts.unlimited,
     )  # fmt: skip
-    return made
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,27 +47,44 @@ class ClusterSettings:
     default_partitions: int = _as_broker("default_partitions")
     replication_throttle_bytes_per_s: int = _as_broker("replication_throttle_bytes_per_s")
     finalize_upgrade_after_ms: int = _as_broker("finalize_upgrade_after_ms")
+    default_retention_ms: int = _as_broker("default_retention_ms")
+    default_retention_bytes: int = _as_broker("default_retention_bytes")
+    default_max_message_bytes: int = _as_broker("default_max_message_bytes")
+    default_compression: str = _as_broker("default_compression")
+    default_message_timestamp_type: str = _as_broker("default_message_timestamp_type")
+    default_min_insync_replicas: int = _as_broker("default_min_insync_replicas")
+    default_cleanup_policy: str = _as_broker("default_cleanup_policy")
+    default_delete_retention_ms: int = _as_broker("default_delete_retention_ms")
+    default_min_compaction_lag_ms: int = _as_broker("default_min_compaction_lag_ms")
+    default_max_compaction_lag_ms: int = _as_broker("default_max_compaction_lag_ms")
+
+
+_TOPIC_KEYS = {PREFIX + key: key for key in BUILT_IN}
 
 
 def parse_cluster_settings(
     values: Mapping[str, str | None],
-) -> tuple[tuple[str, int | None], ...]:
+) -> tuple[tuple[str, int | str | None], ...]:
     """Parse a user's text into the settings of a command.
 
     Raises:
         RefusedError: A setting is unknown, or its value does not fit.
     """
-    parsed: list[tuple[str, int | None]] = []
+    parsed: list[tuple[str, int | str | None]] = []
     try:
         for key, value in values.items():
             if key not in settings_of(ClusterSettings):
                 raise unknown_key(key, settings_of(ClusterSettings))
-            parsed.append(
-                (key, None if value is None else int(parse_setting(ClusterSettings, key, value)))
-            )
+            typed = None if value is None else parse_setting(ClusterSettings, key, value)
+            parsed.append((key, typed))
     except SettingError as problem:
         raise RefusedError(ErrorCode.INVALID_CONFIG, str(problem)) from problem
     return tuple(parsed)
+
+
+def level_of_setting(key: str) -> int:
+    """The least level of a cluster whose brokers all apply this setting."""
+    return LEVEL_OF[ReportTopicDefaults] if key in _TOPIC_KEYS else 1
 
 
 def parse_level(value: str | None) -> int:
@@ -79,17 +101,23 @@ def parse_level(value: str | None) -> int:
     return int(value)
 
 
-def in_force(settings: Mapping[str, int], config: BrokerConfig, key: str) -> int:
+def in_force(settings: Mapping[str, int | str], config: BrokerConfig, key: str) -> int:
     """The value of a setting: the cluster's, or else this broker's."""
-    return settings.get(key, int(getattr(config, key)))
+    return int(settings.get(key, getattr(config, key)))
 
 
-def list_in_force(settings: Mapping[str, int], config: BrokerConfig) -> tuple[ClusterSetting, ...]:
+def list_in_force(
+    settings: Mapping[str, int | str], config: BrokerConfig, defaults: TopicSettings
+) -> tuple[ClusterSetting, ...]:
     """All cluster settings, each with its value and its source."""
     return tuple(
         ClusterSetting(
             key,
-            str(in_force(settings, config, key)),
+            str(
+                getattr(defaults, _TOPIC_KEYS[key])
+                if key in _TOPIC_KEYS
+                else in_force(settings, config, key)
+            ),
             "cluster" if key in settings else "broker",
         )
         for key in settings_of(ClusterSettings)

@@ -27,6 +27,7 @@ from streambus_broker.controller import (
     registering,
     replacing,
     schemas,
+    topic_defaults,
     topics,
     users,
 )
@@ -39,6 +40,7 @@ from streambus_broker.controller.join_tokens import JoinToken
 from streambus_broker.controller.link_records import LinkRecord
 from streambus_broker.controller.records import ClusterRecord, PartitionRecord, TopicRecord
 from streambus_broker.controller.schemas import Schemas
+from streambus_broker.controller.topic_defaults import NO_DEFAULTS, TopicDefaults
 from streambus_broker.controller.users import Users
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, NamedTuple
@@ -69,6 +71,7 @@ class ClusterState:
         brokers: Every broker that ever registered and was not removed.
         next_producer_id: The first producer id not yet handed out.
         settings: Settings of the whole cluster that differ from the brokers' own.
+        topic_defaults: The defaults of topic settings, and the flags that they come from.
         grants: The grants of each user and role.
         users: Everybody with a password.
         join_tokens: The tokens with which new brokers may join.
@@ -90,7 +93,8 @@ class ClusterState:
     topics: dict[str, TopicRecord] = field(default_factory=dict)
     brokers: dict[int, BrokerRecord] = field(default_factory=dict)
     next_producer_id: int = 1
-    settings: dict[str, int] = field(default_factory=dict)
+    settings: dict[str, int | str] = field(default_factory=dict)
+    topic_defaults: TopicDefaults = NO_DEFAULTS
     removed: dict[int, bytes] = field(default_factory=dict)
     grants: dict[str, tuple[Grant, ...]] = field(default_factory=dict)
     quotas: dict[str, Mapping[str, int]] = field(default_factory=dict)
@@ -262,6 +266,8 @@ class ClusterState:
             self.removed[broker_id] = self.brokers.pop(broker_id).storage_id
         if changes.settings is not None:
             self.settings = changes.settings
+        if changes.topic_defaults is not None:
+            self.topic_defaults = changes.topic_defaults
         if changes.grants is not None:
             self.grants = changes.grants
         if changes.quotas is not None:
@@ -435,6 +441,7 @@ class ClusterState:
                 self.links,
                 self.stamps,
                 self.backup_writers,
+                self.topic_defaults,
             ]
         )
         return packed
@@ -477,6 +484,7 @@ class ClusterState:
             self.stamps = dict(row[17]) if len(row) > 17 else {}
             writers = row[18] if len(row) > 18 else {}
             self.backup_writers = {url: tuple(each) for url, each in writers.items()}
+            self.topic_defaults = TopicDefaults.from_row(row[19]) if len(row) > 19 else NO_DEFAULTS
         except (TypeError, ValueError, IndexError, msgpack.UnpackException) as exc:
             raise ValueError(f"not a snapshot of the metadata: {exc}") from exc
         self.index, self.changed_index, self.next_producer_id = index, index, next_producer_id
@@ -501,6 +509,7 @@ _JUDGES: dict[type, Callable[..., Changes]] = {
     c.TakeProducerIds: ClusterState._take_ids,
     c.SetVote: ClusterState._set_vote,
     c.SetClusterSettings: ClusterState._set_settings,
+    c.ReportTopicDefaults: topic_defaults.note,
     c.SetLevel: levels.set_level,
     c.AlterGrants: alter,
     c.AlterQuota: quotas.alter,

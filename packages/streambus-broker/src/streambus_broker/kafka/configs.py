@@ -115,7 +115,7 @@ class DescribeConfigsTranslation(Translation):
         yield KafkaSetting("default.replication.factor", str(factor), ConfigType.INT)
         creates = str(config.auto_create_topics).lower()
         yield KafkaSetting("auto.create.topics.enable", creates, ConfigType.STRING)
-        largest = str(config.default_max_message_bytes)
+        largest = str(node.topic_defaults.max_message_bytes)
         yield KafkaSetting("message.max.bytes", largest, ConfigType.INT)
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
@@ -169,7 +169,7 @@ class ChangeConfigsTranslation(Translation):
             detail = f"{change.name!r} is set or deleted as a whole: it is no list"
             raise RefusedError(ErrorCode.INVALID_CONFIG, detail)
         record = self.node.state.topics.get(topic)
-        now = "delete" if record is None else str(record.overrides.get("cleanup_policy", "delete"))
+        now = "delete" if record is None else self.node.topic_settings(record).cleanup_policy
         named = [item.strip() for item in (change.value or "").split(",")]
         items = [item for item in now.split(",") if item not in named]
         return ",".join(sorted(items + (named if change.config_operation == _APPEND else [])))

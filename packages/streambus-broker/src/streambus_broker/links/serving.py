@@ -113,7 +113,7 @@ class Serving:
         )
 
     def _listed(self, topic: TopicRecord) -> SourceTopic:
-        settings = self._node.config.topic_defaults().overridden(topic.overrides)
+        settings = self._node.topic_settings(topic)
         texts = {key: setting_text(getattr(settings, key)) for key in settings_of(TopicSettings)}
         leaders = tuple(each.leader for each in topic.partitions)
         listed, copy = SourceTopic(topic.name, topic.topic_id, leaders, texts), topic.copy

@@ -110,7 +110,7 @@ def check_settings(node: Node, topic: TopicRecord, batch: bytes) -> None:
         RefusedError: The topic takes no records from clients, or not with this schema.
         ProtocolError: The batch is too large, or lacks a key for a compacted topic.
     """
-    settings = node.config.topic_defaults().overridden(topic.overrides)
+    settings = node.topic_settings(topic)
     if settings.importing:
         _refuse_importing(node, topic.name, settings)
     check_produced_batch(batch, settings.max_message_bytes)

@@ -11,6 +11,7 @@ import asyncio
 import math
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.controller import topic_defaults
 from streambus_broker.controller.common_time import CommonTime
 from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.lease import NEVER_S
@@ -68,6 +69,8 @@ class Node:
         logger: Makes the logger of a component.
 
     Attributes:
+        flags: This broker's own defaults for topic settings.
+        topic_defaults: The defaults in force, which the cluster decides.
         incarnation: Random bytes that identify this process.
         replicas: This broker's replicas, by partition id.
         logs: The same partitions' logs, by topic and number.
@@ -151,7 +154,8 @@ class Node:
         self.users_changed: Callable[[], None] = lambda: None
         self.retention_deleted_bytes = self.compaction_removed_bytes = 0
         self._retention_clock = RetentionClock(self.clock_ms(), int(self.steady_s() * 1000))
-        self._defaults = config.topic_defaults()
+        self.topic_defaults = own = config.topic_defaults()
+        self.flags = {key: getattr(own, key) for key in topic_defaults.BUILT_IN}
         self._adopted: dict[str, TopicRecord] = {}
         self._stored: set[int] | None = None  # partitions of which something may be on disk
 
@@ -228,6 +232,15 @@ class Node:
             return factor
         return min(REPLICATION_FACTOR_MAX, max(len(self.state.brokers), self.voter_count()))
 
+    def topic_settings(self, topic: TopicRecord) -> TopicSettings:
+        """The settings in force for a topic."""
+        return self.topic_defaults.overridden({topic_defaults.AT_CREATION: -1, **topic.overrides})
+
+    def creation_settings(self) -> dict[str, int | bool | str]:
+        """The defaults that a new topic stores as its own settings."""
+        minimum = self.topic_defaults.min_insync_replicas
+        return {} if minimum == -1 else {topic_defaults.AT_CREATION: minimum}
+
     # --- what the metadata says ----------------------------------------------------------------
 
     def adopt(self, changes: Changes, deleted: list[TopicRecord]) -> None:
@@ -241,7 +254,10 @@ class Node:
             self._adopted.pop(topic.name, None)
             for record in topic.partitions:
                 self._drop(record.partition_id)
-        if any(broker.broker_id == mine for broker in changes.brokers):
+        has_defaults = changes.settings is not None or changes.topic_defaults is not None
+        if (has_defaults and self._use_defaults()) or any(
+            broker.broker_id == mine for broker in changes.brokers
+        ):
             self.changed_count += sum(len(topic.partitions) for topic in changes.topics)
             self.adopt_all()
         else:
@@ -257,6 +273,22 @@ class Node:
         if changes.grants is not None or changes.quotas is not None:
             self._use_grants()
         self.server.flush_soon()
+
+    def _use_defaults(self) -> bool:
+        """Take the topic defaults from the metadata; return whether they have changed.
+
+        This broker's flags count before their report is committed: a restart with a longer
+        retention must not delete by the old one meanwhile.
+        """
+        state, mine = self.state, self.config.node_id
+        defaults = state.topic_defaults
+        if mine in state.brokers:
+            report = topic_defaults.Report(state.brokers[mine].storage_id, self.flags)
+            defaults = defaults.with_report(mine, report, state.brokers)
+        before = self.topic_defaults
+        cluster = topic_defaults.in_force(state.settings, defaults)
+        self.topic_defaults = before.overridden({**self.flags, **cluster})
+        return self.topic_defaults != before
 
     def _use_settings(self) -> None:
         """Apply the cluster-wide settings."""
@@ -277,6 +309,7 @@ class Node:
     def adopt_all(self) -> None:
         """Apply the whole metadata: after a registration, a fencing or a snapshot."""
         self.stir()
+        self._use_defaults()
         self._use_settings()
         self.users_changed()
         self._use_revocations()
@@ -297,7 +330,7 @@ class Node:
         """Return how many partitions changed."""
         mine, count = self.config.node_id, 0
         for topic in topics:
-            settings = self._defaults.overridden(topic.overrides)
+            settings = self.topic_settings(topic)
             for number, record in self._news(topic):
                 count += 1
                 replica = self.replicas.get(record.partition_id)

@@ -18,6 +18,7 @@ from streambus_broker.controller.commands import (
     RegisterBroker,
     RemoveBroker,
     RevokeCertificates,
+    SetClusterSettings,
     SetLevel,
     SetVote,
     decode_command,
@@ -25,6 +26,7 @@ from streambus_broker.controller.commands import (
     level_needed,
 )
 from streambus_broker.controller.levels import check_rise
+from streambus_broker.controller.settings import level_of_setting
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.peers import PeerError
@@ -514,6 +516,9 @@ class MetadataQuorum:
             RefusedError: The cluster is at a lower level.
         """
         present, needed = max(self.state.cluster.level, LEVEL_MIN), level_needed(command)
+        if isinstance(command, SetClusterSettings):
+            chosen = (key for key, value in command.settings if value is not None)
+            needed = max(map(level_of_setting, chosen), default=needed)
         if isinstance(command, SetLevel):
             check_rise(self.state, command.level)
         elif needed > present and not isinstance(command, FormCluster):

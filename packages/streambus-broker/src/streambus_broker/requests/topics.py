@@ -121,7 +121,7 @@ class TopicsApi:
             node.default_replication_factor()
             if topic.replication_factor == -1
             else topic.replication_factor,
-            overrides,
+            node.creation_settings() | overrides,
             node.config.partitions_max,
         )
         node.state.plan(command)
@@ -150,9 +150,9 @@ class TopicsApi:
     async def _create_default(self, name: str) -> None:
         node = self._node
         partitions, factor = node.default_partitions(), node.default_replication_factor()
-        topic_id = node.random.randbytes(16)
+        topic_id, overrides = node.random.randbytes(16), node.creation_settings()
         await self._quorum.propose(
-            CreateTopic(name, topic_id, partitions, factor, {}, node.config.partitions_max)
+            CreateTopic(name, topic_id, partitions, factor, overrides, node.config.partitions_max)
         )
         node.topics_logger.info("create_topic", "topic created on demand", topic=name)
 
@@ -189,13 +189,12 @@ class TopicsApi:
         if topic is None:
             detail = f"topic {name[:300]!r} does not exist"
             return TopicSettings(ErrorCode.UNKNOWN_TOPIC, detail, ())
-        defaults = node.config.topic_defaults()
         builtin = EffectiveSettings()
-        effective = defaults.overridden(topic.overrides)
+        effective = node.topic_settings(topic)
         settings = []
         for key in settings_of(EffectiveSettings):
             source = "topic" if key in topic.overrides else "broker"
-            if source == "broker" and getattr(defaults, key) == getattr(builtin, key):
+            if source == "broker" and getattr(effective, key) == getattr(builtin, key):
                 source = "default"
             settings.append(TopicSetting(key, setting_text(getattr(effective, key)), source))
         return TopicSettings(0, None, tuple(settings), topic.topic_id)

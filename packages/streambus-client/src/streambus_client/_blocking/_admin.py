@@ -376,6 +376,7 @@ class Admin(UserAdmin, TransactionAdmin, SchemaAdmin, BackupAdmin, LinkAdmin):
 
         Args:
             settings: ``default_replication_factor``, ``default_partitions``,
+                a topic default such as ``default_retention_ms``,
                 ``replication_throttle_bytes_per_s`` or ``finalize_upgrade_after_ms``; None as a
                 value leaves it to the brokers. ``level`` can only be raised, and never taken back.
 

@@ -1,0 +1,140 @@
+"""The cluster's defaults for topic settings, derived from the brokers' ``default_*`` flags. Pure.
+
+Every broker reports its flags. The rules:
+
+- The brokers that found a cluster, or that are its members when it reaches level 3, decide the
+  first defaults. A broker that joins later, or returns with a new disk, changes nothing.
+- When a broker restarts with a changed flag, that default is decided again from all brokers' flags.
+- Where the flags differ, the value that keeps and accepts most records wins. So a shorter retention
+  applies once every broker has it. Settings without such an order change only by agreement; while
+  the brokers have never agreed, each broker uses its own flag.
+- A cluster setting of the same name overrides all flags.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Any, Self
+
+from streambus_broker.config.table import settings_of
+from streambus_broker.config.topics import SINGLE_TOPIC_SETTINGS, TopicSettings
+from streambus_broker.controller.changes import Changes
+from streambus_protocol import NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Mapping
+
+    from streambus_broker.controller import commands as c
+    from streambus_broker.controller.state import ClusterState
+
+Value = int | str
+PREFIX = "default_"
+BUILT_IN: dict[str, Value] = {
+    key: default
+    for key, (_, default, _) in settings_of(TopicSettings).items()
+    if key not in SINGLE_TOPIC_SETTINGS
+}
+"""The topic settings that have a default, and its value where no flag sets it."""
+AT_CREATION = "min_insync_replicas"
+"""This default is copied into a topic when the topic is created."""
+_LARGER_KEEPS_MORE = frozenset(
+    key for key, value in BUILT_IN.items() if isinstance(value, int) and key != AT_CREATION
+)
+
+
+class Report(NamedTuple):
+    """The flags of one broker.
+
+    Attributes:
+        storage_id: The data directory that the broker ran on; empty until its first report.
+        flags: Topic setting → the broker's default for it.
+    """
+
+    storage_id: bytes
+    flags: Mapping[str, Value]
+
+
+_AWAITED = Report(b"", {})
+
+
+class TopicDefaults(NamedTuple):
+    """The part of the metadata that decides topic defaults.
+
+    Attributes:
+        decided: Topic setting → its default in the cluster.
+        reports: The last report of each broker.
+    """
+
+    decided: Mapping[str, Value]
+    reports: Mapping[int, Report]
+
+    @classmethod
+    def from_row(cls, row: Any) -> Self:
+        """Read the form that snapshots store."""
+        decided, reports = row
+        return cls(dict(decided), {each: Report(*report) for each, report in reports.items()})
+
+    def with_report(self, broker_id: int, report: Report, members: Iterable[int]) -> TopicDefaults:
+        """Apply a broker's report.
+
+        Args:
+            broker_id: The broker that reports.
+            report: Its flags.
+            members: The cluster's present brokers and voters.
+        """
+        present = {broker_id, *members}
+        reports = dict(self.reports) or dict.fromkeys(sorted(present), _AWAITED)
+        before, reports[broker_id] = reports.get(broker_id), report
+        decided = dict(self.decided)
+        if before is not None and before.storage_id in (b"", report.storage_id):
+            flags = [each.flags for number, each in reports.items() if number in present]
+            for key in (key for key, new in report.flags.items() if before.flags.get(key) != new):
+                value = _common(key, {each[key] for each in flags if key in each})
+                if value is not None:
+                    decided[key] = value
+                elif key not in before.flags:
+                    decided.pop(key, None)
+        return TopicDefaults(decided, reports)
+
+    def after_restore(self, saved: TopicDefaults) -> TopicDefaults:
+        """Take over the defaults of a restored cluster."""
+        restored = {
+            key: restored_value(key, value, self.decided.get(key, value))
+            for key, value in saved.decided.items()
+        }
+        return TopicDefaults({**self.decided, **restored}, self.reports)
+
+
+NO_DEFAULTS = TopicDefaults({}, {})
+
+
+def _common(key: str, values: Collection[Value]) -> Value | None:
+    """The value that serves all of these; None if there is none."""
+    if key in _LARGER_KEEPS_MORE:
+        return max(values, key=lambda value: math.inf if value == -1 else int(value))
+    return next(iter(values)) if len(set(values)) == 1 else None
+
+
+def restored_value(key: str, saved: Value, present: Value) -> Value:
+    """The default for restored topics: the saved one, unless the target was set to keep more."""
+    common = None if present == BUILT_IN[key] else _common(key, (saved, present))
+    return saved if common is None else common
+
+
+def in_force(settings: Mapping[str, Value], defaults: TopicDefaults) -> dict[str, Value]:
+    """The cluster's topic defaults; a setting that it has not decided is left out."""
+    chosen = {key: settings[PREFIX + key] for key in BUILT_IN if PREFIX + key in settings}
+    return {**defaults.decided, **chosen}
+
+
+def note(state: ClusterState, command: c.ReportTopicDefaults) -> Changes:
+    """Apply a broker's report.
+
+    Raises:
+        RefusedError: The broker's registration is over.
+    """
+    broker = state.registered_broker(command.broker_id, command.epoch)
+    report = Report(broker.storage_id, dict(command.flags))
+    members = (*state.brokers, *command.voters)
+    defaults = state.topic_defaults.with_report(broker.broker_id, report, members)
+    return Changes(topic_defaults=defaults)

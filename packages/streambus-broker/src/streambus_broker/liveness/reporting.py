@@ -1,0 +1,65 @@
+"""Reports this broker's topic defaults to the cluster, and logs overruled ones."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.command_kinds import LEVEL_OF
+from streambus_broker.controller.commands import ReportTopicDefaults
+from streambus_broker.controller.topic_defaults import PREFIX, Value, in_force
+from streambus_broker.errors import RefusedError, UncertainError
+
+if TYPE_CHECKING:
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.metadata import MetadataQuorum
+
+REPORT_S = 0.1
+_REST_S = 60.0  # a change of the metadata ends the rest
+
+
+class DefaultsReporter:
+    """The job that keeps this broker's report in the metadata current.
+
+    Args:
+        node: This broker.
+        quorum: The metadata quorum.
+    """
+
+    def __init__(self, node: Node, quorum: MetadataQuorum) -> None:
+        self._node = node
+        self._quorum = quorum
+        self._logged: dict[str, Value | None] = {}
+
+    async def look(self) -> float | None:
+        """Report the flags if the metadata lacks them; return the seconds until the next check."""
+        node, me = self._node, self._node.me
+        if me is None or node.state.cluster.level < LEVEL_OF[ReportTopicDefaults]:
+            return _REST_S
+        if node.state.topic_defaults.reports.get(me.broker_id) == (me.storage_id, node.flags):
+            self._log_differences()
+            return _REST_S
+        voters = tuple(self._quorum.membership.voters)
+        with suppress(RefusedError, UncertainError):  # the next check retries
+            await node.propose(ReportTopicDefaults(me.broker_id, me.epoch, node.flags, voters))
+        return None
+
+    def _log_differences(self) -> None:
+        node = self._node
+        cluster = in_force(node.state.settings, node.state.topic_defaults)
+        differing = {
+            key: cluster.get(key) for key, own in node.flags.items() if cluster.get(key) != own
+        }
+        for key, value in differing.items() - self._logged.items():
+            fact = (
+                "other brokers have other values, and each uses its own"
+                if value is None
+                else f"the cluster's value, {value}, applies"
+            )
+            node.cluster_logger.warning(
+                "topic_defaults",
+                f"{PREFIX}{key} is {node.flags[key]} on this broker, but {fact}; change it for all"
+                f" brokers with `streambus cluster settings -c {PREFIX}{key}=VALUE`",
+                category="cluster",
+            )
+        self._logged = differing

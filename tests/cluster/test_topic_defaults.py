@@ -1,0 +1,125 @@
+"""Topic defaults are decided by the cluster, not by the broker that leads a partition."""
+
+import asyncio
+from random import Random
+
+import pytest
+
+from streambus_broker.config.table import DAY_MS
+from streambus_broker.controller import commands as c
+from streambus_broker.controller.state import ClusterState
+from streambus_broker.controller.topic_defaults import BUILT_IN, NO_DEFAULTS, Report
+from streambus_client import AsyncAdmin
+from tests.cluster.calm import CalmCluster, calm
+
+WEEK_MS = 7 * DAY_MS
+
+
+def report(defaults, broker_id, members=(1, 2, 3), disk=b"disk", **flags):
+    return defaults.with_report(broker_id, Report(disk, BUILT_IN | flags), members)
+
+
+def founded(**flags):
+    defaults = NO_DEFAULTS
+    for each in (1, 2, 3):
+        defaults = report(defaults, each, **flags)
+    return defaults
+
+
+@pytest.mark.parametrize("order", [(1, 2, 3), (3, 2, 1), (2, 3, 1)])
+def test_unequal_first_flags_never_delete_more_than_a_broker_did(order):
+    flags = {
+        1: {"retention_ms": 5, "retention_bytes": -1, "cleanup_policy": "compact"},
+        2: {"retention_ms": -1, "retention_bytes": 9, "cleanup_policy": "delete"},
+        3: {"retention_ms": 70, "retention_bytes": 1, "cleanup_policy": "compact"},
+    }
+    defaults = NO_DEFAULTS
+    for each in order:
+        defaults = report(defaults, each, **flags[each])
+    assert defaults.decided["retention_ms"] == defaults.decided["retention_bytes"] == -1
+    assert "cleanup_policy" not in defaults.decided
+
+
+def test_replacing_every_broker_and_disk_keeps_the_defaults():
+    defaults = before = founded(retention_ms=-1, cleanup_policy="compact")
+    for each in (1, 2, 3):
+        defaults = report(defaults, each, disk=b"new")
+    for each in (4, 5, 6):
+        defaults = report(defaults, each, members=(4, 5, 6))
+    assert defaults.decided == before.decided
+
+
+def test_a_changed_flag_that_deletes_more_needs_every_broker():
+    defaults, seen = founded(), []
+    for each in (1, 2, 3):
+        defaults = report(defaults, each, retention_ms=5, cleanup_policy="compact")
+        seen.append((defaults.decided["retention_ms"], defaults.decided["cleanup_policy"]))
+    assert seen == [(WEEK_MS, "delete"), (WEEK_MS, "delete"), (5, "compact")]
+    assert report(defaults, 2, retention_ms=-1).decided["retention_ms"] == -1
+
+
+@pytest.mark.parametrize(
+    ("saved_ms", "target_ms", "restored_ms"),
+    [(-1, WEEK_MS, -1), (-1, 5, -1), (5, WEEK_MS, 5), (5, 9, 9)],
+)
+def test_a_restore_keeps_the_saved_defaults(saved_ms, target_ms, restored_ms):
+    saved = ClusterState(topic_defaults=founded(retention_ms=saved_ms))
+    state = ClusterState(topic_defaults=founded(retention_ms=target_ms))
+    state.adopt(state.plan(c.RegisterBroker(1, b"i", b"disk", "host", 1, None)))
+    state.adopt(state.plan(c.Restore(saved.encode())))
+    assert state.topic_defaults.decided["retention_ms"] == restored_ms
+
+
+def test_a_joining_broker_uses_the_clusters_defaults_and_logs_its_own():
+    cluster = CalmCluster(1, calm(joined=1))
+    hosts, warned = cluster.hosts, set()
+    for each in (1, 2, 3):
+        hosts.hosts[each].flags = {"default_retention_ms": -1, "default_min_insync_replicas": 3}
+    hosts.heard = lambda host, _, event: (
+        "default_retention_ms" in event and warned.add(host.node_id)
+    )
+
+    def retentions():
+        return {host.node.logs["t", 0].settings.retention_ms for host in hosts.all}
+
+    async def script():
+        await cluster.ready()
+        async with AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin:
+            await admin.create_topic("t", partitions=1, replication_factor=4)
+            await asyncio.sleep(2)
+            assert retentions() == {-1}
+            assert 4 in warned
+            await admin.alter_cluster({"default_retention_ms": "1h"})
+            await cluster.until(lambda: retentions() == {3_600_000}, "the cluster's setting")
+            assert (await admin.describe_topic("t")).config["retention_ms"] == "3600000"
+            await admin.alter_cluster({"default_retention_ms": None})
+            await cluster.until(lambda: retentions() == {-1}, "the flags again")
+
+    cluster.run(script)
+
+
+def test_a_lone_broker_applies_changed_flags_from_its_start():
+    cluster = CalmCluster(1, calm(voters=1))
+    hosts = cluster.hosts
+    [host] = hosts.all
+
+    async def script():
+        await cluster.ready()
+        async with AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin:
+            await admin.create_topic("t", partitions=1)
+        for retention_ms in (5, -1, WEEK_MS):
+            await asyncio.sleep(1)
+            await hosts.stop(host)
+            host.flags = {"default_retention_ms": retention_ms, "default_min_insync_replicas": 2}
+            hosts.start(host)
+            await cluster.ready()
+            assert host.node.logs["t", 0].settings.retention_ms == retention_ms
+        async with AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin:
+            await admin.create_topic("later", partitions=1)
+            minimums = [
+                (await admin.describe_topic(name)).config["min_insync_replicas"]
+                for name in ("t", "later")
+            ]
+        assert minimums == ["-1", "2"]
+
+    cluster.run(script)
