@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-_INSIDE = "STREAMBUS_CHAOS_NAMESPACE"
+_INSIDE = "STREAMBUS_TEST_CHAOS_NAMESPACE"
 _COMMANDS = ("unshare", "ip", "nft")
 _SUBNET = "10.77.0"
 HUB = f"{_SUBNET}.254"

@@ -11,6 +11,7 @@ import pytest
 from streambus_storage import StorageError, errors
 
 SAMPLES: list[StorageError] = [
+    errors.UnsupportedPlatformError("needs Linux or macOS"),
     errors.BackgroundError("compaction failed"),
     errors.ClosedError("the tree is closed"),
     errors.ConflictError(b"key"),

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Self, TextIO
 
 import anyio
 
+from streambus_broker._compat import BrokerAliases
 from streambus_broker.backup.conducting import Conductor
 from streambus_broker.config.addresses import OFF, split_address
 from streambus_broker.config.advertised import check_advertised
@@ -89,7 +90,7 @@ async def _until(holds: Callable[[], bool]) -> None:
         await asyncio.sleep(_POLL_S)
 
 
-class Broker:
+class Broker(BrokerAliases):
     """One broker: ``async with Broker(config) as broker: ... broker.address ...``.
 
     Args:

@@ -98,6 +98,7 @@ from streambus_protocol._columns import (
     encode_batch,
     flatten_headers,
 )
+from streambus_protocol._compat import BrokerHeartbeatRequest, BrokerHeartbeatResponse
 from streambus_protocol._coordination import (
     COORDINATION_PARTITIONS,
     COORDINATION_TOPIC,
@@ -169,7 +170,7 @@ from streambus_protocol._login_messages import (
     PasswordKeys,
     UserInfo,
 )
-from streambus_protocol._lone_record import read_lone_record
+from streambus_protocol._lone_record import LoneRecord, read_lone_record
 from streambus_protocol._messages import (
     ACKS_ALL,
     ACKS_LEADER,
@@ -249,6 +250,7 @@ from streambus_protocol._operation_messages import (
 )
 from streambus_protocol._packing import pack_value
 from streambus_protocol._plain_answers import (
+    Fetched,
     PlainFetched,
     PlainProduced,
     plain_fetched,
@@ -352,6 +354,8 @@ __all__ = [
     "BackupTopic",
     "BatchFlags",
     "BatchHeader",
+    "BrokerHeartbeatRequest",
+    "BrokerHeartbeatResponse",
     "BrokerInfo",
     "BusyRange",
     "ClaimOffset",
@@ -397,6 +401,7 @@ __all__ = [
     "FetchPartition",
     "FetchRequest",
     "FetchResponse",
+    "Fetched",
     "FetchedPartition",
     "FoundOffset",
     "Frame",
@@ -438,6 +443,7 @@ __all__ = [
     "ListOffsetsRequest",
     "ListOffsetsResponse",
     "LogEnd",
+    "LoneRecord",
     "MetadataRequest",
     "MetadataResponse",
     "NamedTuple",

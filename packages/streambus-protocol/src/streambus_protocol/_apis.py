@@ -77,6 +77,7 @@ class ApiKey(IntEnum):
     REPLICA_FETCH = 100
     REPLICA_PROGRESS = 101
     KEEPALIVE = 102
+    BROKER_HEARTBEAT = KEEPALIVE  # its former name
     RAFT_MESSAGES = 103
     REPLICA_ENDS = 104
     ENLIST = 110

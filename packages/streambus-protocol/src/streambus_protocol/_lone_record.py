@@ -8,6 +8,7 @@ decoder.
 from __future__ import annotations
 
 import struct
+from typing import NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
@@ -22,7 +23,16 @@ _KEYS = b"\x91\xc4"
 _NOTHING_BEHIND_KEY = b"\xc0\xc0\xc0"
 
 
-def read_lone_record(batch: bytes) -> tuple[int, int, bytes | None, bytes] | None:
+class LoneRecord(NamedTuple):
+    """The only record of a batch; it has a value and no headers."""
+
+    offset: int
+    timestamp_ms: int
+    key: bytes | None
+    value: bytes
+
+
+def read_lone_record(batch: bytes) -> LoneRecord | None:
     """Read a batch of exactly one plain record, its checksum verified.
 
     Returns:
@@ -63,4 +73,4 @@ def read_lone_record(batch: bytes) -> tuple[int, int, bytes | None, bytes] | Non
         ):
             return None
         key = behind[3:-3]
-    return base_offset, timestamp_ms, key, batch[_VALUE_AT:stop]
+    return tuple.__new__(LoneRecord, (base_offset, timestamp_ms, key, batch[_VALUE_AT:stop]))

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import struct
 from functools import cache
+from typing import NamedTuple
 
 from streambus_protocol._apis import ApiKey
 from streambus_protocol._frame import FrameFlags
@@ -80,6 +81,13 @@ class PlainProduced:
         return None
 
 
+class Fetched(NamedTuple):
+    """A successful fetch of one partition: its high watermark, and whole batches."""
+
+    high_watermark: int
+    batches: bytes
+
+
 class PlainFetched:
     """The answer to a fetch of one partition where all went well, in one version."""
 
@@ -129,7 +137,7 @@ class PlainFetched:
         )
         return b"".join((head, batches, self._behind)) if self._behind else head + batches
 
-    def read(self, frame: bytes, correlation_id: int) -> tuple[int, bytes] | None:
+    def read(self, frame: bytes, correlation_id: int) -> Fetched | None:
         """Give the high watermark and the batches; None where anything is out of the ordinary.
 
         Args:
@@ -152,7 +160,8 @@ class PlainFetched:
             and watermark >= 0 <= start
             and frame.endswith(self._behind)
         ):
-            return watermark, frame[self._head_bytes : self._head_bytes + size]
+            batches = frame[self._head_bytes : self._head_bytes + size]
+            return tuple.__new__(Fetched, (watermark, batches))
         return None
 
 

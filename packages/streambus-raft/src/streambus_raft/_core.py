@@ -277,7 +277,7 @@ class RaftCore:
             return None
         return _reads.lease_index(self._node, now_seconds)
 
-    def confirmed_at(self, term: int, now_seconds: float) -> float | None:
+    def confirmed_at(self, term: int, now_seconds: float | None = None) -> float | None:
         """Return the last time at which this node certainly led in ``term``.
 
         A quorum has answered the heartbeats that the leader sent at that time, so no other node was
@@ -285,7 +285,7 @@ class RaftCore:
 
         Args:
             term: The term in question.
-            now_seconds: the clock of ``tick``, now; not the last tick's.
+            now_seconds: the clock of ``tick``, now. None stands for the last tick's time.
 
         Returns:
             A time by the clock of ``tick``. None where this node does not lead in ``term``, or has
@@ -294,7 +294,7 @@ class RaftCore:
         node = self._node
         if node.quarantine is not None or node.term != term:
             return None
-        return _reads.confirmed_at(node, now_seconds)
+        return _reads.confirmed_at(node, node.now if now_seconds is None else now_seconds)
 
     def transfer_leadership(self, target: NodeId) -> None:
         """Hand over to ``target``; given up if it does not take over within ``election_ticks``.

@@ -18,6 +18,8 @@ import contextlib
 import os
 from typing import Protocol, runtime_checkable
 
+from streambus_raft._fsync import fsync
+
 try:
     import fcntl
 except ImportError:  # pragma: no cover - no such module on Windows: two openers are not told apart
@@ -81,10 +83,7 @@ class FileSystem(Protocol):
 
 
 class RealFileSystem:
-    """The operating system's files.
-
-    ``fdatasync`` where there is one: it also writes the size, which is all that reading needs.
-    """
+    """The operating system's files."""
 
     def make_directory(self, path: str) -> None:
         os.makedirs(path, exist_ok=True)
@@ -119,7 +118,7 @@ class RealFileSystem:
     def truncate(self, path: str, size: int) -> None:
         with open(path, "r+b", buffering=0) as file:
             file.truncate(size)
-            os.fsync(file.fileno())
+            fsync(file.fileno())
 
     def rename(self, source: str, target: str) -> None:
         os.replace(source, target)
@@ -133,15 +132,12 @@ class RealFileSystem:
             return
         descriptor = os.open(path, os.O_RDONLY | getattr(os, "O_DIRECTORY", 0))
         try:
-            os.fsync(descriptor)
+            fsync(descriptor)
         finally:
             os.close(descriptor)
 
     def lock(self, path: str) -> DirectoryLock:
         return _RealLock(path)
-
-
-_fdatasync = getattr(os, "fdatasync", os.fsync)
 
 
 class _RealAppendFile:
@@ -160,7 +156,7 @@ class _RealAppendFile:
             rest = rest[os.write(self._descriptor, rest) :]
 
     def sync(self) -> None:
-        _fdatasync(self._descriptor)
+        fsync(self._descriptor, data_only=True)
 
     def close(self) -> None:
         if self._descriptor >= 0:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from streambus_raft._compat import also_dataclass, without_entries_unreadable
+
 if TYPE_CHECKING:
     from streambus_raft._status import Status
     from streambus_raft._transport import TransportMetrics
@@ -23,6 +25,7 @@ class Leadership(NamedTuple):
     is_leader: bool
 
 
+@also_dataclass
 class ServerMetrics(NamedTuple):
     """One server at one moment.
 
@@ -57,3 +60,6 @@ class ServerMetrics(NamedTuple):
     failure: str | None
     full: str | None
     transport: TransportMetrics | None
+
+
+without_entries_unreadable(ServerMetrics)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from streambus_raft._compat import also_dataclass
 from streambus_raft._reads import pending_reads
 
 if TYPE_CHECKING:
@@ -13,6 +14,7 @@ if TYPE_CHECKING:
     from streambus_raft._types import Index, NodeId, Role, Term
 
 
+@also_dataclass
 class MemberStatus(NamedTuple):
     """One member as its leader sees it."""
 
@@ -32,6 +34,7 @@ class MemberStatus(NamedTuple):
     inflight_bytes: int
 
 
+@also_dataclass
 class Status(NamedTuple):
     """One node at one moment; a copy."""
 

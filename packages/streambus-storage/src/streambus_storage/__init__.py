@@ -48,6 +48,7 @@ from streambus_storage.errors import (
     StorageIOError,
     TreeExistsError,
     TreeFailedError,
+    UnsupportedPlatformError,
     WaitTimeoutError,
     WriteStallError,
 )
@@ -154,6 +155,7 @@ __all__ = [
     "TreeFailedError",
     "TreeStats",
     "TreeView",
+    "UnsupportedPlatformError",
     "ValueLocation",
     "VerifyReport",
     "WaitTimeoutError",

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from streambus_storage._directories import as_path
 from streambus_storage._errors_io import translate, translated
+from streambus_storage._filesystem import check_platform
 from streambus_storage._locking import lock_directory
 from streambus_storage._manifest import Manifest
 from streambus_storage._manifest_format import ManifestState
@@ -48,6 +49,7 @@ def destroy(path: str | os.PathLike[str], options: Options | None = None) -> Non
     """
     directory = as_path(path)
     fs = (options or Options()).file_system
+    check_platform(fs)
     with translate(directory, "list"):
         if not fs.exists(directory):
             raise NotATreeError(directory, "there is no such directory")

@@ -18,20 +18,23 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import os
 import time
 from typing import TYPE_CHECKING, Protocol
 
 from streambus_storage._fallocate import allocate
+from streambus_storage._fsync import fsync
+from streambus_storage.errors import UnsupportedPlatformError
+
+try:
+    import fcntl
+except ImportError:  # pragma: no cover - Windows: see `check_platform`
+    fcntl = None  # type: ignore[assignment]  # a platform without it
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
 Buffer = bytes | bytearray | memoryview
-
-_SYNC = getattr(os, "fdatasync", os.fsync)
-"""fdatasync writes the length too, and skips the times. Elsewhere than on Linux: fsync."""
 
 _PARTS_MAX = 512
 """Buffers per pwritev; IOV_MAX is 1024 on Linux, 16 is the least that POSIX promises."""
@@ -203,7 +206,7 @@ class RealAppendFile:
 
     def sync(self) -> None:
         """See `AppendFile.sync`."""
-        _SYNC(self._fd)
+        fsync(self._fd, data_only=True)
 
     def close(self) -> None:
         """See `AppendFile.close`."""
@@ -355,10 +358,22 @@ class RealFileSystem:
         """See `FileSystem.sync_directory`."""
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(fd)
+            fsync(fd)
         finally:
             os.close(fd)
 
     def lock(self, path: str) -> FileLock:
         """See `FileSystem.lock`."""
         return RealFileLock(path)
+
+
+def check_platform(file_system: FileSystem) -> None:
+    """Check that the file system works here; a simulated one works everywhere.
+
+    Raises:
+        UnsupportedPlatformError: The operating system lacks POSIX file locks and positioned I/O.
+    """
+    if isinstance(file_system, RealFileSystem) and (fcntl is None or not hasattr(os, "pread")):
+        raise UnsupportedPlatformError(
+            "the storage engine needs Linux or macOS; on Windows, use WSL or a container"
+        )

@@ -23,6 +23,7 @@ from streambus_storage._cache import BlockCache
 from streambus_storage._data_block import RawValue
 from streambus_storage._directories import as_path
 from streambus_storage._errors_io import translate
+from streambus_storage._filesystem import check_platform
 from streambus_storage._format_check import check_formats
 from streambus_storage._intervals import flatten
 from streambus_storage._jobs import single_table, write_memtable
@@ -129,6 +130,7 @@ def repair(path: str | os.PathLike[str], options: Options | None = None) -> Repa
     directory = as_path(path)
     options = options or Options()
     fs = options.file_system
+    check_platform(fs)
     with translate(directory, "list"):
         if not fs.exists(directory):
             raise NotATreeError(directory, "there is no such directory")

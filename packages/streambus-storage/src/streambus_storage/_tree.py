@@ -18,11 +18,13 @@ from typing import TYPE_CHECKING, Any, NoReturn, overload
 from streambus_storage import _lives
 from streambus_storage._batch import WriteBatch
 from streambus_storage._closing import release_files
+from streambus_storage._compat import TreeAliases
 from streambus_storage._directories import as_path
 from streambus_storage._durable import Durable
 from streambus_storage._edge import Undecided, edges_of_memtables, edges_of_tables, nearest
 from streambus_storage._engine import Engine
 from streambus_storage._few import FEW_ENTRIES_MAX, few_entries
+from streambus_storage._filesystem import check_platform
 from streambus_storage._keys import UNCHECKED_BYTES_MAX, as_key, as_range, as_value
 from streambus_storage._mapping import Mapping
 from streambus_storage._options import KEY_BYTES_MAX, Options
@@ -59,7 +61,7 @@ if TYPE_CHECKING:
     T = TypeVar("T")
 
 
-class LSMTree(Mapping, Divisible[TreeView], Durable):
+class LSMTree(Mapping, Divisible[TreeView], Durable, TreeAliases):
     """An ordered map from bytes to bytes on disk. Open it with `LSMTree.open`.
 
     Thread-safe: all methods may be called from any thread. After a fork, the child's copy is
@@ -113,6 +115,7 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
             LockedError: It is open for writing, in this process or another.
             CorruptionError: A file is damaged or missing.
             FormatVersionError: It was written by a later version.
+            UnsupportedPlatformError: The operating system is not a POSIX system.
             StorageIOError: The system refused; DiskFullError: there is no room.
         """
         directory = as_path(path)
@@ -120,6 +123,7 @@ class LSMTree(Mapping, Divisible[TreeView], Durable):
             options = Options()
         elif not isinstance(options, Options):
             raise InvalidTypeError(f"options must be Options, not {type(options).__name__}")
+        check_platform(options.file_system)
         opened = open_store(
             directory,
             options,

@@ -26,6 +26,7 @@ __all__ = [
     "StorageIOError",
     "TreeExistsError",
     "TreeFailedError",
+    "UnsupportedPlatformError",
     "WaitTimeoutError",
     "WriteStallError",
 ]
@@ -172,6 +173,10 @@ class FormatVersionError(StorageError):
         self.path = path
         self.found = found
         self.supported = supported
+
+
+class UnsupportedPlatformError(StorageError):
+    """The operating system lacks calls that the engine needs; nothing was touched."""
 
 
 class StorageIOError(StorageError):

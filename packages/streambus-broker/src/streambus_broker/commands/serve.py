@@ -14,6 +14,7 @@ import os
 import sys
 from typing import TYPE_CHECKING, TextIO
 
+from streambus_broker._compat import RENAMED_SETTINGS
 from streambus_broker.commands.flags import FlagParser
 from streambus_broker.commands.supervision import begin_anew, notify, stop_on_signals
 from streambus_broker.config.broker import BrokerConfig
@@ -144,7 +145,12 @@ def _parser() -> FlagParser:
         " from flags; the later wins. JSON log lines go to stderr.",
     )
     parser.options.add_argument("--config", metavar="FILE", help="TOML file with settings")
-    for key, (kind, default, facts) in settings_of(BrokerConfig).items():
+    settings = settings_of(BrokerConfig)
+    for former, key in RENAMED_SETTINGS.items():
+        kind, default, facts = settings[key]
+        text = f"former name of --{key.replace('_', '-')}"
+        settings[former] = kind, default, facts._replace(help=text)
+    for key, (kind, default, facts) in settings.items():
         flag = f"--{key.replace('_', '-')}"
         if kind is bool:
             parser.options.add_argument(flag, action="store_const", const=True, help=facts.help)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from streambus_broker._compat import ConfigAliases, accept_renamed_settings
 from streambus_broker.config.addresses import (
     OFF,
     check_address,
@@ -70,8 +71,9 @@ def _check_data_dir(text: str) -> str:
     return "" if text and "\0" not in text else "is empty or holds a NUL character"
 
 
+@accept_renamed_settings
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BrokerConfig:
+class BrokerConfig(ConfigAliases):
     """The configuration of one broker; an object that exists is valid.
 
     Raises:

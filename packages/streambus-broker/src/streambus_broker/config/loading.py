@@ -7,14 +7,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from streambus_broker._compat import RENAMED_SETTINGS
 from streambus_broker.config.broker import BrokerConfig
-from streambus_broker.config.table import nearest, parse_settings, settings_of
+from streambus_broker.config.environment import ENVIRONMENT_PREFIX, read_environment
+from streambus_broker.config.table import parse_settings, settings_of
 from streambus_broker.errors import ConfigError, SettingError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-ENVIRONMENT_PREFIX = "STREAMBUS_"
 CONFIG_BYTES_MAX = 1024 * 1024
 
 
@@ -54,7 +55,10 @@ def load_config(
 
     def take(found: Mapping[str, object], names: Mapping[str, str]) -> None:
         for key, value in found.items():
-            good, bad = parse_settings(BrokerConfig, {key: value}, names.get(key, ""))
+            present = RENAMED_SETTINGS.get(key, key)
+            if present != key and present in found:
+                continue
+            good, bad = parse_settings(BrokerConfig, {present: value}, names.get(key, ""))
             problems.extend(bad)
             values.update(good)
             sources.update(dict.fromkeys(good, names.get(key, "")))
@@ -62,7 +66,7 @@ def load_config(
     if path is not None:
         written = read_config_file(path)
         take(written, dict.fromkeys(written, f"file {path}"))
-    variables, warnings = _from_environment(environment or {}, list(known))
+    variables, warnings = read_environment(environment or {}, [*known, *RENAMED_SETTINGS])
     take(variables, {key: f"environment {ENVIRONMENT_PREFIX}{key.upper()}" for key in variables})
     given = {key: value for key, value in (flags or {}).items() if value is not None}
     take(given, {key: f"flag --{key.replace('_', '-')}" for key in given})
@@ -118,24 +122,6 @@ def read_config_file(path: str) -> dict[str, object]:
         raise ConfigError(
             [SettingError("config", path, f"is not TOML: {exc}", "correct the file", source)]
         ) from exc
-
-
-def _from_environment(
-    environment: Mapping[str, str], known: list[str]
-) -> tuple[dict[str, str], list[str]]:
-    """Pick the settings; other ``STREAMBUS_`` variables belong to the client, or are misspelt."""
-    found: dict[str, str] = {}
-    warnings = []
-    for name, value in environment.items():
-        if not name.startswith(ENVIRONMENT_PREFIX):
-            continue
-        key = name.removeprefix(ENVIRONMENT_PREFIX).lower()
-        if key in known:
-            found[key] = value
-        elif near := nearest(key, known, cutoff=0.85):
-            meant = ENVIRONMENT_PREFIX + near.upper()
-            warnings.append(f"environment variable {name} is ignored; did you mean {meant}?")
-    return found, warnings
 
 
 def _with_source(problem: SettingError, sources: Mapping[str, str]) -> SettingError:

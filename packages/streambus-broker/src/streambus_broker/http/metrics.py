@@ -30,6 +30,7 @@ from prometheus_client.metrics_core import (
 from starlette.responses import Response
 from starlette.routing import Route
 
+from streambus_broker._compat import renamed_metrics
 from streambus_broker._version import __version__
 from streambus_broker.http.backup_metrics import backup_metrics
 from streambus_broker.http.cluster_metrics import cluster_metrics, partition_metrics
@@ -68,6 +69,7 @@ class _Small:
         yield from link_metrics(self._broker)
         yield from cluster_metrics(self._broker)
         yield from security_metrics(self._broker)
+        yield from self._broker.more_metrics()
 
 
 class _Detail:
@@ -93,6 +95,7 @@ class _Detail:
                 family.add_metric([topic, str(partition)], getattr(log, name))
             yield family
         yield from partition_metrics(self._broker)
+        yield from self._broker.more_metrics(detail=True)
 
 
 class _Kafka:
@@ -183,7 +186,8 @@ class Metrics:
         """
         async with self._writing:
             read = CollectorRegistry(auto_describe=False)
-            read.register(_Read(list(self._pages[name].collect())))
+            families = list(self._pages[name].collect())
+            read.register(_Read([*families, *renamed_metrics(families)]))
             return await anyio.to_thread.run_sync(generate_latest, read)
 
 
@@ -269,13 +273,18 @@ def _records(broker: BrokerView) -> Iterator[Metric]:
 def _storage(broker: BrokerView) -> Iterator[Metric]:
     node = broker.node
     queue = node.durability
-    yield HistogramMetricFamily(
+    syncs = HistogramMetricFamily(
         "streambus_fsync_seconds",
         "From asking for a sync of the records until its waiters are told.",
-        buckets=[("+Inf", queue.syncs)],
-        sum_value=queue.sync_ns_total / 1e9,
+        labels=["tree"],
     )
-    yield _gauge("durability_waits", "Writes of records that wait to be durable.", len(queue))
+    syncs.add_metric(["data"], [("+Inf", queue.syncs)], queue.sync_ns_total / 1e9)
+    yield syncs
+    waits = GaugeMetricFamily(
+        "streambus_durability_waits", "Writes of records that wait to be durable.", labels=["tree"]
+    )
+    waits.add_metric(["data"], len(queue))
+    yield waits
     yield _counter(
         "storage_errors", "Writes or reads that storage refused.", node.storage.error_count
     )

@@ -8,6 +8,10 @@ from typing import TYPE_CHECKING, Protocol
 from starlette.routing import BaseRoute
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from prometheus_client.metrics_core import Metric
+
     from streambus_broker.backup.conducting import Conductor
     from streambus_broker.coordinators.ends import Ends
     from streambus_broker.coordinators.office import Coordinators
@@ -83,6 +87,9 @@ class BrokerView(Protocol):
 
     def logger(self, component: str) -> Logger:
         """Make the logger of a component."""
+
+    def more_metrics(self, *, detail: bool = False) -> Iterator[Metric]:
+        """Yield the metrics that a subclass of the broker adds."""
 
 
 Mount = Callable[[BrokerView], Sequence[BaseRoute]]

@@ -13,6 +13,7 @@ from streambus_client._arguments import (
     timeout_of,
     whole_number,
 )
+from streambus_client._compat import AsyncConsumerAliases
 from streambus_client._consuming import time_query
 from streambus_client._group_options import WORKERS_MAX, GroupOptions, check_run
 from streambus_client._options import ClientOptions, ConsumerOptions, Isolation, OutOfRange, Start
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
     from streambus_client._types import Record, RecordColumns, TopicPartition
 
 
-class AsyncConsumer(AsyncMemberClient):
+class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
     """Reads records from topics. For one task at a time.
 
     Records of one partition come in the order of their offsets; partitions take turns. The consumer

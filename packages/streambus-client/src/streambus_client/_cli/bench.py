@@ -57,11 +57,9 @@ def bench(
         finally:
             admin.delete_topic(topic)
     if output is Output.table:
-        write_rows(
-            [{"what": name, "figure": f"{at:,.0f} {unit}"} for name, at, unit in rows], output
-        )
+        write_rows([{"what": each.what, "figure": each.text()} for each in rows], output)
     else:
-        write_rows([each._asdict() for each in rows], output)
+        write_rows([{**each._asdict(), "figure": each.text()} for each in rows], output)
 
 
 class Figure(NamedTuple):
@@ -70,6 +68,10 @@ class Figure(NamedTuple):
     what: str
     value: float
     unit: str
+
+    def text(self) -> str:
+        """Return the value with its unit."""
+        return f"{self.value:,.0f} {self.unit}"
 
 
 def _sends(brokers: str, topic: str, value: bytes, acks: Acks, count: int) -> list[Figure]:

@@ -1,0 +1,51 @@
+"""Picks the settings from the environment, and warns of unknown ``STREAMBUS_`` variables."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+from streambus_broker.config.table import nearest
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+ENVIRONMENT_PREFIX = "STREAMBUS_"
+
+_OTHER_READERS = ("brokers", "cache", "client_rack", "profile")
+"""Variables of the command line and of the single-file launcher."""
+
+_SERVICE_LINK = r"(.+_)?(service_host|service_port(_.+)?|port_\d+_(tcp|udp|sctp)(_.+)?)"
+"""Variables that Kubernetes sets for each service whose name begins with ``streambus``."""
+
+
+def read_environment(
+    environment: Mapping[str, str], known: list[str]
+) -> tuple[dict[str, str], list[str]]:
+    """Return the values of the ``known`` settings, and a warning for each unknown variable."""
+    found: dict[str, str] = {}
+    warnings = []
+    for name, value in environment.items():
+        if not name.startswith(ENVIRONMENT_PREFIX):
+            continue
+        key = name.removeprefix(ENVIRONMENT_PREFIX).lower()
+        if key in known:
+            found[key] = value
+        elif not _has_other_reader(key, value):
+            near = nearest(key, [*known, *_OTHER_READERS], cutoff=0.7)
+            advice = (
+                f"did you mean {ENVIRONMENT_PREFIX}{near.upper()}?"
+                if near
+                else "`streambus serve --help` lists the settings"
+            )
+            warnings.append(f"environment variable {name} is ignored; {advice}")
+    return found, warnings
+
+
+def _has_other_reader(key: str, value: str) -> bool:
+    return (
+        key in _OTHER_READERS
+        or key.startswith("test_")
+        or re.fullmatch(_SERVICE_LINK, key) is not None
+        or (key.endswith("port") and value.startswith(("tcp://", "udp://", "sctp://")))
+    )

@@ -1,0 +1,33 @@
+"""Keeps programs working that were written when the status types were dataclasses."""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import Any, TypeVar
+
+_Tuple = TypeVar("_Tuple", bound=type[tuple[Any, ...]])
+
+
+def also_dataclass(kind: _Tuple) -> _Tuple:
+    """Let ``dataclasses.asdict``, ``astuple``, ``fields`` and ``replace`` accept a named tuple."""
+    fields = list(kind.__annotations__.items())
+    model = dataclasses.make_dataclass(kind.__name__, fields, init=False, repr=False, eq=False)
+    for name in ("__dataclass_fields__", "__dataclass_params__"):
+        setattr(kind, name, getattr(model, name))
+    return kind
+
+
+def without_entries_unreadable(kind: Any) -> None:
+    """Let `ServerMetrics` be built without its field ``entries_unreadable``, which is 0 then."""
+    name, build = "entries_unreadable", kind.__new__
+    position = kind._fields.index(name)
+
+    def new(cls: type, *values: Any, **named: Any) -> Any:
+        if name not in named and len(values) + len(named) < len(kind._fields):
+            if len(values) < position:
+                named[name] = 0
+            else:
+                values = (*values[:position], 0, *values[position:])
+        return build(cls, *values, **named)
+
+    kind.__new__ = staticmethod(new)
