@@ -176,7 +176,7 @@ def test_an_encrypted_backup_needs_its_key(tmp_path: Path) -> None:
         (("backup", "status"), "backup start URL"),
         (("backup", "verify"), "has no backup"),
         (("restore", "/"), "holds no backup"),
-        (("restore", "/", "--at", "tomorrow", "--yes"), "is no time"),
+        (("restore", "/", "--at", "tomorrow", "--yes"), "is not a time"),
         (("restore", "/", "--as", "new"), "needs --topic"),
     ],
 )

@@ -63,7 +63,7 @@ def test_units_are_understood_in_text() -> None:
         ("listen", "127.0.0.1:99999", "0 to 65535"),
         ("listen", "::1:80", "without brackets"),
         ("request_bytes_max", "12 parsec", "unknown unit"),
-        ("request_bytes_max", "many", "not an integer"),
+        ("request_bytes_max", "many", "not a size"),
         ("request_bytes_max", "1", "out of range"),
         ("insecure", "perhaps", "neither true nor false"),
         ("log_level", "loud", "not a known choice"),
@@ -101,7 +101,7 @@ def test_every_wrong_value_is_reported_at_once(tmp_path: Path) -> None:
     assert "did you mean listen?" in str(caught.value)
 
 
-@pytest.mark.parametrize("content", [b"= broken", b"\xff\xfe", b"#" * 1_048_577])
+@pytest.mark.parametrize("content", [b"= broken", b"\xff\xfd", b"#" * 1_048_577])
 def test_a_file_that_is_not_toml_is_named(tmp_path: Path, content: bytes) -> None:
     file = tmp_path / "broker.toml"
     file.write_bytes(content)
@@ -207,3 +207,31 @@ def test_number_of_thousands_of_digits_is_a_wrong_value_like_any_other() -> None
     for port in ("9" * 5000, "\u00b2"):
         with pytest.raises(ConfigError, match="listen"):
             load_config(None, {"STREAMBUS_LISTEN": f"127.0.0.1:{port}"}, {})
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_ordinary_forms_give_the_clean_configuration(tmp_path, monkeypatch, encoding):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    lines = [
+        'data_dir = "~/data"',
+        'default_retention_ms = "1w"',
+        'session_ms_max = "1h30m"',
+        'default_retention_bytes = "1.5GiB"',
+        "default_max_message_bytes = 1e6",
+        'default_cleanup_policy = "delete, compact"',
+        'log_levels = "network=DEBUG, http=error"',
+    ]
+    (tmp_path / "broker.toml").write_bytes("\r\n".join(lines).encode(encoding))
+    config = load_config("~/broker.toml", {"STREAMBUS_LOG_LEVEL": "WARNING\r"}).config
+    assert config.data_dir == str(tmp_path / "data")
+    assert (config.default_retention_ms, config.session_ms_max) == (604_800_000, 5_400_000)
+    assert (config.default_retention_bytes, config.default_max_message_bytes) == (3 << 29, 10**6)
+    assert config.default_cleanup_policy == "compact,delete"
+    assert (config.levels()["network"], config.levels()["storage"]) == ("debug", "warning")
+
+
+def test_certificates_are_found_in_a_data_directory_below_home(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / "security").mkdir()
+    (tmp_path / "security" / "ca.crt").touch()
+    assert load_config(flags={"data_dir": "~"}).config.security == str(tmp_path / "security")

@@ -15,8 +15,9 @@ Written from the declarations in `streambus_broker.config`; do not edit by hand.
 A broker takes its settings from a TOML file (`streambus serve --config FILE`, settings as top-level
 keys), then from the environment (`STREAMBUS_<SETTING>`), then from flags (`--data-dir` for
 `data_dir`, and so on for each); the later wins. A topic takes its own from
-`streambus topic create --config NAME=VALUE`. Times are milliseconds and sizes bytes; `7d`, `90s`,
-`16MiB`, `10GB` are understood too. A value that is wrong is refused with its key, its source, the
+`streambus topic create --config NAME=VALUE`. Durations are milliseconds and sizes bytes, or they
+have a unit, as in `1h30m` and `1.5GiB`; see [the accepted forms](command-line.md#accepted-forms).
+A value that is wrong is refused with its key, its source, the
 range and what to do.
 
 ## Broker

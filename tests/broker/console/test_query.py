@@ -26,8 +26,9 @@ from streambus_broker.http.console.query import (
     Some,
     Within,
     parse,
-    read_time,
+    parse_time_ms,
 )
+from streambus_client.errors import InputError
 from streambus_protocol import decode_columns, encode_batch
 
 test_of.__test__ = False  # type: ignore[attr-defined]  # it makes tests of records
@@ -195,7 +196,7 @@ def test_a_backslash_that_is_no_escape_hides_nothing_and_invents_nothing() -> No
         ("offset ~ 5", "offset is a whole number", 9),
         ("offset.a = 5", "has no parts", 0),
         ("header = 5", "which header", 0),
-        ("since yesterday", "is no time", 6),
+        ("since noon", "is not a time", 6),
         ("(" * 30 + "a" + ")" * 30, "too many brackets", 20),
         ("a" * (LENGTH_MAX + 1), "at most", LENGTH_MAX),
     ],
@@ -219,11 +220,15 @@ def test_a_search_becomes_a_tree() -> None:
 
 
 def test_times_are_utc_and_spans_end_now() -> None:
-    assert read_time("17:30", NOW_MS) == NOW_MS
-    assert read_time("7:05", NOW_MS) == NOW_MS - 37_500_000
-    assert read_time("-90s", NOW_MS) == NOW_MS - 90_000
-    assert read_time("2026-12-17T18:30:00+01:00", NOW_MS) == NOW_MS
-    assert read_time("25:00", NOW_MS) is None
+    assert parse_time_ms("17:30", NOW_MS) == NOW_MS
+    assert parse_time_ms("7:05", NOW_MS) == NOW_MS - 37_500_000
+    assert parse_time_ms("-90s", NOW_MS) == NOW_MS - 90_000
+    assert parse_time_ms("2026-12-17T18:30:00+01:00", NOW_MS) == NOW_MS
+    assert parse_time_ms("1h30m", NOW_MS) == NOW_MS - 5_400_000
+    assert parse("since 2026-12-17 17:30 UTC", NOW_MS) == parse("since 17:30", NOW_MS)
+    for text in ("25:00", "1430", "12-17"):
+        with pytest.raises(InputError):
+            parse_time_ms(text, NOW_MS)
 
 
 def test_a_search_reads_only_where_records_can_fit() -> None:

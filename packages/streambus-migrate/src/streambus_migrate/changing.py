@@ -11,6 +11,7 @@ from typing import Annotated
 
 import typer
 
+from streambus_client.inputs import options
 from streambus_migrate.errors import MigrateError, StoppedError
 from streambus_migrate.moving import Format, PlanFile, Topics, run, show, show_tables
 from streambus_migrate.terminal import EXIT_PARTLY, EXIT_USAGE, OutputFormat, say
@@ -86,7 +87,12 @@ def cutover(
     ] = None,
     quiet_s: Annotated[
         float,
-        typer.Option("--quiet", metavar="SECONDS", help="How long nobody may write to the source."),
+        typer.Option(
+            "--quiet",
+            parser=options.seconds(),
+            metavar="SECONDS",
+            help="How long nobody may write to the source.",
+        ),
     ] = 5.0,
 ) -> None:
     """Let producers write to the copies, topic by topic.

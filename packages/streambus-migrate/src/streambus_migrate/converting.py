@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from streambus_client.inputs import options
 from streambus_migrate.errors import MigrateError, OutputError
 from streambus_migrate.terminal import (
     EXIT_OK,
@@ -59,7 +60,11 @@ def config(
     ] = OutputFormat.TABLE,
     output: Annotated[
         str | None,
-        typer.Option(metavar="FILE", help="Write the StreamBus settings of one file, as TOML."),
+        typer.Option(
+            parser=options.optional_path,
+            metavar="FILE",
+            help="Write the StreamBus settings of one file, as TOML.",
+        ),
     ] = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Overwrite the output file.")] = False,
 ) -> None:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from streambus_client.inputs import options
 from streambus_migrate.errors import MigrateError, SourceLoginError, SourceLostError, StoppedError
 from streambus_migrate.terminal import EXIT_CHECK_FAILED, EXIT_PARTLY, OutputFormat, say, write_new
 
@@ -93,7 +94,12 @@ def show_tables(tables: dict[str, list[dict[str, Any]]], output_format: OutputFo
 
 def plan(
     source: Annotated[str, typer.Option("--from", metavar="HOST:PORT", help="Kafka brokers.")],
-    output: Annotated[str, typer.Option(metavar="FILE", help="Where the plan is written.")],
+    output: Annotated[
+        str,
+        typer.Option(
+            parser=options.optional_path, metavar="FILE", help="Where the plan is written."
+        ),
+    ],
     brokers: Annotated[
         str,
         typer.Option(
@@ -101,7 +107,12 @@ def plan(
         ),
     ] = "127.0.0.1:9092",
     source_config: Annotated[
-        str, typer.Option(metavar="FILE", help="Kafka client properties with TLS and login.")
+        str,
+        typer.Option(
+            parser=options.optional_path,
+            metavar="FILE",
+            help="Kafka client properties with TLS and login.",
+        ),
     ] = "",
     topics: Annotated[
         list[str] | None,
@@ -112,7 +123,12 @@ def plan(
     ] = "",
     watch_s: Annotated[
         float,
-        typer.Option("--watch", metavar="SECONDS", min=0, help="How long to measure its rates."),
+        typer.Option(
+            "--watch",
+            parser=options.seconds(),
+            metavar="SECONDS",
+            help="How long to measure its rates.",
+        ),
     ] = 2.0,
     output_format: Format = OutputFormat.TABLE,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Overwrite the plan.")] = False,
@@ -264,7 +280,12 @@ def verify(
     plan_file: PlanFile,
     only: Topics = None,
     report: Annotated[
-        str, typer.Option(metavar="FILE", help="Write the findings as JSON, with a seal.")
+        str,
+        typer.Option(
+            parser=options.optional_path,
+            metavar="FILE",
+            help="Write the findings as JSON, with a seal.",
+        ),
     ] = "",
     output_format: Format = OutputFormat.TABLE,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Overwrite the report.")] = False,

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-import tomllib
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from streambus_client import TopicPartition
+from streambus_client.errors import InputError
+from streambus_client.inputs.documents import parse_toml
+from streambus_client.inputs.text import read_text
 from streambus_migrate.errors import PlanError
 
 if TYPE_CHECKING:
@@ -14,6 +16,7 @@ if TYPE_CHECKING:
     from streambus_protocol.kafka.messages.metadata import MetadataResponseTopic
 
 FORMAT = 1
+_BYTES_MAX = 64 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,14 +140,16 @@ def decode_plan(path: str, content: str) -> Plan:
         PlanError: It is no plan, or of a later version.
     """
     try:
-        given = tomllib.loads(content)
+        given = parse_toml(content, path)
         if given.pop("format", None) != FORMAT:
             raise PlanError(f"{path}: is no plan that this version reads; plan again")
         topics = tuple(PlannedTopic(**topic) for topic in given.pop("topics", ()))
         staying = tuple(given.pop("groups_staying", ()))
         groups = tuple(group for group in given.pop("groups", ()) if group not in staying)
         return Plan(topics=topics, groups=groups, groups_staying=staying, **given)
-    except (tomllib.TOMLDecodeError, TypeError) as error:
+    except InputError as error:
+        raise PlanError(f"{path}: {error.problem}") from error
+    except TypeError as error:
         raise PlanError(f"{path}: {error}") from error
 
 
@@ -155,7 +160,6 @@ def read_plan(path: str) -> Plan:
         PlanError: It cannot be read, or is no plan.
     """
     try:
-        with open(path, encoding="utf-8") as file:
-            return decode_plan(path, file.read())
-    except (OSError, UnicodeDecodeError) as error:
+        return decode_plan(path, read_text(path, _BYTES_MAX))
+    except (OSError, InputError) as error:
         raise PlanError(f"{path}: cannot be read: {error}") from error

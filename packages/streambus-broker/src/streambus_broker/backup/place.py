@@ -24,6 +24,7 @@ from streambus_broker.backup.format import (
     unseal,
 )
 from streambus_broker.errors import BackupError
+from streambus_client.inputs.text import read_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -45,8 +46,7 @@ def load_key(path: str) -> bytes | None:
         return None
     remedy = "`streambus backup key FILE` makes one"
     try:
-        with open(path, encoding="ascii") as file:
-            key = bytes.fromhex(file.read().strip())
+        key = bytes.fromhex(read_text(path).strip())
     except (OSError, ValueError) as exc:
         raise BackupError(path, f"is no key of a backup: {exc}", remedy) from exc
     if len(key) != KEY_BYTES:

@@ -20,6 +20,7 @@ from streambus_broker.commands.output import Output, OutputOption, write_json
 from streambus_broker.config.table import INT64_MAX, MIB, MINUTE_MS, parse_setting, setting
 from streambus_broker.errors import BrokerError, SettingError
 from streambus_client import Admin, Security
+from streambus_client.inputs import options
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -182,7 +183,9 @@ def verify_backup(
 
 @app.command()
 def key(
-    file: Annotated[str, typer.Argument(metavar="FILE", help="A new file.")],
+    file: Annotated[
+        str, typer.Argument(parser=options.optional_path, metavar="FILE", help="A new file.")
+    ],
 ) -> None:
     """Make a key for encrypted backups.
 

@@ -14,6 +14,7 @@ import typer
 from streambus_broker.errors import BrokerError
 from streambus_client import Admin, Security
 from streambus_client.errors import ClientError
+from streambus_client.inputs import options
 
 if TYPE_CHECKING:
     from streambus_broker.security.authority import Authority
@@ -22,7 +23,10 @@ EXIT_FAILED = 1
 SERVERS = "127.0.0.1:9092"
 
 DataDir = Annotated[
-    Path, typer.Option("--data-dir", metavar="FOLDER", help="The local broker's directory.")
+    Path,
+    typer.Option(
+        "--data-dir", parser=options.path, metavar="FOLDER", help="The local broker's directory."
+    ),
 ]
 Profile = Annotated[
     str, typer.Option("--profile", metavar="NAME", help="Where clients on this machine find it.")
@@ -38,7 +42,12 @@ Brokers = Annotated[
 ]
 TimeoutS = Annotated[
     float,
-    typer.Option("--timeout", min=0.1, metavar="SECONDS", help="Give a request up after so long."),
+    typer.Option(
+        "--timeout",
+        parser=options.seconds(0.1),
+        metavar="SECONDS",
+        help="Give a request up after so long.",
+    ),
 ]
 TIMEOUT_S = 30.0
 DEFAULT_DATA_DIR = Path("streambus-data")

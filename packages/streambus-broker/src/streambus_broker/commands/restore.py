@@ -22,7 +22,8 @@ from streambus_broker.commands.backup import Key, open_backup, reading, when
 from streambus_broker.commands.certificates import SERVERS, Brokers, TimeoutS
 from streambus_broker.doors import event_loop
 from streambus_broker.errors import BackupError
-from streambus_client import AsyncAdmin, AsyncImporter, Security, parse_time
+from streambus_client import AsyncAdmin, AsyncImporter, Security
+from streambus_client.inputs import options
 
 if TYPE_CHECKING:
     from streambus_broker.backup.place import Place
@@ -117,10 +118,7 @@ def _time_of(text: str) -> int:
     """
     if not text:
         return NEWEST_MS
-    try:
-        return parse_time(text, dt.datetime.now(dt.UTC)).ms
-    except ValueError as error:
-        raise typer.BadParameter(str(error), param_hint="--at") from error
+    return options.time_ms(text, "--at")
 
 
 def _confirm(question: str, *, yes: bool) -> None:

@@ -26,6 +26,7 @@ from streambus_broker.errors import BrokerError
 from streambus_broker.security.principal import BROKER, USER, Principal, parse_uri
 from streambus_client import Security
 from streambus_client.errors import ClientError
+from streambus_client.inputs import options
 
 if TYPE_CHECKING:
     from streambus_broker.security.authority import Authority
@@ -41,7 +42,10 @@ authority."""
 app = typer.Typer(no_args_is_help=True, help="Manage TLS certificates.")
 
 DataDir = Annotated[
-    Path, typer.Option("--data-dir", metavar="FOLDER", help="The local broker's directory.")
+    Path,
+    typer.Option(
+        "--data-dir", parser=options.path, metavar="FOLDER", help="The local broker's directory."
+    ),
 ]
 Profile = Annotated[
     str, typer.Option("--profile", metavar="NAME", help="Where clients on this machine find it.")
@@ -60,9 +64,14 @@ def init(
     ] = "",
     profile: Profile = "default",
     ca_cert: Annotated[
-        Path | None, typer.Option(metavar="FILE", help="Your company's authority. [a new one]")
+        Path | None,
+        typer.Option(
+            parser=options.path, metavar="FILE", help="Your company's authority. [a new one]"
+        ),
     ] = None,
-    ca_key: Annotated[Path | None, typer.Option(metavar="FILE", help="The key to it.")] = None,
+    ca_key: Annotated[
+        Path | None, typer.Option(parser=options.path, metavar="FILE", help="The key to it.")
+    ] = None,
 ) -> None:
     """Make everything that an encrypted cluster needs: once, on the first machine.
 
@@ -128,7 +137,10 @@ def issue(
     ],
     data_dir: DataDir = DEFAULT_DATA_DIR,
     to: Annotated[
-        Path | None, typer.Option(metavar="FOLDER", help="Where it is written. [its own folder]")
+        Path | None,
+        typer.Option(
+            parser=options.path, metavar="FOLDER", help="Where it is written. [its own folder]"
+        ),
     ] = None,
 ) -> None:
     """Make a certificate for one more user or broker, or a new one in place of an old one.
@@ -141,7 +153,7 @@ def issue(
     number, is_broker, host = name.partition("@")
     kind = BROKER if is_broker else USER
     if parse_uri(Principal("x", kind, number).uri) is None or (
-        is_broker and not (number.isdigit() and all(host.split(",")))
+        is_broker and not (number.isdecimal() and all(host.split(",")))
     ):
         _fail(f"{name!r} is neither a user's name (a-z A-Z 0-9 . _ -) nor ID@HOST", EXIT_USAGE)
     try:

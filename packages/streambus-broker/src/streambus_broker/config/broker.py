@@ -35,9 +35,12 @@ from streambus_broker.config.topics import (
     TopicSettings,
 )
 from streambus_broker.errors import ConfigError, SettingError
+from streambus_client.errors import InputError
+from streambus_client.inputs.paths import expand_path
 
 LEVELS = ("debug", "info", "warning", "error")
 COMPONENTS = ("broker", "network", "storage", "topics", "retention", "http", "cluster")
+_PATHS = ("data_dir", "security", "oauth_keys", "token", "backup_key", "link_profiles", "log_file")
 _TOPIC_DEFAULTS = {
     key: default
     for key, (_, default, _) in settings_of(TopicSettings).items()
@@ -51,8 +54,12 @@ class LeftOpen(str):
     __slots__ = ()
 
 
+def _level_parts(text: str) -> list[str]:
+    return [part for part in "".join(text.lower().split()).split(",") if part]
+
+
 def _check_levels(text: str) -> str:
-    for part in filter(None, text.split(",")):
+    for part in _level_parts(text):
         component, equals, level = part.partition("=")
         if not equals or component not in COMPONENTS or level not in LEVELS:
             return (
@@ -64,11 +71,21 @@ def _check_levels(text: str) -> str:
 
 def _check_keys(text: str) -> str:
     scheme, is_url, _ = text.partition("://")
-    return "is neither an https URL nor a file" if is_url and scheme != "https" else ""
+    return (
+        "is neither an https URL nor a file" if is_url and scheme != "https" else _check_path(text)
+    )
 
 
 def _check_data_dir(text: str) -> str:
-    return "" if text and "\0" not in text else "is empty or holds a NUL character"
+    return _check_path(text) if text else "is empty"
+
+
+def _check_path(text: str) -> str:
+    try:
+        expand_path(text or ".")
+    except InputError as error:
+        return error.problem
+    return ""
 
 
 @accept_renamed_settings
@@ -127,6 +144,7 @@ class BrokerConfig(ConfigAliases):
         "",
         "folder with this broker's certificates, as `streambus security init` makes it; empty means"
         " 'security' in data_dir, if it is there",
+        check=_check_path,
     )
     security_optional: bool = setting(
         False,
@@ -177,6 +195,7 @@ class BrokerConfig(ConfigAliases):
         "",
         "file with a token of `streambus security token`: a new broker gets its certificate for it"
         " from the cluster that it joins",
+        check=_check_path,
     )
     rack: str = setting(
         "", "where this broker stands; replicas are spread over racks, consumers there read here"
@@ -213,6 +232,7 @@ class BrokerConfig(ConfigAliases):
         "",
         "file with the key of encrypted backups, as `streambus backup key` makes it, the same on"
         " each broker; empty leaves them plain",
+        check=_check_path,
     )
     backup_rehearsal_ms: int = setting(
         HOUR_MS,
@@ -228,9 +248,12 @@ class BrokerConfig(ConfigAliases):
         "",
         "folder with a client profile for each secured cluster that links copy from; empty for"
         " link-profiles in the data directory",
+        check=_check_path,
     )
 
-    log_file: str = setting("", "file that log lines go to; empty for standard error")
+    log_file: str = setting(
+        "", "file that log lines go to; empty for standard error", check=_check_path
+    )
     log_file_bytes_max: int = setting(
         64 * MIB, "bytes after which the log file is rotated", minimum=KIB, maximum=INT64_MAX
     )
@@ -411,6 +434,9 @@ class BrokerConfig(ConfigAliases):
 
     def __post_init__(self) -> None:
         check_settings(self)
+        for key in _PATHS:
+            if (path := getattr(self, key)).startswith("~"):
+                object.__setattr__(self, key, expand_path(path))
         problems = [
             SettingError(
                 key,
@@ -465,7 +491,7 @@ class BrokerConfig(ConfigAliases):
     def levels(self) -> dict[str, str]:
         """Return the log level of each component."""
         chosen = dict.fromkeys(COMPONENTS, self.log_level)
-        for part in filter(None, self.log_levels.split(",")):
+        for part in _level_parts(self.log_levels):
             component, _, level = part.partition("=")
             chosen[component] = level
         return chosen

@@ -12,6 +12,8 @@ from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.environment import ENVIRONMENT_PREFIX, read_environment
 from streambus_broker.config.table import parse_settings, settings_of
 from streambus_broker.errors import ConfigError, SettingError
+from streambus_client.errors import InputError
+from streambus_client.inputs.paths import expand_path
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -86,7 +88,7 @@ def find_security(data_dir: str) -> str:
 
     One of its files is enough: a broker that has lost the others must not start without logins.
     """
-    folder = f"{data_dir}/security"
+    folder = f"{expand_path(data_dir)}/security"
     for name in ("broker.crt", "broker.key", "ca.crt", "ca.key"):
         try:
             open(f"{folder}/{name}", "rb").close()
@@ -104,23 +106,20 @@ def read_config_file(path: str) -> dict[str, object]:
     Raises:
         ConfigError: It cannot be read, is larger than 1 MiB or is not TOML.
     """
-    import tomllib
+    from streambus_client.inputs.documents import parse_toml
+    from streambus_client.inputs.text import read_text
 
     source = f"file {path}"
     try:
-        with open(path, "rb") as file:
-            text = file.read(CONFIG_BYTES_MAX + 1)
-        if len(text) > CONFIG_BYTES_MAX:
-            raise ValueError("is larger than 1 MiB")
-        return tomllib.loads(text.decode())
+        return parse_toml(read_text(path, CONFIG_BYTES_MAX), path)
     except OSError as exc:
         problem = f"cannot be read: {exc.strerror or exc}"
         raise ConfigError(
             [SettingError("config", path, problem, "name a readable TOML file", source)]
         ) from exc
-    except ValueError as exc:  # not UTF-8, not TOML, or too large
+    except InputError as exc:
         raise ConfigError(
-            [SettingError("config", path, f"is not TOML: {exc}", "correct the file", source)]
+            [SettingError("config", path, exc.problem, "correct the file", source)]
         ) from exc
 
 

@@ -5,17 +5,18 @@ Rules:
 - A settings class is a frozen dataclass; every field is made by `setting`.
 - `check_settings` runs in ``__post_init__``: an object that exists is valid.
 - Text from a file, the environment or a flag becomes a typed value by `parse_setting`, and only
-  there. ``10MiB`` and ``7d`` are understood where the unit is bytes or milliseconds.
+  there. Sizes and durations are read by ``streambus_client.inputs.quantities``.
 - A wrong value gives a `SettingError` that names key, value, source and remedy.
 """
 
 from __future__ import annotations
 
 import dataclasses
-import re
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_broker.errors import ConfigError, SettingError
+from streambus_client.errors import InputError
+from streambus_client.inputs.quantities import parse_duration_ms, parse_integer, parse_size
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -29,10 +30,6 @@ HOUR_MS = 60 * MINUTE_MS
 DAY_MS = 24 * HOUR_MS
 INT64_MAX = 2**63 - 1
 
-_BYTE_UNITS = {"": 1, "b": 1, "kib": KIB, "mib": MIB, "gib": GIB, "tib": 1024 * GIB}
-_BYTE_UNITS |= {"kb": 10**3, "mb": 10**6, "gb": 10**9, "tb": 10**12}
-_TIME_UNITS = {"": 1, "ms": 1, "s": SECOND_MS, "m": MINUTE_MS, "h": HOUR_MS, "d": DAY_MS}
-_NUMBER = re.compile(r"^(-?\d{1,30})\s*([a-zA-Z]*)$")  # longer ones are out of every range
 _TRUE = frozenset({"true", "yes", "on", "1"})
 _FALSE = frozenset({"false", "no", "off", "0"})
 
@@ -102,7 +99,7 @@ def parse_setting(table: type, key: str, value: object, source: str = "") -> int
     elif kind is int:
         parsed = _parse_integer(key, value, source)
     elif isinstance(value, str):
-        parsed = value
+        parsed = _as_choice(value, facts.choices)
     else:
         raise SettingError(key, value, "is not a text", "write it as a text in quotes", source)
     check_value(key, parsed, kind, facts, source)
@@ -196,17 +193,22 @@ def _parse_boolean(key: str, value: object, source: str) -> bool:
 def _parse_integer(key: str, value: object, source: str) -> int:
     if isinstance(value, int) and not isinstance(value, bool):
         return value
-    match = _NUMBER.match(value.strip()) if isinstance(value, str) else None
-    if match is None:
+    if not isinstance(value, str | float):
         raise SettingError(key, value, "is not an integer", "write digits", source)
-    units = _TIME_UNITS if key.endswith("_ms") else _BYTE_UNITS if "bytes" in key else {"": 1}
-    digits, unit = match.groups()
-    factor = units.get(unit if units is _TIME_UNITS else unit.lower())
-    if factor is None:
-        allowed = ", ".join(name for name in units if name) or "none"
-        problem = f"has an unknown unit {unit!r}"
-        raise SettingError(key, value, problem, f"allowed units: {allowed}", source)
-    return int(digits) * factor
+    parse: Callable[[str], int] = parse_size if "bytes" in key else parse_integer
+    if key.endswith("_ms") or "_ms_" in key:
+        parse = parse_duration_ms
+    try:
+        return parse(str(value))
+    except InputError as error:
+        problem, _, remedy = error.problem.partition("; ")
+        raise SettingError(key, value, problem, remedy or "write digits", source) from error
+
+
+def _as_choice(text: str, choices: tuple[str, ...]) -> str:
+    """Find the choice that differs from the text only in case, spaces or the order of its parts."""
+    parts = {part.strip() for part in text.lower().split(",")}
+    return next((each for each in choices if set(each.split(",")) == parts), text)
 
 
 def _range_remedy(facts: Facts) -> str:

@@ -12,6 +12,7 @@ import streambus_client
 import streambus_protocol
 import streambus_raft
 import streambus_storage
+from streambus_client.inputs.paths import expand_path, read_chunks
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -51,11 +52,14 @@ def find_sources(files: Sequence[str], stdin: BinaryIO, spool_directory: str) ->
     """
     sources: list[Source] = []
     for name in files or default_files():
-        path = name
-        if name == STDIN:
-            path = os.path.join(spool_directory, f"stdin-{len(sources)}")
+        path = expand_path(name)
+        if name == STDIN or not os.path.isfile(path):  # a pipe can be read only once
+            pipe, path = path, os.path.join(spool_directory, f"stdin-{len(sources)}")
             with open(path, "wb") as spool:
-                shutil.copyfileobj(stdin, spool)
+                if name == STDIN:
+                    shutil.copyfileobj(stdin, spool)
+                else:
+                    spool.writelines(read_chunks(pipe))
         with open(path, "rb"):
             size_bytes = os.path.getsize(path)
         key = name.encode(errors="surrogateescape")

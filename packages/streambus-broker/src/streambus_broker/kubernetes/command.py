@@ -1,6 +1,5 @@
 """``streambus kubernetes``: print what runs a cluster in Kubernetes."""
 
-import json
 from importlib import import_module
 from pathlib import Path
 from typing import Annotated, Any
@@ -11,6 +10,10 @@ from streambus_broker.errors import BrokerError
 from streambus_broker.kubernetes.documents import documents
 from streambus_broker.kubernetes.values import chosen
 from streambus_broker.kubernetes.writing import Only, resolve, write
+from streambus_client.errors import InputError
+from streambus_client.inputs import options
+from streambus_client.inputs.documents import check_depth, parse_json
+from streambus_client.inputs.text import read_text
 
 app = typer.Typer(
     help="Run a cluster in Kubernetes.",
@@ -49,7 +52,13 @@ def manifest(
     ] = "default",
     file: Annotated[
         list[Path] | None,
-        typer.Option("--values", "-f", metavar="FILE", help="Values, YAML or JSON; repeatable."),
+        typer.Option(
+            "--values",
+            "-f",
+            parser=options.path,
+            metavar="FILE",
+            help="Values, YAML or JSON; repeatable.",
+        ),
     ] = None,
     value: Annotated[
         list[str] | None,
@@ -63,13 +72,14 @@ def manifest(
     """
     given: dict[str, Any] = {}
     for path in file or ():
-        given |= _read(path)
+        with options.usage_errors("--values"):
+            given |= _read(path)
     for text in value or ():
         key, equals, content = text.partition("=")
         if not equals:
             raise typer.BadParameter(f"--set {text}: write NAME=VALUE")
         try:
-            given[key] = json.loads(content)
+            given[key] = parse_json(content, key)
         except ValueError:
             given[key] = content  # a plain word
     try:
@@ -80,9 +90,9 @@ def manifest(
 
 def _read(path: Path) -> dict[str, Any]:
     """Read a file of values."""
-    text = path.read_text(encoding="utf-8")
+    text = read_text(path)
     try:
-        found = json.loads(text)
+        found = parse_json(text, str(path))
     except ValueError:
         try:
             yaml = import_module("yaml")
@@ -91,8 +101,11 @@ def _read(path: Path) -> dict[str, Any]:
             raise typer.BadParameter(f"{path}: to read YAML, {remedy}") from error
         try:
             found = yaml.safe_load(text) or {}
-        except yaml.YAMLError as error:
+        except RecursionError:
+            raise InputError(str(path), "is nested too deeply") from None
+        except (yaml.YAMLError, ValueError) as error:
             raise typer.BadParameter(f"{path}: {error}") from error
+    check_depth(found, str(path))
     if not isinstance(found, dict):
         raise typer.BadParameter(f"{path}: holds no names with values")
     return found

@@ -23,6 +23,8 @@ from streambus_broker.network.peers import PeerConnection, PeerError
 from streambus_broker.quorum.origin import JOIN_PATIENCE_S, JOIN_TIMEOUT_S, JoinError
 from streambus_broker.security.join_token import TokenText, hash_of
 from streambus_broker.security.principal import BROKER, principal_of
+from streambus_client.errors import InputError
+from streambus_client.inputs.text import read_text
 from streambus_protocol import EnrolRequest, EnrolResponse, ErrorCode
 
 if TYPE_CHECKING:
@@ -112,8 +114,8 @@ async def _exchange(address: str, context: ssl.SSLContext, request: EnrolRequest
 
 def _read_token(config: BrokerConfig) -> TokenText:
     try:
-        return TokenText.parse(Path(config.token).read_text(encoding="ascii"))
-    except OSError as exc:
+        return TokenText.parse(read_text(config.token))
+    except (OSError, InputError) as exc:
         raise JoinError(config.join, f"the token cannot be read: {exc}") from exc
     except ValueError as exc:
         raise JoinError(config.join, f"{config.token} {exc}") from exc

@@ -24,6 +24,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from streambus_broker.errors import BrokerError
 from streambus_broker.security.credentials import COMMITTED_FILE
 from streambus_broker.security.principal import BROKER, Principal
+from streambus_client.inputs.pem import read_pem
 from streambus_protocol import NamedTuple
 from streambus_storage import RealFileSystem
 
@@ -233,8 +234,8 @@ def read_authority(certificate: Path, key: Path, bridge: bytes = b"") -> Authori
         AuthorityError: The files are not an authority's, or do not belong together.
     """
     try:
-        first, *others = x509.load_pem_x509_certificates(certificate.read_bytes())
-        secret = serialization.load_pem_private_key(key.read_bytes(), None)
+        first, *others = x509.load_pem_x509_certificates(read_pem(certificate))
+        secret = serialization.load_pem_private_key(read_pem(key), None)
     except (OSError, ValueError, TypeError) as exc:
         problem = f"{certificate} and {key} are no authority and its key: {exc}"
         raise AuthorityError(problem) from exc

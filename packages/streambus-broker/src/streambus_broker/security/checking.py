@@ -12,6 +12,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.x509.oid import NameOID
 
 from streambus_broker.security.authority import BRIDGE_FILE
+from streambus_client.inputs.pem import read_pem
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ def check_folder(folder: Path, now: dt.datetime) -> Iterator[Checked]:
         if path.name == BRIDGE_FILE:
             continue
         try:
-            certificate = x509.load_pem_x509_certificate(path.read_bytes())
+            certificate = x509.load_pem_x509_certificate(read_pem(path))
         except (OSError, ValueError) as error:
             yield Checked("", "", str(path), f"cannot be read: {error}")
             continue
@@ -103,7 +104,7 @@ def _key_problem(certificate: x509.Certificate, path: Path) -> str:
     try:
         if stat.S_IMODE(key_path.stat().st_mode) & 0o077:
             return f"others may read its key; chmod 600 {key_path}"
-        key = serialization.load_pem_private_key(key_path.read_bytes(), None)
+        key = serialization.load_pem_private_key(read_pem(key_path), None)
     except FileNotFoundError:
         return "" if path.stem == "ca" else f"its key is missing: {key_path}"
     except (OSError, ValueError, TypeError) as error:

@@ -20,6 +20,8 @@ from weakref import WeakSet
 from streambus_broker.errors import BrokerError
 from streambus_broker.security.alerts import Alerting
 from streambus_broker.security.principal import BROKER, Principal, principal_of
+from streambus_client.errors import InputError
+from streambus_client.inputs.pem import pem_file, read_pem
 from streambus_protocol.sasl import end_point_of
 
 if TYPE_CHECKING:
@@ -188,8 +190,7 @@ class Credentials:
 
     def trusted(self) -> bytes:
         """The certificates of the authorities that count, as they are on disk."""
-        with open(self._path(AUTHORITY), "rb") as file:
-            return file.read()
+        return read_pem(self._path(AUTHORITY))
 
     def _stamps(self) -> list[tuple[int, int]]:
         stamps = []
@@ -250,9 +251,11 @@ class Credentials:
             context.num_tickets = 0  # nobody resumes; unread tickets turn a close into a reset
             context.sslobject_class = Alerting
         try:
-            context.load_verify_locations(self._path(AUTHORITY))
-            context.load_cert_chain(self._path(CERTIFICATE), self._path(KEY))
-        except ssl.SSLError as exc:
+            with pem_file(self._path(AUTHORITY)) as authority:
+                context.load_verify_locations(authority)
+            with pem_file(self._path(CERTIFICATE)) as certificate, pem_file(self._path(KEY)) as key:
+                context.load_cert_chain(certificate, key)
+        except (ssl.SSLError, InputError) as exc:
             problem = f"a file is no certificate, or no key to it: {exc}"
             raise CredentialsError(self.folder, problem) from exc
         except OSError as exc:

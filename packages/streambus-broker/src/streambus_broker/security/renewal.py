@@ -12,6 +12,7 @@ from cryptography.x509.oid import ExtensionOID
 
 from streambus_broker.security.authority import CERTIFICATE_FILE, AuthorityError, write_files
 from streambus_broker.security.principal import Principal, parse_uri
+from streambus_client.inputs.pem import read_pem
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -60,7 +61,7 @@ def renew_folder(authority: Authority, folder: Path, *, is_new: bool = False) ->
         path = folder / f"{stem}.crt"
         if not path.exists():
             continue
-        owner, hosts = owner_of(path.read_bytes())
+        owner, hosts = owner_of(read_pem(path))
         if owner.domain != authority.domain:
             raise AuthorityError(f"{path} is of another cluster's authority")
         pair = authority.issue(owner.kind, owner.name, hosts)

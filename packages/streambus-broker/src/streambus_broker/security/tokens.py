@@ -14,7 +14,6 @@ Only a broker with the settings ``oauth_*`` imports this.
 from __future__ import annotations
 
 import http.client
-import json
 import math
 import threading
 import time
@@ -27,6 +26,9 @@ import jwt
 from streambus_broker.errors import BrokerError
 from streambus_broker.security.login import Passed
 from streambus_broker.security.principal import is_name
+from streambus_client.inputs.documents import parse_json
+from streambus_client.inputs.paths import read_bytes
+from streambus_client.inputs.text import decode_text
 from streambus_protocol.sasl import SaslError
 
 if TYPE_CHECKING:
@@ -96,11 +98,10 @@ class IssuerKeys:
             if "://" in self._place:
                 text = fetch(self._place)
             else:
-                with open(self._place, "rb") as file:
-                    text = file.read(_KEYS_BYTES_MAX + 1)
+                text = read_bytes(self._place, _KEYS_BYTES_MAX)
             if len(text) > _KEYS_BYTES_MAX:
                 raise ValueError(f"more than {_KEYS_BYTES_MAX} bytes")
-            listed = json.loads(text)["keys"]
+            listed = parse_json(decode_text(text, "it"), "it")["keys"]
             keys: dict[str | None, jwt.PyJWK] = {}
             for each in listed:
                 if each.get("kty") in _KINDS and each.get("use", "sig") == "sig":

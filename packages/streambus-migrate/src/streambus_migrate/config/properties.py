@@ -14,12 +14,15 @@ Utils.loadProps; the describe format is printed by kafka.admin.ConfigCommand.
 
 from __future__ import annotations
 
-import os
 import re
+from codecs import BOM_UTF8
 from dataclasses import dataclass
 
 import javaproperties
 
+from streambus_client.errors import InputError
+from streambus_client.inputs import paths
+from streambus_client.inputs.text import to_utf8
 from streambus_migrate.errors import NotPropertiesError, UnreadableFileError
 
 FILE_BYTES_MAX = 256 * 1024  # Kafka's own longest sample has 8 KiB
@@ -74,27 +77,28 @@ class Section:
 
 
 def read_bytes(path: str) -> bytes:
-    """Read a whole file.
+    """Read a whole file; UTF-16 is converted to UTF-8.
+
+    A UTF-8 byte order mark is kept: Kafka reads it as part of the first key, and the converter
+    reports that.
 
     Raises:
         UnreadableFileError: It does not exist, is a directory, or may not be read.
         NotPropertiesError: It is larger than `FILE_BYTES_MAX`.
     """
     try:
-        if os.path.isdir(path):
-            raise UnreadableFileError(path, "is a directory; name the files", EXIT_USAGE)
-        with open(path, "rb") as file:
-            content = file.read(FILE_BYTES_MAX + 1)
+        content = paths.read_bytes(path, FILE_BYTES_MAX)
+        return content if content.startswith(BOM_UTF8) else b"".join(to_utf8((content,), path))
+    except IsADirectoryError as exc:
+        raise UnreadableFileError(path, "is a directory; name the files", EXIT_USAGE) from exc
     except FileNotFoundError as exc:
         raise UnreadableFileError(path, "does not exist", EXIT_NOT_FOUND) from exc
     except PermissionError as exc:
         raise UnreadableFileError(path, "may not be read by this user", EXIT_NOT_ALLOWED) from exc
-    except (OSError, ValueError) as exc:  # ValueError: a NUL in the path
+    except OSError as exc:
         raise UnreadableFileError(path, f"cannot be read: {exc}", 1) from exc
-    if len(content) > FILE_BYTES_MAX:
-        problem = f"has more than {FILE_BYTES_MAX // 1024} KiB; a Kafka configuration is smaller"
-        raise NotPropertiesError(path, problem)
-    return content
+    except InputError as exc:
+        raise NotPropertiesError(path, exc.problem) from exc
 
 
 def parse(path: str, content: bytes) -> list[Section]:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 from typing import TYPE_CHECKING, Self
 
+from streambus_client.errors import InputError
+from streambus_client.inputs.quantities import parse_size
 from streambus_migrate.errors import PlanError
 
 if TYPE_CHECKING:
@@ -15,7 +16,6 @@ if TYPE_CHECKING:
     from streambus_migrate.copying.copier import Copier
 
 _EVERY_S = 5.0
-_UNITS = {"": 1, "k": 10**3, "m": 10**6, "g": 10**9}
 
 
 def bytes_of(text: str) -> int:
@@ -24,12 +24,16 @@ def bytes_of(text: str) -> int:
     Raises:
         PlanError: It is none.
     """
-    found = re.fullmatch(r"(\d+)\s*([kmg]?)i?b?", text.strip().lower())
     if not text:
         return 0
-    if found is None:
-        raise PlanError(f"{text!r} is no number of bytes; write 20MB, for example")
-    return int(found[1]) * _UNITS[found[2]]
+    is_bare = text.strip().lower().endswith(("k", "m", "g"))  # --rate takes 20M as 20MB
+    try:
+        size_bytes = parse_size(f"{text.strip()}B" if is_bare else text)
+    except InputError as error:
+        raise PlanError(str(error)) from error
+    if size_bytes < 0:
+        raise PlanError(f"{text!r} is negative; write 20MB, for example")
+    return size_bytes
 
 
 def progress_line(

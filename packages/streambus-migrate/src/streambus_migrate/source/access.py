@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import re
 import ssl
+from codecs import BOM_UTF8
+from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from streambus_client.errors import InputError
+from streambus_client.inputs.pem import pem_file
 from streambus_migrate.config.properties import parse, read_bytes
 from streambus_migrate.errors import AccessError
 from streambus_migrate.source.login import HASHES
@@ -54,10 +58,15 @@ class Access:
         if not self.tls:
             return None
         try:
-            context = ssl.create_default_context(cafile=self.authority or None)
-            if self.certificate:
-                context.load_cert_chain(self.certificate, password=self.key_password or None)
-        except (OSError, ssl.SSLError) as error:
+            with ExitStack() as files:
+                authority = (
+                    files.enter_context(pem_file(self.authority)) if self.authority else None
+                )
+                context = ssl.create_default_context(cafile=authority)
+                if self.certificate:
+                    certificate = files.enter_context(pem_file(self.certificate))
+                    context.load_cert_chain(certificate, password=self.key_password or None)
+        except (OSError, InputError) as error:
             raise AccessError(f"the files for TLS cannot be used: {error}") from error
         context.check_hostname = self.checks_name
         return context
@@ -73,7 +82,7 @@ def read_access(path: str) -> Access:
     if not path:
         return Access()
     given: dict[str, str] = {}
-    for section in parse(path, read_bytes(path)):
+    for section in parse(path, read_bytes(path).removeprefix(BOM_UTF8)):
         given |= {entry.key: entry.value.strip() for entry in section.entries}
     return access_of(given)
 

@@ -13,9 +13,10 @@ from urllib.parse import urlencode
 from streambus_broker.controller.grants import parse_grant
 from streambus_broker.coordinators.topic import refuse_clients
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.console.query import read_time
+from streambus_broker.http.console.query import parse_time_ms
 from streambus_broker.http.console.wording import counted, shell_word
 from streambus_broker.partitions.appending import check_settings
+from streambus_client.errors import InputError
 from streambus_protocol import (
     ACKS_ALL,
     COORDINATION_TOPIC,
@@ -254,9 +255,12 @@ async def _reset_group(visit: Visit, given: Mapping[str, str], sure: bool) -> Ou
     elif to in ("start", "end"):
         places = {e.partition: e.start if to == "start" else e.stop for e in extents}
     else:
-        at_ms = read_time(to.removeprefix("@"), visit.now_ms)
-        if at_ms is None:
-            raise _wrong(f"{to!r:.60} is neither start, end, an offset nor a time such as 14:00")
+        try:
+            at_ms = parse_time_ms(to.removeprefix("@"), visit.now_ms)
+        except InputError as error:
+            raise _wrong(
+                f"the target is neither start, end, an offset nor a time: {error}"
+            ) from error
         places = dict(await visit.reader.offsets_at(topic, extents, at_ms))
         silent = next((each for each in extents if each.partition not in places), None)
         if silent is not None:

@@ -23,6 +23,9 @@ import datetime as dt
 import re
 from typing import TypeAlias
 
+from streambus_client.errors import InputError
+from streambus_client.inputs.quantities import invalid
+from streambus_client.inputs.times import parse_moment
 from streambus_protocol import NamedTuple
 
 LENGTH_MAX = 1000
@@ -44,8 +47,7 @@ _ROOTS = ("key", "value", "header", "offset", "partition", "size")
 _NUMBERS = ("offset", "partition", "size")
 _NUMBER = re.compile(r"-?\d+(\.\d+)?([eE][+-]?\d{1,3})?")
 _NUMBER_CHARACTERS_MAX = 39
-_SPAN = re.compile(r"-?(\d{1,9})(ms|[smhdw])")
-_UNIT_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
+_SPAN = re.compile(r"(?:[\d.]+[a-z]+)+")
 _CLOCK = re.compile(r"\d{1,2}:\d\d(:\d\d(\.\d{1,6})?)?")
 _DAY = re.compile(r"\d{4}-\d\d-\d\d")
 
@@ -251,33 +253,26 @@ class _Parser:
         text = _plain(token)
         clock = self._peek()
         if _DAY.fullmatch(text) and clock.kind == "word" and _CLOCK.fullmatch(clock.text):
-            text += f"T{self._take().text}"
-        found = read_time(text, self._now_ms)
-        if found is None:
-            problem = f"{text!r:.60} is no time: write 14:00, 2026-12-17 14:00 or -5m (UTC)"
-            raise QueryError(problem, token.position)
-        return found
+            text += f" {self._take().text}"
+        if self._peek().kind == "word" and self._peek().text == "UTC" and ":" in text:
+            text += f" {self._take().text}"
+        try:
+            return parse_time_ms(text, self._now_ms)
+        except InputError as error:
+            raise QueryError(f"{error} (times are UTC)", token.position) from error
 
 
-def read_time(text: str, now_ms: int) -> int | None:
-    """Read a time in UTC as milliseconds since 1970; None where it is none."""
-    span = _SPAN.fullmatch(text)
-    if span is not None:
-        return max(0, now_ms - int(span[1]) * _UNIT_MS[span[2]])
-    if text.isascii() and text.isdigit() and len(text) in (10, 13):
-        return int(text) * (1000 if len(text) == 10 else 1)
+def parse_time_ms(text: str, now_ms: int) -> int:
+    """Read a time as milliseconds since 1970. The default zone is UTC, and ``5m`` means ``-5m``.
+
+    Raises:
+        InputError: The text is not a time, or is ambiguous.
+    """
     now = dt.datetime.fromtimestamp(now_ms / 1000, dt.UTC)
-    try:
-        if _CLOCK.fullmatch(text):
-            clock = dt.time.fromisoformat(text.zfill(5) if text.count(":") == 1 else text.zfill(8))
-            found = dt.datetime.combine(now.date(), clock)
-        else:
-            found = dt.datetime.fromisoformat(text)
-        if found.tzinfo is None:
-            found = found.replace(tzinfo=dt.UTC)
-        return max(0, round(found.timestamp() * 1000))
-    except (ValueError, OverflowError):
-        return None
+    moment = parse_moment(f"-{text}" if _SPAN.fullmatch(text) else text, now, dt.UTC)
+    if moment.note:  # a small number; a page has no place for the note
+        raise invalid(text, "is not a time; write 14:00, 2026-12-17 14:00 or -5m")
+    return moment.ms
 
 
 def _plain(token: _Token) -> str:
