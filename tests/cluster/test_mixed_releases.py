@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
-import subprocess
-import sys
 from typing import TYPE_CHECKING
 
 import pytest
@@ -15,8 +12,8 @@ from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
 from streambus_client import Admin
 from tests.client.test_command_line import streambus
 from tests.cluster.loading import TOPIC, Loads
+from tests.releases.archive import installed, installed_from
 from tests.repository.conftest import ROOT
-from tests.repository.test_distributions import UV, run
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -27,40 +24,21 @@ EARLIER_LEVEL = 2
 PARTITIONS = 3
 
 
-def installed(sources: Path, folder: Path) -> tuple[str, ...]:
-    """Build a broker's wheels, and install them into a new environment.
-
-    Returns:
-        The command prefix that puts that environment's Python in the place of this one.
-    """
-    wheels, python = folder / "wheels", folder / "venv" / "bin" / "python"
-    for name in ("broker", "client", "protocol", "raft", "storage"):
-        build = (sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", wheels)
-        run(*build, cwd=sources / "packages" / f"streambus-{name}")
-    run(*UV, "venv", "--quiet", "--python", sys.executable, folder / "venv", cwd=folder)
-    run(*UV, "pip", "install", "--quiet", "--python", python, *wheels.iterdir(), cwd=folder)
+def prefix_of(python: Path) -> tuple[str, ...]:
+    """The command prefix that puts another environment's Python in the place of this one."""
     return "env", "-u", "PYTHONPATH", "sh", "-c", 'shift; exec "$0" "$@"', str(python)
 
 
 @pytest.fixture(scope="module")
 def new(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
     """The command prefix that runs a broker from the wheels of this release."""
-    return installed(ROOT, tmp_path_factory.mktemp("new"))
+    return prefix_of(installed_from(ROOT, tmp_path_factory.mktemp("new")))
 
 
 @pytest.fixture(scope="module")
 def earlier(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
     """The command prefix that runs a broker from the wheels of the earlier release."""
-    git = shutil.which("git")
-    found = git and subprocess.run(
-        [git, "cat-file", "-e", f"{EARLIER}^{{commit}}"], cwd=ROOT, capture_output=True, check=False
-    )
-    if not git or not found or found.returncode:
-        pytest.skip(f"this clone does not reach back to commit {EARLIER}: fetch its whole history")
-    folder = tmp_path_factory.mktemp("earlier")
-    packed = subprocess.run([git, "archive", EARLIER], cwd=ROOT, capture_output=True, check=True)
-    subprocess.run(["tar", "-x", "-C", folder], input=packed.stdout, check=True)
-    return installed(folder, folder)
+    return prefix_of(installed(EARLIER, tmp_path_factory.mktemp("earlier")))
 
 
 @pytest.mark.timeout(300)

@@ -1,0 +1,58 @@
+"""The releases: their stored samples, and their packages built from the history of this clone."""
+
+import json
+import shutil
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from tests.repository.conftest import ROOT
+from tests.repository.test_distributions import UV, run
+
+FOLDER = Path(__file__).parent
+SAMPLES, EXPECTED = "samples.tar.xz", "expected.json"
+RELEASES = sorted(each.parent.name for each in FOLDER.glob(f"*/{SAMPLES}"))
+
+
+def expected_of(release):
+    """Sample → what the release itself read from it."""
+    return json.loads((FOLDER / release / EXPECTED).read_text())
+
+
+def unpack(release, sample, folder):
+    with tarfile.open(FOLDER / release / SAMPLES) as archive:
+        members = [each for each in archive if each.name.split("/")[0] == sample]
+        archive.extractall(folder, members, filter="tar")
+    return folder / sample
+
+
+def files_of(folder):
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+def installed(commit, folder, *more, extras=""):
+    """Install the packages of a commit into a new environment, and return its interpreter.
+
+    The commit's files stay in ``folder / "source"``.
+    """
+    git = shutil.which("git")
+    packed = git and subprocess.run([git, "archive", commit], cwd=ROOT, capture_output=True)
+    if not packed or packed.returncode:
+        pytest.skip(f"this clone does not reach back to commit {commit}: fetch its whole history")
+    (folder / "source").mkdir()
+    subprocess.run(["tar", "-x", "-C", folder / "source"], input=packed.stdout, check=True)
+    return installed_from(folder / "source", folder, *more, extras=extras)
+
+
+def installed_from(source, folder, *more, extras=""):
+    """Install the packages of a source tree from their wheels, the broker with ``extras``."""
+    wheels, python = folder / "wheels", folder / "venv" / "bin" / "python"
+    for package in sorted((source / "packages").iterdir()):
+        run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", wheels, cwd=package)
+    wanted = [f"{each}{extras * ('broker' in each.name)}" for each in wheels.iterdir()]
+    run(*UV, "venv", "--quiet", "--python", sys.executable, folder / "venv", cwd=folder)
+    run(*UV, "pip", "install", "--quiet", "--python", python, *wanted, *more, cwd=folder)
+    return python

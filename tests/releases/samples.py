@@ -1,0 +1,407 @@
+"""Write and read the sample data of a release: ``python samples.py FOLDER``.
+
+The interpreter of the release runs this file, so it uses only the public API and the command line.
+It writes each sample into a folder of its own, and what the release read back into
+``expected.json``. The tests read the same folders with the same functions and today's code.
+
+Nothing in a sample depends on the date, except the certificate authority, which lasts ten years.
+"""
+
+import contextlib
+import hashlib
+import json
+import os
+import random
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import anyio
+
+import streambus_client as client
+from streambus_raft import FileLogStorage, MemoryNetwork, RaftServer
+from streambus_storage import LSMTree, Options
+
+ENDINGS = ("stop", "kill")
+HAS_FORMAT_2 = hasattr(client.Admin, "create_link")
+"""Whether the release has groups, transactions, compaction, schemas, security, links and backup."""
+PASSWORD = "the password of a sample"
+FOR_EVER = {"retention_ms": -1}
+
+
+def digest(items):
+    items = list(items)
+    return [len(items), hashlib.sha256(repr(items).encode()).hexdigest()[:16]]
+
+
+def wait_for(condition, what):
+    deadline = time.monotonic() + 120
+    while not (found := condition()):
+        assert time.monotonic() < deadline, f"timed out: {what}"
+        time.sleep(0.05)
+    return found
+
+
+def end(ending):
+    if ending == "kill":
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
+# --- the storage engine and Raft ---------------------------------------------------------------
+
+
+def write_tree(path, ending):
+    """Tables on two levels, large values, tombstones, range deletions, a log and a checkpoint."""
+    rng = random.Random(1)
+    compression = "zstd" if ending == "stop" else None
+    options = Options(memtable_bytes=1 << 17, compression=compression, helper_processes=False)
+    with LSMTree.open(f"{path}/tree", options) as tree:
+        for step in range(4000):
+            key = b"key/%04d" % rng.randrange(2000)
+            if step % 997 == 0:
+                tree.delete_range(key[:-1], key[:-1] + b"~")
+            elif step % 7 == 0:
+                tree.delete(key)
+            else:
+                tree.put(key, b"%d," % step * (5000 if step % 300 == 1 else step % 20))
+            if step == 2000:
+                tree.compact()
+                tree.checkpoint(f"{path}/checkpoint")
+        tree.put(b"last", b"", sync=True)
+        end(ending)
+
+
+def read_tree(path):
+    found = {}
+    for name in ("tree", "checkpoint"):
+        with LSMTree.open(f"{path}/{name}", create=False, read_only=True) as tree:
+            assert not tree.verify().problems
+            found[name] = digest((bytes(key), bytes(value)) for key, value in tree.scan())
+    return found
+
+
+class Journal:
+    def __init__(self):
+        self.lines = []
+
+    def apply(self, index, commands):
+        self.lines += [bytes(command).decode() for command in commands]
+        return [None] * len(commands)
+
+    def query(self, query):
+        return digest(self.lines)
+
+    def snapshot(self):
+        return [json.dumps(self.lines).encode()]
+
+    def restore(self, chunks):
+        self.lines = json.loads(b"".join(chunks))
+
+
+async def run_raft(path, ending=None):
+    """Three logs of several segments, two with a snapshot. Without an ending, only read them."""
+    network, members = MemoryNetwork(), (1, 2, 3)
+    async with contextlib.AsyncExitStack() as stack:
+        nodes = []
+        for each in members:
+            storage = FileLogStorage(f"{path}/{each}", node_id=each, segment_bytes=1 << 16)
+            transport = network.transport(each)
+            options = {"forward": True, "bootstrap": bool(ending), "keep_entries": 8}
+            server = RaftServer(each, members, Journal(), storage, transport, **options)
+            nodes.append(await stack.enter_async_context(server))
+        session = await nodes[0].open_session()
+        for step in range(80 if ending else 0):
+            await session.propose(b"%d " % step * 500)
+            for node in nodes[:2] if step == 40 else ():
+                await node.take_snapshot()
+        found = [await node.read(None) for node in nodes]
+        end(ending)
+        return found
+
+
+def write_raft(path, ending):
+    anyio.run(run_raft, path, ending)
+
+
+def read_raft(path):
+    return anyio.run(run_raft, path)
+
+
+# --- brokers -----------------------------------------------------------------------------------
+
+
+class Brokers(contextlib.AbstractContextManager):
+    """Broker processes on the data directories ``1``, ``2``, … of a folder."""
+
+    def __init__(self, folder, addresses, *flags, python=sys.executable):
+        self.folder, self.addresses, self.flags = Path(folder), addresses, flags
+        self.address = ",".join(addresses)
+        self.python = python
+        self.processes = {}
+        self.security = {}
+        authority = self.folder / "1" / "security" / "ca.crt"
+        if authority.exists():
+            login = client.Security(authority, user="operator", password=PASSWORD)
+            self.security = {"security": login}
+
+    def launch(self, node_id):
+        command = [self.python, "-P", "-m", "streambus_broker", "--http", "off"]
+        command += ["--data-dir", self.folder / str(node_id), "--node-id", str(node_id)]
+        command += ["--listen", self.addresses[node_id - 1], *self.flags]
+        if len(self.addresses) > 1:
+            voters = (f"{number}@{each}" for number, each in enumerate(self.addresses, 1))
+            command += ["--voters", ",".join(voters)]
+        with open(self.folder / f"{node_id}.log", "a") as log:
+            self.processes[node_id] = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def log(self, node_id):
+        return (self.folder / f"{node_id}.log").read_text()
+
+    def start(self):
+        for node_id in range(1, len(self.addresses) + 1):
+            self.launch(node_id)
+        wait_for(self.is_in_sync, "all brokers are ready")
+        return self
+
+    def is_in_sync(self):
+        for node_id, process in self.processes.items():
+            assert process.poll() is None, self.log(node_id)
+        with contextlib.suppress(client.ClientError), self.admin(request_timeout_ms=3000) as admin:
+            ready = [each.ready for each in admin.health()] == [True] * len(self.addresses)
+            return ready and (len(self.addresses) == 1 or not admin.describe_cluster().troubles)
+        return False
+
+    def admin(self, **options):
+        return client.Admin(self.address, **self.security, **options)
+
+    def producer(self, **options):
+        return client.Producer(self.address, **self.security, **options)
+
+    def consumer(self, topic, **options):
+        return client.Consumer(self.address, topic, start="earliest", **self.security, **options)
+
+    def command(self, *words, **variables):
+        command = [self.python, "-P", "-m", "streambus_client", *map(str, words)]
+        env = {**os.environ, "STREAMBUS_BROKERS": self.address, **variables}
+        return subprocess.run(command, env=env, capture_output=True, text=True, check=False)
+
+    def end(self, ending, *node_ids):
+        processes = [self.processes.pop(each) for each in node_ids or list(self.processes)]
+        for process in processes:
+            process.send_signal(signal.SIGKILL if ending == "kill" else signal.SIGTERM)
+        for process in processes:
+            process.wait()
+
+    def __exit__(self, *_):
+        self.end("kill")
+
+
+def flags(has_format_2=HAS_FORMAT_2):
+    small_tables = ("--memtable-bytes", "524288")
+    return (*small_tables, "--group-retention-ms", str(10**13)) if has_format_2 else small_tables
+
+
+def write_records(brokers, count=60):
+    for codec in ("none", "gzip", "snappy", "lz4", "zstd"):
+        with brokers.producer(compression=codec) as producer:
+            for number in range(count):
+                value = None if number == 7 else b"%s %d " % (codec.encode(), number) * number
+                key, headers = b"k%d" % number, [("codec", codec.encode())] * (number % 2)
+                producer.submit("orders", value, key=key, headers=headers, partition=number % 3)
+            producer.flush()
+            producer.send("orders", b"large" * 40_000, partition=0, timestamp_ms=1_700_000_000_000)
+
+
+def write_topics(brokers):
+    """Topics that were created, grown and deleted, with records of several leader epochs."""
+    factor = {"replication_factor": len(brokers.addresses)}
+    with brokers.admin() as admin:
+        admin.create_topic("deleted", **factor)
+        admin.create_topic("orders", partitions=2, config=FOR_EVER, **factor)
+        admin.create_topic("empty", config={"max_message_bytes": 4096}, **factor)
+        admin.alter_topic("orders", partitions=3, config={"retention_bytes": 10**10})
+        with brokers.producer() as producer:
+            producer.send("deleted", b"gone")
+        admin.delete_topic("deleted")
+    for node_id, ending in zip((1, len(brokers.addresses)), ENDINGS, strict=True):
+        write_records(brokers)
+        brokers.end(ending, node_id)
+        brokers.launch(node_id)
+        wait_for(brokers.is_in_sync, "the broker is back")
+    write_records(brokers)
+
+
+def write_format_2(brokers):
+    """A group, transactions, a compacted topic and schemas."""
+    with brokers.consumer("orders", group="billing", commit="manual") as consumer:
+        wait_for(lambda: consumer.poll(max_records=50), "the group reads")
+        consumer.commit()
+    with brokers.producer() as producer, brokers.admin() as admin:
+        with contextlib.suppress(KeyError), producer.transaction() as transaction:
+            for _ in range(8):  # more than a batch, so that some of them reach the log
+                transaction.send("orders", b"aborted" * 30_000, partition=0)
+            time.sleep(0.5)
+            raise KeyError
+        with producer.transaction() as transaction:
+            for partition in range(3):
+                transaction.send("orders", b"committed", partition=partition)
+        admin.create_topic("table", config={"cleanup_policy": "compact"})
+        for number in range(400):
+            producer.send("table", b"%d " % number * 50, key=b"%d" % (number % 10))
+        wait_for(lambda: len(records_of(brokers, "table")) < 400, "the topic is compacted")
+        fields = [{"name": "id", "type": "long"}, {"name": "n", "type": "string", "default": "é"}]
+        for count in (1, 2):
+            schema = json.dumps({"type": "record", "name": "Order", "fields": fields[:count]})
+            admin.schema_registry("POST", "/subjects/orders-value/versions", {"schema": schema})
+
+
+def write_kafka_batches(address):
+    from confluent_kafka import Producer
+
+    for codec in ("none", "lz4"):
+        settings = {"bootstrap.servers": address, "compression.type": codec}
+        producer = Producer({**settings, "enable.idempotence": True})
+        for number in range(30):
+            producer.produce("orders", b"kafka %d" % number, b"k", number % 3, headers={"a": b"b"})
+        assert producer.flush(60) == 0
+
+
+def records_of(brokers, topic):
+    found = []
+    with brokers.consumer(topic) as consumer:
+        ends = consumer.latest()
+        while any(offset < ends[each] for each, offset in consumer.positions().items()):
+            found += consumer.poll(timeout=0.2)
+    return sorted(
+        (one.partition, one.offset, one.timestamp_ms, one.key, one.value, [*(one.headers or ())])
+        for one in found
+    )
+
+
+def read_brokers(brokers, has_format_2=HAS_FORMAT_2):
+    """Everything that clients can see, without what a restore changes."""
+    with brokers.admin() as admin:
+        names = sorted(each.name for each in admin.list_topics() if each.name[:2] != "__")
+        found = {"topics": {name: _read_topic(brokers, admin, name) for name in names}}
+        if has_format_2:
+            groups = [admin.describe_group(each.name) for each in admin.list_groups()]
+            found["groups"] = {
+                group.name: sorted([each.partition, each.offset or 0] for each in group.partitions)
+                for group in groups
+            }
+        if has_format_2 and "table" in names:
+            path = "/subjects/orders-value/versions"
+            schemas = [admin.schema_registry("GET", f"{path}/{each}") for each in (1, 2)]
+            found["schemas"] = [[each["id"], each["schema"]] for each in schemas]
+        if brokers.security:
+            found["grants"] = {each.name: sorted(each.grants) for each in admin.list_users()}
+            found["quotas"] = admin.alter_quota()
+            assert not any(each.problems for each in admin.verify_audit())
+        if has_format_2:
+            found["links"] = {
+                each.name: [list(each.topic_patterns), len(each.topics)]
+                for each in admin.list_links()
+            }
+    return found
+
+
+def _read_topic(brokers, admin, name):
+    topic = admin.describe_topic(name)
+    settings = ("retention_ms", "retention_bytes", "max_message_bytes", "cleanup_policy")
+    records = records_of(brokers, name)
+    if topic.config["cleanup_policy"] == "compact":  # only the last record of each key is certain
+        records = sorted({record[3]: record for record in records}.values())
+    return {
+        "replicas": [sorted(each.replicas) for each in topic.partitions],
+        "settings": [str(topic.config[key]) for key in settings],
+        "records": digest(records),
+    }
+
+
+def write_secured(folder, address, ending):
+    """A broker with TLS, users, grants, a quota and an audit log."""
+    profiles = {"XDG_CONFIG_HOME": str(folder.parent / "profiles" / ending)}
+    with Brokers(folder, [address], *flags()) as brokers:
+        done = brokers.command("security", "init", "--data-dir", folder / "1", **profiles)
+        assert done.returncode == 0, done.stderr
+        profile = f"{profiles['XDG_CONFIG_HOME']}/streambus/default"
+        brokers.security = {"security": client.Security.from_profile(profile)}
+        with brokers.start().admin() as admin:
+            for user, grant in (("operator", "admin"), ("shop", "write orders")):
+                admin.add_user(user, PASSWORD)
+                admin.alter_grants(user, add=[grant])
+            admin.alter_quota("shop", {"bytes_in_per_s": 1 << 20})
+            admin.create_topic("orders", partitions=3, config=FOR_EVER)
+        write_records(brokers, 9)
+        found = read_brokers(brokers)
+        brokers.end(ending)
+    return found
+
+
+def write_copy(folder, address, source, ending):
+    """The target of a link."""
+    with Brokers(folder, [address], *flags()) as brokers:
+        with brokers.start().admin() as admin:
+            admin.create_link("east", source.address, topics="orders", groups="")
+            admin.wait_for_link("east")
+        found = read_brokers(brokers)
+        brokers.end(ending)
+    return found
+
+
+def write_backup(folder, brokers):
+    with brokers.admin() as admin:
+        admin.start_backup(str(folder))
+        began_ms = time.time() * 1000
+        wait_for(lambda: (admin.backup_status().last_ms or 0) > began_ms, "the backup is complete")
+        admin.stop_backup()
+
+
+def write_all(root):
+    from streambus_broker.demo.cluster import local_addresses
+
+    expected = {}
+
+    def folder_of(name):
+        (root / name).mkdir(parents=True)
+        return root / name
+
+    for ending in ENDINGS:
+        for kind, read in (("tree", read_tree), ("raft", read_raft)):
+            folder = folder_of(f"{kind}-{ending}")
+            subprocess.run([sys.executable, __file__, kind, folder, ending], check=False)
+            copy = root / "scratch" / folder.name  # reading a Raft log writes to it
+            copy.parent.mkdir(exist_ok=True)
+            subprocess.run(["cp", "-r", folder, copy], check=True)
+            expected[folder.name] = read(copy)
+        for kind, size in (("single", 1), ("cluster", 3)):
+            kafka, other, *addresses = local_addresses(2 + size)
+            more = ("--retention-check-ms", "200")
+            if HAS_FORMAT_2 and size == 1:
+                more += ("--kafka-listen", kafka)
+            with Brokers(folder_of(f"{kind}-{ending}"), addresses, *flags(), *more) as brokers:
+                write_topics(brokers.start())
+                if HAS_FORMAT_2 and size == 1:
+                    write_kafka_batches(kafka)
+                if HAS_FORMAT_2:
+                    write_format_2(brokers)
+                expected[brokers.folder.name] = read_brokers(brokers)
+                if HAS_FORMAT_2 and size == 1:
+                    name = f"copy-{ending}"
+                    expected[name] = write_copy(folder_of(name), other, brokers, ending)
+                    name = f"secured-{ending}"
+                    expected[name] = write_secured(folder_of(name), other, ending)
+                if HAS_FORMAT_2 and (size, ending) == (1, "stop"):
+                    write_backup(folder_of("backup"), brokers)
+                    expected["backup"] = expected[brokers.folder.name]
+                brokers.end(ending)
+    (root / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")
+
+
+if __name__ == "__main__":
+    if len(sys.argv) == 2:
+        write_all(Path(sys.argv[1]))
+    else:
+        {"tree": write_tree, "raft": write_raft}[sys.argv[1]](*sys.argv[2:])

@@ -1,0 +1,99 @@
+"""Data that a release stored opens whole, after a clean stop and after SIGKILL."""
+
+import json
+
+import pytest
+
+from streambus_broker.controller.commands import LEVEL_MAX
+from streambus_broker.demo.cluster import local_addresses
+from streambus_storage import LSMTree
+from tests.releases import samples
+from tests.releases.archive import RELEASES, expected_of, unpack
+
+
+def each_sample(*kinds):
+    cases = [
+        (release, sample, expected)
+        for release in RELEASES
+        for sample, expected in expected_of(release).items()
+        if sample.split("-")[0] in kinds
+    ]
+    assert cases
+    ids = [f"{release}-{sample}" for release, sample, _ in cases]
+    return pytest.mark.parametrize(("release", "sample", "expected"), cases, ids=ids)
+
+
+def read(brokers, expected):
+    found = json.loads(json.dumps(samples.read_brokers(brokers)))
+    return {key: found[key] for key in expected}
+
+
+def test_both_first_releases_are_recorded():
+    assert {"d22ac96", "12d05ce1"} <= set(RELEASES)
+
+
+@each_sample("tree")
+def test_a_tree_opens_and_survives_compaction(release, sample, expected, tmp_path):
+    folder = unpack(release, sample, tmp_path)
+    assert samples.read_tree(folder) == expected
+    for name in expected:
+        with LSMTree.open(folder / name, create=False) as tree:
+            tree.compact()
+    assert samples.read_tree(folder) == expected
+
+
+@each_sample("raft")
+def test_raft_logs_open(release, sample, expected, tmp_path):
+    assert samples.read_raft(unpack(release, sample, tmp_path)) == expected
+
+
+@each_sample("single", "cluster", "secured", "copy")
+def test_brokers_serve_their_data_before_and_after_the_upgrade_is_final(
+    release, sample, expected, tmp_path
+):
+    folder = unpack(release, sample, tmp_path)
+    addresses = local_addresses(len(list(folder.iterdir())))
+    with samples.Brokers(folder, addresses, *samples.flags()) as brokers:
+        assert read(brokers.start(), expected) == expected
+        with brokers.admin() as admin:
+            admin.alter_cluster({"level": LEVEL_MAX})
+            admin.create_topic("new")
+            ends = [each.latest for each in admin.offsets("orders")]
+        brokers.end("kill")
+        after = read(brokers.start(), expected)
+        assert after["topics"].pop("new")["records"][0] == 0
+        assert after == expected
+        if not sample.startswith("copy"):  # the copy of a link takes no writes
+            with brokers.producer() as producer:
+                sent = [producer.send("orders", b"later", partition=each) for each in range(3)]
+            assert [each.offset for each in sent] == ends
+
+
+@each_sample("backup")
+def test_a_backup_is_restored(release, sample, expected, tmp_path):
+    backup = unpack(release, sample, tmp_path)
+    with samples.Brokers(tmp_path, local_addresses(1), *samples.flags()) as brokers:
+        done = brokers.start().command("restore", backup, "--yes")
+        assert done.returncode == 0, done.stderr
+        assert read(brokers, expected) == expected
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_single_broker_grows_into_a_cluster_with_its_records(release, tmp_path):
+    folder, expected = unpack(release, "single-kill", tmp_path), expected_of(release)["single-kill"]
+    first, second = local_addresses(2)
+    (tmp_path / "second").mkdir()
+    with (
+        samples.Brokers(folder, [first]) as old,
+        samples.Brokers(tmp_path / "second", [second], "--node-id", "2", "--join", first) as new,
+        old.start().admin() as admin,
+    ):
+        new.launch(1)
+        samples.wait_for(lambda: len(admin.cluster().brokers) == 2, "the second broker has joined")
+        admin.reassign({("orders", number): [2] for number in range(3)})
+        samples.wait_for(
+            lambda: {each.replicas for each in admin.describe_topic("orders").partitions} == {(2,)},
+            "the partitions have moved",
+        )
+        records = samples.digest(samples.records_of(new, "orders"))
+        assert records == expected["topics"]["orders"]["records"]
