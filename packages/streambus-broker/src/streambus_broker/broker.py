@@ -61,6 +61,7 @@ from streambus_broker.requests.tracing import trace_requests
 from streambus_broker.schemas.registry import Registry
 from streambus_broker.scrubbing.rounds import Scrubber, scrub
 from streambus_broker.security.loading import load_credentials
+from streambus_broker.system import require_supported_system
 from streambus_broker.telemetry import check_tracing
 from streambus_broker.telemetry.health import Facts, judge
 from streambus_broker.telemetry.lag import LoopLag
@@ -170,6 +171,7 @@ class Broker(BrokerAliases):
     # --- life ----------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
+        require_supported_system()
         async with contextlib.AsyncExitStack() as stack:
             await self._open(stack)
             self._stack = stack.pop_all()

@@ -22,6 +22,7 @@ from streambus_broker.config.addresses import OFF
 from streambus_broker.config.broker import BrokerConfig, LeftOpen
 from streambus_broker.doors import event_loop
 from streambus_broker.errors import ServeTimeoutError
+from streambus_broker.system import require_supported_system
 
 if TYPE_CHECKING:
     from types import TracebackType
@@ -95,6 +96,7 @@ class EmbeddedBroker:
         """Start; returns when clients can connect. A second call does nothing."""
         if self._thread is not None:
             return
+        require_supported_system()
         config = self._config or BrokerConfig(**self._settings)
         places: dict[str, Any] = {}
         if isinstance(config.listen, LeftOpen):

@@ -27,6 +27,7 @@ __all__ = [
     "SettingError",
     "StoredStateError",
     "UncertainError",
+    "UnsupportedSystemError",
 ]
 
 
@@ -36,6 +37,15 @@ class BrokerError(Exception):
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle the message and the attributes, so that the error can cross processes."""
         return copyreg.__newobj__, (type(self), *self.args), self.__dict__  # type: ignore[attr-defined]  # its stubs miss it
+
+
+class UnsupportedSystemError(BrokerError):
+    """A broker cannot run on this operating system; the clients can."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "the broker needs Linux or macOS; on Windows, run it in WSL or in a container"
+        )
 
 
 class SettingError(BrokerError):

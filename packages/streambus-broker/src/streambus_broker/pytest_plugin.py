@@ -14,6 +14,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from streambus_broker.errors import UnsupportedSystemError
+from streambus_broker.system import require_supported_system
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -61,6 +64,10 @@ def _broker_for(
     request: pytest.FixtureRequest, shared: str, *, kafka: bool
 ) -> Iterator[EmbeddedBroker]:
     """The broker that all tests share, or one with the settings that this test is marked with."""
+    try:
+        require_supported_system()
+    except UnsupportedSystemError as exc:
+        raise pytest.fail.Exception(str(exc), pytrace=False) from None
     marker = request.node.get_closest_marker("streambus")
     if marker is not None:
         from streambus_broker.embedded import EmbeddedBroker

@@ -72,7 +72,8 @@ def reason_of(error: OSError) -> str:
     """Why a socket failed, in the system's words."""
     if hasattr(error, "library"):  # an ssl.SSLError, without importing ssl
         return tls_reason(error)
-    if error.errno and not isinstance(error, socket.gaierror):
+    is_winsock = getattr(error, "winerror", None) is not None  # os.strerror lacks those codes
+    if error.errno and not is_winsock and not isinstance(error, socket.gaierror):
         return os.strerror(error.errno)
     return error.strerror or str(error) or type(error).__name__
 

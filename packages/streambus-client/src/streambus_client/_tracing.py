@@ -36,7 +36,7 @@ class Tracing:
             from opentelemetry import trace
         except ImportError as error:
             raise InvalidArgumentError(
-                "tracing", 'needs opentelemetry-api; run: pip install "streambus-client[tracing]"'
+                "tracing", "needs a library; run: pip install 'opentelemetry-api>=1.27,<2'"
             ) from error
         self._trace = trace
         self._tracer = trace.get_tracer("streambus_client", __version__)

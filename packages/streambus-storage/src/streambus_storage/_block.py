@@ -35,7 +35,7 @@ def _cramjam() -> Any:
         import cramjam
     except ImportError as exc:
         raise CodecMissingError(
-            "compression needs cramjam: pip install 'streambus-storage[compression]'"
+            "the extra streambus-storage[compression] is missing: pip install 'cramjam>=2.9,<3'"
         ) from exc
     return cramjam
 

@@ -1,4 +1,4 @@
-"""Folders and buckets through obstore, which is loaded when the first one is opened."""
+"""Stores for backups: folders, and buckets through obstore, which is loaded on first use."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from streambus_broker.backup.format import OWNER
 from streambus_broker.errors import BackupError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from streambus_broker.doors import ObjectStore
 
@@ -34,7 +34,9 @@ _SCHEMES = {
 _ALLOW_HTTP = {"s3": "AWS_ALLOW_HTTP", "gs": "GOOGLE_ALLOW_HTTP", "az": "AZURE_ALLOW_HTTP"}
 _CREDENTIALS = re.compile(r"^[^/:]*:.*@|\?")
 """``KEY:SECRET@`` before the bucket, or a signature behind it."""
-_EXTRA = "run `pip install 'streambus-broker[backup]'` here and on every broker"
+_EXTRA = "run `pip install 'obstore>=0.8,<1'` here and on every broker"
+_DRAFT = re.compile(r"#\d+$")
+"""The suffix of a file that is still being written, or was left by a crash."""
 
 
 def check_url(url: str) -> str:
@@ -67,61 +69,92 @@ def open_store(url: str) -> ObjectStore:
     """Open the folder or bucket of a URL; nothing is asked of it yet.
 
     Raises:
-        BackupError: The URL is wrong, the folder is not there, or obstore is not installed.
+        BackupError: The URL is wrong, the folder is not there, or a bucket needs obstore.
     """
     url = check_url(url)
     scheme = url.partition("://")[0]
+    if scheme == "file":
+        if not os.path.isdir(url.removeprefix("file://")):
+            raise BackupError(url, "is no folder", "make the folder, on each broker the same")
+        return _Folder(url)
     try:
         from obstore.exceptions import BaseError
         from obstore.store import from_url
     except ImportError:
         raise BackupError(url, "needs a library that is not installed", _EXTRA) from None
-    if scheme == "file" and not os.path.isdir(url.removeprefix("file://")):
-        raise BackupError(url, "is no folder", "make the folder, on each broker the same")
     try:
-        if scheme == "file":
-            return _Store(url, from_url(url), url.removeprefix("file://"))
         options: dict[str, Any] = {
             "client_options": {"timeout": "20s", "connect_timeout": "5s"},
             "retry_config": {"max_retries": 5, "retry_timeout": dt.timedelta(seconds=_GIVES_UP_S)},
         }
         if os.environ.get(_ALLOW_HTTP[scheme], "").lower() == "true":
             options["client_options"]["allow_http"] = True
-        return _Store(url, from_url(url, **options), "")
+        return _Bucket(url, from_url(url, **options))
     except (BaseError, ValueError) as exc:
-        remedy = "let the broker's user read and write the folder"
-        if scheme != "file":
-            remedy = f"set {_SCHEMES[scheme]} in the environment of every broker"
+        remedy = f"set {_SCHEMES[scheme]} in the environment of every broker"
         raise BackupError(url, f"cannot be opened: {_first_line(exc)}", remedy) from exc
 
 
-class _Store:
-    """See `ObjectStore`.
+class _Folder:
+    """An `ObjectStore` in a folder: each object is a file, and its name is the relative path."""
 
-    Args:
-        url: For errors.
-        store: The obstore client.
-        folder: Where the objects are files; else empty.
-    """
-
-    def __init__(self, url: str, store: Any, folder: str) -> None:
+    def __init__(self, url: str) -> None:
         self._url = url
-        self._store = store
-        self._folder = folder
+        self._folder = url.removeprefix("file://")
 
     async def create(self, name: str, data: bytes | memoryview) -> None:
         """See `ObjectStore`."""
-        import obstore
 
         def put() -> None:
-            if not self._folder:
-                obstore.put(self._store, name, data, mode="create", use_multipart=False)
-                return
             if name != OWNER:
                 _see_mounted(self._folder)
             _create_file(self._folder, name, data)
             _see_mounted(self._folder)  # it may have gone meanwhile
 
+        await _in_thread(self._url, name, put)
+
+    async def read(self, name: str) -> bytes | memoryview:
+        """See `ObjectStore`."""
+
+        def get() -> bytes:
+            with open(_path_of(self._folder, name), "rb") as file:
+                return file.read()
+
+        return await _in_thread(self._url, name, get)
+
+    async def names(self, folder: str, after: str = "") -> list[str]:
+        """See `ObjectStore`."""
+
+        def gather() -> list[str]:
+            found = _files_below(self._folder, folder.strip("/"))
+            return sorted(name for name in found if name > after)
+
+        return await _in_thread(self._url, folder, gather)
+
+    async def delete(self, names: Sequence[str]) -> None:
+        """See `ObjectStore`."""
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):
+                await _in_thread(self._url, name, partial(os.unlink, _path_of(self._folder, name)))
+
+
+class _Bucket:
+    """An `ObjectStore` in a bucket.
+
+    Args:
+        url: For errors.
+        store: The obstore client.
+    """
+
+    def __init__(self, url: str, store: Any) -> None:
+        self._url = url
+        self._store = store
+
+    async def create(self, name: str, data: bytes | memoryview) -> None:
+        """See `ObjectStore`."""
+        import obstore
+
+        put = partial(obstore.put, self._store, name, data, mode="create", use_multipart=False)
         await self._answer(name, put)
 
     async def read(self, name: str) -> bytes | memoryview:
@@ -157,17 +190,47 @@ class _Store:
         from obstore.exceptions import AlreadyExistsError, BaseError
 
         try:
-            async with asyncio.timeout(TIMEOUT_S):
-                return await asyncio.to_thread(ask)
-        except TimeoutError:
-            problem = f"{self._url} has not answered for {TIMEOUT_S:g} s about {name}"
-            raise TimeoutError(problem) from None
+            return await _in_thread(self._url, name, ask)
         except AlreadyExistsError:
             raise FileExistsError(f"{self._url}/{name} exists") from None
-        except FileNotFoundError:
-            raise FileNotFoundError(f"{self._url}/{name} is not there") from None
         except BaseError as exc:
             raise OSError(f"{self._url}/{name}: {_first_line(exc)}") from exc
+
+
+async def _in_thread(url: str, name: str, request: Callable[[], _AnswerT]) -> _AnswerT:
+    """Run a blocking request for `TIMEOUT_S` at most: a network share can hang, too."""
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            return await asyncio.to_thread(request)
+    except TimeoutError:
+        raise TimeoutError(f"{url} has not answered for {TIMEOUT_S:g} s about {name}") from None
+    except FileNotFoundError:
+        raise FileNotFoundError(f"{url}/{name} is not there") from None
+
+
+def _path_of(folder: str, name: str) -> str:
+    """Return an object's path.
+
+    Raises:
+        OSError: The name, which may come from a stored manifest, leads out of the folder.
+    """
+    if "\0" in name or not {"", ".", ".."}.isdisjoint(name.split("/")):
+        raise OSError(f"{name!r} is not a valid object name")
+    return os.path.join(folder, name)
+
+
+def _files_below(folder: str, prefix: str) -> Iterator[str]:
+    """List the objects below a prefix, without unfinished files; a missing prefix has none."""
+    try:
+        entries = list(os.scandir(os.path.join(folder, prefix)))
+    except (FileNotFoundError, NotADirectoryError):
+        return
+    for entry in entries:
+        name = posixpath.join(prefix, entry.name)
+        if entry.is_dir():
+            yield from _files_below(folder, name)
+        elif entry.is_file() and not _DRAFT.search(name):
+            yield name
 
 
 def _see_mounted(folder: str) -> None:
@@ -183,14 +246,14 @@ def _see_mounted(folder: str) -> None:
 def _create_file(folder: str, name: str, data: bytes | memoryview) -> None:
     """Create a file that a power cut leaves whole or absent: it gets its name after its sync.
 
-    obstore names the file first. An empty manifest would end the backup for good.
+    An empty manifest would end the backup for good.
 
     Raises:
         FileExistsError: There is a file of this name.
         OSError: The file system fails.
     """
-    path = os.path.join(folder, name)
-    draft = f"{path}#{int.from_bytes(os.urandom(8))}"  # obstore lists no name with this ending
+    path = _path_of(folder, name)
+    draft = f"{path}#{int.from_bytes(os.urandom(8))}"  # see _DRAFT
     with contextlib.suppress(FileExistsError):
         os.mkdir(os.path.dirname(path))
     try:

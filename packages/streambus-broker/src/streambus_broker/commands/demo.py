@@ -6,6 +6,9 @@ from typing import Annotated
 
 import typer
 
+from streambus_broker.errors import UnsupportedSystemError
+from streambus_broker.system import require_supported_system
+
 EXIT_FAILED, EXIT_USAGE, EXIT_CHECK_FAILED = 1, 2, 8
 
 
@@ -30,6 +33,11 @@ def demo(
     if brokers != 1 and not 3 <= brokers <= 9:
         typer.echo(f"--brokers {brokers}: use 1, or 3 to 9", err=True)
         raise typer.Exit(EXIT_USAGE)
+    try:
+        require_supported_system()
+    except UnsupportedSystemError as exc:
+        typer.echo(f"streambus demo: {exc}", err=True)
+        raise typer.Exit(EXIT_FAILED) from None
     from streambus_broker.demo.run import run_demo
     from streambus_broker.demo.server import BrokerDiedError
 

@@ -23,6 +23,7 @@ from streambus_broker.config.table import setting_text, settings_of
 from streambus_broker.doors import wall_clock_ms
 from streambus_broker.errors import BrokerError, BrokerFailedError, ConfigError
 from streambus_broker.network.descriptors import raise_descriptor_limit
+from streambus_broker.system import require_supported_system
 from streambus_broker.telemetry.logs import LibraryMessages, Logger, LogSink, open_log
 
 if TYPE_CHECKING:
@@ -40,6 +41,11 @@ def run_arguments(arguments: Sequence[str]) -> int:
     """
     gc.disable()  # nothing that importing makes is garbage; on again when the broker serves
     given = vars(_parser().parse_args(arguments))
+    try:
+        require_supported_system()
+    except BrokerError as exc:
+        sys.stderr.write(f"streambus: {exc}\n")
+        return EXIT_FAILED
     path = given.pop("config")
     try:
         loaded = load_config(path, os.environ, given)

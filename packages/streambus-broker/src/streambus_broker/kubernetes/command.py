@@ -97,7 +97,7 @@ def _read(path: Path) -> dict[str, Any]:
         try:
             yaml = import_module("yaml")
         except ImportError as error:
-            remedy = "pip install 'streambus-broker[kubernetes]', or write it as JSON"
+            remedy = "pip install 'PyYAML>=6', or write it as JSON"
             raise typer.BadParameter(f"{path}: to read YAML, {remedy}") from error
         try:
             found = yaml.safe_load(text) or {}

@@ -19,7 +19,10 @@ if TYPE_CHECKING:
 ANSWER_S = 10.0
 _WAITING_MAX = 100
 """Requests that may wait for the process; more are refused as too many."""
-_INSTALL = "pip install 'streambus-broker[schemas]'"
+_INSTALL = (
+    "pip install 'avro>=1.12,<2' 'googleapis-common-protos>=1.63' 'grpcio-tools>=1.70'"
+    " 'jsonschema-rs>=0.66,<1' 'protobuf>=5.26' 'referencing>=0.28.4'"
+)
 
 
 class Judge:

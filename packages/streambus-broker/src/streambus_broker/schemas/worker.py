@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import resource
 import signal
 import sys
 from functools import lru_cache
@@ -67,6 +66,8 @@ def _answer(task: Callable[..., Any], arguments: Sequence[Any]) -> list[Any]:
 
 
 def _limit() -> None:
+    import resource  # Unix only, and the broker imports this module
+
     """Take no more memory than a schema can need, and leave no memory on disk after a crash.
 
     Each import of a Protobuf schema is an open file, so allow as many as the system does.

@@ -32,7 +32,7 @@ def load_tokens(
     try:
         from streambus_broker.security.tokens import Tokens
     except ImportError as exc:
-        raise BrokerError("oauth_issuer needs `pip install 'streambus-broker[oauth]'`") from exc
+        raise BrokerError("oauth_issuer needs `pip install 'PyJWT[crypto]>=2.15.1,<3'`") from exc
     return Tokens(config, clock_ms).judge
 
 

@@ -23,7 +23,10 @@ def check_tracing() -> None:
         found = None
     if found is None:
         problem = "needs packages that are not installed"
-        remedy = 'pip install "streambus-broker[tracing]", or tracing = "off"'
+        remedy = (
+            "pip install 'opentelemetry-exporter-otlp-proto-http>=1.27,<2'"
+            " 'opentelemetry-sdk>=1.27,<2', or tracing = \"off\""
+        )
         raise ConfigError([SettingError("tracing", "otlp", problem, remedy)])
 
 

@@ -285,7 +285,7 @@ class AsyncConnection:
         looks = Looks(anyio.current_time() + overdue_s)
         try:
             while not reply.done:
-                with anyio.move_on_at(looks.at):
+                with anyio.CancelScope(deadline=looks.at):
                     await reply.wait()
                 if not reply.done:
                     waits.note(what, "it is overdue")

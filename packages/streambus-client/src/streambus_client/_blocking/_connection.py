@@ -2,7 +2,8 @@
 
 Rules:
     1. The socket stays in blocking mode; timeouts are the kernel's (``SO_RCVTIMEO``), so that a
-       request costs one ``send`` and one ``recv`` and nothing else.
+       request costs one ``send`` and one ``recv`` and nothing else. Windows lacks ``MSG_DONTWAIT``
+       and uses Python's timeouts, where sending and receiving share one value.
     2. One thread at a time uses a connection: ``_pool`` lends it.
     3. Whatever interrupts a request, Ctrl-C included, closes the connection: its answer could
        otherwise be taken for another's. The next request opens a new one.
@@ -14,7 +15,6 @@ import contextlib
 import math
 import socket
 import struct
-import sys
 import time
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -273,6 +273,8 @@ class BlockingConnection:
             ConnectionLostError: it could not be written; the connection is closed.
         """
         try:
+            if not _DONT_WAIT:  # the timeout of the last receive may be as short as 0
+                self._set_timeout(self._options.request_timeout_s)
             self.socket.sendall(frame)
         except OSError as error:
             self._fail(error)
@@ -386,8 +388,8 @@ class BlockingConnection:
 
     def _set_timeout(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
-        if not _DONT_WAIT or sys.platform == "win32":
-            self.socket.settimeout(max(timeout_s, 0.001))
+        if not _DONT_WAIT:
+            self.socket.settimeout(max(timeout_s, 0.0))
             return
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, _timeval(timeout_s))
 

@@ -42,18 +42,28 @@ class Flight:
 
 def readable(flights: Sequence[Flight], timeout_s: float) -> list[Flight]:
     """Wait for the first answers; return each readable or overdue flight once."""
-    poller = select.poll()
     numbers = [flight.connection.socket.fileno() for flight in flights]  # -1: it was closed
-    for number in numbers:
-        if number >= 0:
-            poller.register(number, select.POLLIN)
-    ready = {number for number, _ in poller.poll(timeout_s * 1000)}
+    ready = _wait_readable(numbers, timeout_s)
     now = time.monotonic()
     return [
         flight
         for flight, number in zip(flights, numbers, strict=True)
         if number < 0 or number in ready or flight.arrival.is_late(now)
     ]
+
+
+def _wait_readable(numbers: list[int], timeout_s: float) -> set[int]:
+    """Wait until some sockets are readable; return their descriptors."""
+    if hasattr(select, "poll"):  # on Unix, select() refuses descriptors from 1024 on
+        poller = select.poll()
+        for number in numbers:
+            if number >= 0:
+                poller.register(number, select.POLLIN)
+        return {number for number, _ in poller.poll(timeout_s * 1000)}
+    try:
+        return set(select.select(numbers, [], [], timeout_s)[0])
+    except (OSError, ValueError):  # a socket is closed: the caller finds it by its descriptor, -1
+        return set()
 
 
 class QuickFetch:

@@ -22,6 +22,7 @@ GROUP = "streambus.commands"
 BROKERS_VARIABLE = "STREAMBUS_BROKERS"
 PLAIN = "run_arguments"
 _INSTALL = "--install-completion"
+_GET_ALL = "which `pip install .` in a clone of StreamBus installs"
 _OPTIONS = ("--brokers", "--version", "--help", _INSTALL)
 
 BUILT_IN = {
@@ -188,7 +189,7 @@ def _command(name: str, arguments: list[str]) -> int:
     if target is None:
         if name in KNOWN_ELSEWHERE:
             home = KNOWN_ELSEWHERE[name].rpartition("(")[2].rstrip(")")
-            return _usage(f"{name} is not installed: it comes with `pip install {home}`")
+            return _usage(f"{name} is not installed: it is in {home}, {_GET_ALL}")
         return _usage(f"unknown command {name}", name, [*BUILT_IN, *elsewhere()])
     module_name, _, attribute = target.partition(":")
     if attribute == PLAIN:

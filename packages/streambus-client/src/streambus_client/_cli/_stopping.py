@@ -83,8 +83,9 @@ def delaying_interrupts() -> Iterator[Delay]:
 
 def _interrupt(*_: object) -> NoReturn:
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    signal.signal(signal.SIGALRM, _terminate)
-    signal.alarm(GRACE_S)
+    if hasattr(signal, "SIGALRM") and hasattr(signal, "alarm"):  # not on Windows
+        signal.signal(signal.SIGALRM, _terminate)
+        signal.alarm(GRACE_S)
     raise KeyboardInterrupt
 
 

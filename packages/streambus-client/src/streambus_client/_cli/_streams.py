@@ -65,6 +65,8 @@ def forget_output() -> None:
 
 def reader_is_gone() -> bool:
     """Whether standard output is a pipe or socket that nobody reads any more."""
+    if not hasattr(select, "poll"):  # Windows: the next write reports it
+        return False
     poll = select.poll()
     try:
         poll.register(sys.stdout.fileno(), 0)

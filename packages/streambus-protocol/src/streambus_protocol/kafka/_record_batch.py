@@ -224,7 +224,7 @@ def crc32c_function() -> Callable[..., int]:
     try:
         from crc32c import crc32c
     except ModuleNotFoundError as error:
-        message = "Kafka's checksums need crc32c: pip install 'streambus-protocol[kafka]'"
+        message = "Kafka's checksums need crc32c: pip install 'crc32c>=2.7,<3'"
         raise ModuleNotFoundError(message, name="crc32c") from error
     function: Callable[..., int] = crc32c
     return function

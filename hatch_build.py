@@ -1,0 +1,54 @@
+"""Derives the metadata of the ``streambus`` distribution from the six packages that it bundles."""
+
+from __future__ import annotations
+
+import runpy
+import tomllib
+from pathlib import Path
+from typing import Any
+
+from hatchling.metadata.plugin.interface import MetadataHookInterface
+from packaging.requirements import Requirement
+
+
+class BundleMetadata(MetadataHookInterface):
+    """Sets the union of the packages' dependencies, extras, commands and entry points."""
+
+    def update(self, metadata: dict[str, Any]) -> None:
+        """Fill in the dynamic fields of ``[project]``."""
+        packages = Path(self.root, "packages")
+        files = sorted(packages.glob("*/pyproject.toml"))
+        projects = [tomllib.loads(file.read_text(encoding="utf-8"))["project"] for file in files]
+        by_name = {project["name"]: project for project in projects}
+
+        def external(requirements: list[str]) -> set[str]:
+            """Replace each bundled package by the libraries of the extras requested from it."""
+            found = set()
+            for text in requirements:
+                requirement = Requirement(text)
+                if requirement.name not in by_name:
+                    found.add(text)
+                    continue
+                for extra in requirement.extras:
+                    found |= external(by_name[requirement.name]["optional-dependencies"][extra])
+            return found
+
+        dependencies: set[str] = set()
+        extras: dict[str, set[str]] = {}
+        scripts: dict[str, str] = {}
+        entry_points: dict[str, dict[str, str]] = {}
+        for project in projects:
+            dependencies |= external(project["dependencies"])
+            for extra, requirements in project.get("optional-dependencies", {}).items():
+                extras.setdefault(extra, set()).update(external(requirements))
+            scripts |= project.get("scripts", {})
+            for group, entries in project.get("entry-points", {}).items():
+                entry_points.setdefault(group, {}).update(entries)
+        extras["all"] = set().union(*extras.values())
+
+        version_file = packages / "streambus-broker/src/streambus_broker/_version.py"
+        metadata["version"] = runpy.run_path(str(version_file))["__version__"]
+        metadata["dependencies"] = sorted(dependencies)
+        metadata["optional-dependencies"] = {name: sorted(each) for name, each in extras.items()}
+        metadata["scripts"] = scripts
+        metadata["entry-points"] = entry_points
