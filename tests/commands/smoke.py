@@ -70,7 +70,7 @@ async def async_clients(address):
 
 
 def commands():
-    assert "Missing argument" in cli("topic", "create", code=2)
+    assert "missing argument" in cli("topic", "create", code=2)
     assert "--partitions" in cli("topic", "create", "--help")
     cli("topic", "create", "lines")
     cli("produce", "lines", stdin="a\nb\n")

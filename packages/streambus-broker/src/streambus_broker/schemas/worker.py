@@ -66,12 +66,12 @@ def _answer(task: Callable[..., Any], arguments: Sequence[Any]) -> list[Any]:
 
 
 def _limit() -> None:
-    import resource  # Unix only, and the broker imports this module
-
     """Take no more memory than a schema can need, and leave no memory on disk after a crash.
 
     Each import of a Protobuf schema is an open file, so allow as many as the system does.
     """
+    import resource  # Unix only, and the broker imports this module
+
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     for limit, value in (
         (resource.RLIMIT_CORE, 0),
