@@ -1,7 +1,7 @@
 """Two releases in one simulation.
 
-The earlier release is this one with its oldest level alone. It bootstraps clusters and registers at
-that level, and it fails on a command of any later level. ``test_mixed_releases`` runs the real
+The earlier release is this one up to an earlier level. It bootstraps clusters and registers at that
+level, and it fails on a command of any later one. ``test_mixed_releases`` runs the real
 earlier wheels instead, as processes.
 """
 
@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from streambus_broker.controller.commands import Command
     from streambus_broker.testing.process import SimulatedProcess
 
-EARLIER, NEW = LEVEL_MIN, LEVEL_MAX
-_UNKNOWN = frozenset(name for later in range(EARLIER + 1, NEW + 1) for name in brought_by(later))
+EARLIER_LEVELS, NEW = range(LEVEL_MIN, LEVEL_MAX), LEVEL_MAX
+_earlier = LEVEL_MIN
 _HERE = f"__import__('sys').modules[{__name__!r}]"
 _DIFFERENCES = (
     ("liveness.registration", "_founding", "c.LEVEL_MAX", f"{_HERE}.level()"),
@@ -40,7 +40,7 @@ _unreadable: list[str] = []
 
 def level() -> int:
     """Return the newest level of the calling process's release."""
-    return NEW if current_process.get() in upgraded else EARLIER
+    return NEW if current_process.get() in upgraded else _earlier
 
 
 def decode(data: bytes) -> Command:
@@ -48,15 +48,18 @@ def decode(data: bytes) -> Command:
     command = decode_command(data)
     kind, written = type(command).__name__, len(msgpack.unpackb(data)) - 2
     used = {kind, *(f"{kind}.{each.name}" for each in dataclasses.fields(command)[:written])}
-    if level() == EARLIER and used & _UNKNOWN:
-        _unreadable.extend(used & _UNKNOWN)
+    unknown = {name for later in range(level() + 1, NEW + 1) for name in brought_by(later)}
+    if used & unknown:
+        _unreadable.extend(used & unknown)
         raise ValueError("a later release wrote this command")
     return command
 
 
 @contextmanager
-def two_releases() -> Iterator[None]:
-    """Have every broker run the earlier release, unless its process is in `upgraded`."""
+def two_releases(earlier: int) -> Iterator[None]:
+    """Have every broker run the release of level ``earlier``, unless it is in `upgraded`."""
+    global _earlier
+    _earlier = earlier
     _unreadable.clear()
     with ExitStack() as stack:
         for difference in _DIFFERENCES:

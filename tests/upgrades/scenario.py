@@ -53,12 +53,13 @@ class UpgradeScenario:
         self.simulation = self._cluster.simulation
         self.simulation.keep_trace = keep_trace
         self._duration_s = duration_s
+        self._earlier = releases.EARLIER_LEVELS[seed % len(releases.EARLIER_LEVELS)]
         self._counts: Counter[str] = Counter()
         self._sent: dict[tuple[int, int], bytes] = {}
         self._writing = True
 
     def run(self) -> Outcome:
-        with releases.two_releases():
+        with releases.two_releases(self._earlier):
             self._cluster.run(self._program)
         count = len(self._sent)
         return Outcome(self._cluster.now_s, count, count, self._counts, self.simulation.lines)
@@ -102,7 +103,7 @@ class UpgradeScenario:
         if len(cluster.upgraded) < len(cluster.machines):
             with suppress(BrokerError):
                 await admin.alter_cluster({"level": releases.NEW})
-        assert (await admin.describe_cluster()).level == releases.EARLIER, "the level rose early"
+        assert (await admin.describe_cluster()).level == self._earlier, "the level rose early"
         cluster.upgraded ^= {node_id}
         cluster.start(node_id)
         await cluster.ready()

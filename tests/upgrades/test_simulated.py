@@ -6,6 +6,7 @@ import pytest
 
 from tests.cluster.mutant_planting import planted
 from tests.support.seeded_bugs import Mutant
+from tests.upgrades.releases import EARLIER_LEVELS
 from tests.upgrades.scenario import UpgradeScenario
 
 SEEDS_MAX = 10
@@ -39,8 +40,9 @@ MUTANTS = [
 ]  # fmt: skip
 
 
-def test_an_upgrade_and_its_way_back_hold_under_faults() -> None:
-    outcome = UpgradeScenario(1, 10.0).run()
+@pytest.mark.parametrize("seed", EARLIER_LEVELS)  # one from each level
+def test_an_upgrade_and_its_way_back_hold_under_faults(seed: int) -> None:
+    outcome = UpgradeScenario(seed, 10.0).run()
     assert outcome.counts["back"] > 0
     assert outcome.acknowledged > 20
 
