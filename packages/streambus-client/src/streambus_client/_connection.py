@@ -93,6 +93,7 @@ class ConnectionCore:
         self._versions: dict[int, int] = {}
         self.broker: HandshakeResponse | None = None
         self.has_logged_in = False
+        self.frame_bytes_max = FRAME_BYTES_MAX  # of a request; the handshake says it
 
     @property
     def waiting_count(self) -> int:
@@ -143,16 +144,30 @@ class ConnectionCore:
 
         Raises:
             ProtocolViolationError: the broker speaks no common version of it.
+            RecordTooLargeError: a produce request exceeds the broker's limit. The broker would
+                close the connection while it is written, which looks like a reason to retry.
         """
         api = api_of(type(message))
         version = self.version(api.key)
         correlation_id = self.next_id()
-        if answered:
-            self._waiting[correlation_id] = (api, version)
         body = encode_message(message, version)
         context = frame_context.get()
         flags = _TRACED if context else 0
-        return correlation_id, encode_frame(api.key, version, flags, correlation_id, context + body)
+        frame = encode_frame(api.key, version, flags, correlation_id, context + body)
+        if len(frame) > self.frame_bytes_max and api.key == ApiKey.PRODUCE:
+            raise self.too_large(frame)
+        if answered:
+            self._waiting[correlation_id] = (api, version)
+        return correlation_id, frame
+
+    def too_large(self, frame: bytes) -> ClientError:
+        """The error for a request that is longer than ``frame_bytes_max``."""
+        return error_for(
+            ErrorCode.FRAME_TOO_LARGE,
+            f"broker {self.address}",
+            f"a request of {len(frame)} bytes exceeds request_bytes_max, {self.frame_bytes_max}; "
+            "split the record, or store it elsewhere and send a reference",
+        )
 
     def expect(self, correlation_id: int, key: ApiKey) -> None:
         """Wait for the answer to a request that was encoded elsewhere, under ``next_id``."""
@@ -204,4 +219,5 @@ class ConnectionCore:
         if message.error != ErrorCode.NONE:
             raise error_for(message.error, f"broker {self.address}", message.detail or "")
         self.broker = message
+        self.frame_bytes_max = message.frame_bytes_max
         self._versions = negotiate(message.apis)

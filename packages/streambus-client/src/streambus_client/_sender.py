@@ -110,6 +110,7 @@ class Sender:
         self._session = session
         self._accumulator = accumulator
         self._options = options
+        self._request_bytes_max = FRAME_BYTES_MAX - REQUEST_OVERHEAD_BYTES
         self._choose = choose
         self._busy: set[int] = set()
         self._resting_until: dict[int, float] = {}  # brokers that asked for a pause (quotas)
@@ -175,10 +176,13 @@ class Sender:
             return None
         if self._resting_until.get(node_id, 0.0) > now:
             return None
-        room = FRAME_BYTES_MAX - REQUEST_OVERHEAD_BYTES
+        room = self._request_bytes_max
         batches: list[PendingBatch] = []
-        for where in self._accumulator.sendable(now):
+        # A record larger than a batch goes first: behind busy partitions it might never fit.
+        for where in sorted(self._accumulator.sendable(now), key=self._is_usual):
             if self._cluster.leader(where) != node_id:
+                continue
+            if batches and self._next_bytes(where) > room:
                 continue
             batch = self._accumulator.take(where)
             self._number(batch)
@@ -190,6 +194,12 @@ class Sender:
             return None
         self._busy.add(node_id)
         return ProduceCall(node_id, batches)
+
+    def _next_bytes(self, where: TopicPartition) -> int:
+        return next(iter(self._accumulator.of_partition(where))).size_bytes
+
+    def _is_usual(self, where: TopicPartition) -> bool:
+        return self._next_bytes(where) <= self._options.batch_bytes_max
 
     def patience_s(self, call: ProduceCall, now: float) -> float:
         """How long to wait for this call's answer: no longer than any of its batches lives.
@@ -301,7 +311,26 @@ class Sender:
         address = self._cluster.brokers.get(call.node_id)
         if address is not None and isinstance(error, NO_ANSWER):
             self._cluster.note_answer(address, came=False)
+        if error.code == ErrorCode.FRAME_TOO_LARGE and self._shrink(call.batches, error, now):
+            return []
         return self._end(call.batches, error, now)
+
+    def _shrink(self, batches: list[PendingBatch], error: ClientError, now: float) -> bool:
+        """Queue the batches of an oversized request for smaller requests, if that is possible."""
+        if any(batch.outcome.done for batch in batches):  # abandoned by a hard close
+            return False
+        if len(batches) > 1:
+            self._request_bytes_max = sum(batch.size_bytes for batch in batches) // 2
+            for batch in batches:
+                batch.attempts -= 1
+                self._accumulator.put_back(batch, now, error)
+            return True
+        (batch,) = batches
+        if batch.count == 1 or batch.uncertain:  # renumbered halves could be written twice
+            return False
+        self._restart(batch)
+        self._accumulator.divide(batch)
+        return True
 
     def sequencer_failed(self, error: ClientError, now: float) -> Callbacks:
         """No producer id could be had: a final answer ends the batches that are due."""

@@ -8,7 +8,13 @@ import math
 import time
 from typing import TYPE_CHECKING
 
-from streambus_client._arguments import check_topic, headers_of, partition_of, timestamp_of
+from streambus_client._arguments import (
+    check_topic,
+    header_bytes,
+    headers_of,
+    partition_of,
+    timestamp_of,
+)
 from streambus_client._blocking._background import Background
 from streambus_client._blocking._driver import Client
 from streambus_client._blocking._futures import SendFuture, SendManyFuture
@@ -22,6 +28,7 @@ from streambus_client._operations import OVERDUE_S, answer_timeout_s, partition_
 from streambus_client._options import EXIT_S, time_of_record
 from streambus_client._plain_sends import PlainSends
 from streambus_client._producing import (
+    RECORD_BYTES_MAX,
     OneRecord,
     ProducerCore,
     count_for,
@@ -222,6 +229,8 @@ class SendingClient(Client):
                     frame = template.record_frame(correlation_id, value, key, timestamp_ms, number)
                 if len(frame) > FRAME_BYTES_MAX:
                     raise too_large(lane.where.topic, len(frame))
+                if len(frame) > connection.core.frame_bytes_max:
+                    raise connection.core.too_large(frame)
             except BaseException:  # a program may keep the traceback, and the connection with it
                 lane.idle.append(connection)
                 raise
@@ -310,11 +319,15 @@ class SendingClient(Client):
         A record that already has a sequence number is retried with the same number.
         """
         where = lane.where
+        if stamp is None:  # the fast path has not measured it
+            size_bytes, _ = take_record(where.topic, value, key, None)
+            size_bytes += header_bytes(headers) if headers else 0
+            if size_bytes > RECORD_BYTES_MAX:
+                raise too_large(where.topic, size_bytes)
         with self._lock:
             behind = self._core.accumulator.holds(where)
             self._submitted = not self._core.accumulator.empty
         if behind and stamp is None:
-            size_bytes, _ = take_record(where.topic, value, key, None)
             future = self._take_over(
                 where.topic, value, key, where.partition, headers, timestamp_ms, size_bytes
             )
