@@ -102,3 +102,23 @@ def test_topics_take_what_is_written(tmp_path: Path) -> None:
     assert problems == []
     assert values == settings
     assert TopicSettings().overridden(values).retention_ms == 86_400_000
+
+
+@pytest.mark.parametrize(
+    ("kind", "line", "settings"),
+    [
+        ("server", "transaction.max.timeout.ms=900000", {"transaction_timeout_ms": 900_000}),
+        ("server", "producer.id.expiration.ms=5000", {"producer_idle_ms_max": 5000}),
+        ("server", "default.replication.factor=2", {"default_replication_factor": 2}),
+        ("server", "connections.max.reauth.ms=0", {"session_ms_max": -1}),
+        ("server", "transaction.state.log.min.isr=1\nquota.window.num=5", {}),
+        ("producer", "transactional.id=billing", {}),
+        ("consumer", "isolation.level=read_uncommitted", {"isolation": "uncommitted"}),
+        ("topic", "leader.replication.throttled.replicas=*", {}),
+    ],
+)
+def test_keys_of_existing_features_are_not_lost(kind, line, settings):
+    (section,) = parse("f", line.encode())
+    conversion = convert(section, TABLES[kind])
+    assert conversion.complete
+    assert settings.items() <= conversion.settings.items()

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from streambus_client.inputs import options
-from streambus_migrate.errors import MigrateError, OutputError
+from streambus_migrate.errors import MigrateError, NotPropertiesError, OutputError
 from streambus_migrate.terminal import (
     EXIT_OK,
     EXIT_PARTLY,
@@ -67,14 +67,19 @@ def config(
         ),
     ] = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Overwrite the output file.")] = False,
+    service: Annotated[
+        str | None,
+        typer.Option(metavar="NAME", help="Convert only this service of a Compose file."),
+    ] = None,
 ) -> None:
     """Convert Kafka settings, and report the outcome for each key.
 
-    Reads server.properties, topic, producer and consumer properties, and what
-    kafka-configs --describe prints. Ends with 7 if something has no counterpart.
+    Reads server.properties, topic, producer and consumer properties, what
+    kafka-configs --describe prints, and KAFKA_* variables in env files and Compose files.
+    Ends with 7 if something has no counterpart.
     """
     try:
-        complete = _run(files, kind, output_format, output, overwrite=yes)
+        complete = _run(files, kind, output_format, output, overwrite=yes, service=service)
     except MigrateError as error:
         say(f"streambus-migrate: {error}")
         raise typer.Exit(error.exit_code) from error
@@ -88,15 +93,25 @@ def _run(
     output: str | None,
     *,
     overwrite: bool,
+    service: str | None,
 ) -> bool:
     """Read everything, then convert, then write, then show; return whether all was converted."""
     from streambus_migrate.config.conversion import convert
     from streambus_migrate.config.kinds import TABLES, recognise
     from streambus_migrate.config.properties import parse, read_bytes
     from streambus_migrate.config.report import as_toml, summary
+    from streambus_migrate.config.variables import parse_variables
 
     contents = [(path, read_bytes(path)) for path in files]
-    sections = [(path, part) for path, content in contents for part in parse(path, content)]
+    sections = [
+        (path, part)
+        for path, content in contents
+        for part in parse_variables(path, content) or parse(path, content)
+    ]
+    if service is not None:
+        sections = [(path, part) for path, part in sections if part.name == f"service {service}"]
+        if not sections:
+            raise NotPropertiesError(files[0], f"has no broker service named {service!r}")
     results = []
     for path, section in sections:
         table = TABLES[kind] if kind is not None else recognise(path, section)
@@ -107,6 +122,8 @@ def _run(
             raise OutputError(output, problem, EXIT_USAGE)
         if len(results) != 1:
             problem = f"holds the settings of one thing, and there are {len(results)}; split them"
+            if results and results[0][1].name.startswith("service "):
+                problem += ", or choose one with --service"
             raise OutputError(output, problem, EXIT_USAGE)
         write_new(output, as_toml(*results[0]), overwrite=overwrite)
     _show(results, output_format)

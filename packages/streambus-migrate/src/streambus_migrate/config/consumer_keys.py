@@ -47,6 +47,7 @@ CONSUMER_TARGETS = {
     "fetch_bytes_max": Target(int, 1, FRAME_BYTES_MAX, default=8 * 1024 * 1024),
     "partition_bytes_max": Target(int, minimum=1, default=2 * 1024 * 1024),
     "client_rack": Target(str, default=""),
+    "isolation": Target(str, choices=("committed", "uncommitted"), default="committed"),
 }
 
 
@@ -89,6 +90,13 @@ def name(value: str) -> str:
     return text(value)
 
 
+def isolation(value: str) -> str:
+    """Convert ``isolation.level``."""
+    if value.lower() not in {"read_committed", "read_uncommitted"}:
+        raise InvalidValueError("is neither read_committed nor read_uncommitted")
+    return value.lower().removeprefix("read_")
+
+
 def commit(value: str) -> str:
     """Convert ``enable.auto.commit``: without it the program marks records as done."""
     return "done" if boolean(value) else "manual"
@@ -117,7 +125,7 @@ CONSUMER = Table(
         not_needed("each call of poll says it: poll(max_records=…)", "max.poll.records"),
         not_needed("each call that waits takes its own timeout", "default.api.timeout.ms"),
         not_needed("patterns never match internal topics", "exclude.internal.topics"),
-        not_needed("there are no transactions: every record is committed", "isolation.level"),
+        becomes("isolation.level", "isolation", isolation),
         not_needed("a consumer never creates a topic", "allow.auto.create.topics"),
         not_needed("checksums are always checked", "check.crcs"),
         becomes("group.id", "group", name),

@@ -100,6 +100,10 @@ def convert(section: Section, table: Table) -> Conversion:
     findings.extend(
         Finding(line, _shown_key("?"), Fate.UNKNOWN, why, None) for line, why in section.ignored
     )
+    findings.extend(
+        Finding(line, _shortened(name), Fate.NOT_NEEDED, "it configures the image or the JVM", None)
+        for line, name in section.unneeded
+    )
     findings = _resolve_ranks(findings, ranks)
     findings.sort(key=lambda finding: finding.line)
     findings.extend(_defaults(findings, last, table))

@@ -34,7 +34,6 @@ BYTE_SERIALIZERS = [
     f"org.apache.kafka.common.serialization.{name}".lower()
     for name in ("ByteArraySerializer", "BytesSerializer", "ByteBufferSerializer")
 ]
-NO_TRANSACTIONS = "this version has no transactions"
 
 PRODUCER_TARGETS = {
     **CLIENT_TARGETS,
@@ -137,7 +136,12 @@ PRODUCER = Table(
         not_supported(
             BYTES_ONLY, "key.serializer value.serializer", harmless=[*BYTE_SERIALIZERS, ""]
         ),
-        not_supported(NO_TRANSACTIONS, "transactional.id transaction.timeout.ms", harmless=[""]),
+        not_needed("a transaction needs no id: `with producer.transaction():`", "transactional.id"),
+        not_supported(
+            "the broker's transaction_timeout_ms applies to all of StreamBus's producers",
+            "transaction.timeout.ms",
+            harmless=["", "60000"],
+        ),
         not_supported("codecs run at one fixed level", "compression.gzip.level", harmless=["-1"]),
         not_supported("codecs run at one fixed level", "compression.lz4.level", harmless=["9"]),
         not_supported("codecs run at one fixed level", "compression.zstd.level", harmless=["3"]),

@@ -68,12 +68,14 @@ class Section:
         kind: ``server`` or ``topic`` where a listing says so, else None.
         entries: In order of lines, duplicates included.
         ignored: Lines that hold no entry and are no comment: ``(line, why)``.
+        unneeded: Variables that configure a container image, not Kafka: ``(line, name)``.
     """
 
     name: str
     kind: str | None
     entries: tuple[Entry, ...]
     ignored: tuple[tuple[int, str], ...] = ()
+    unneeded: tuple[tuple[int, str], ...] = ()
 
 
 def read_bytes(path: str) -> bytes:

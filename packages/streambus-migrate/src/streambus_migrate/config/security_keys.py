@@ -7,7 +7,7 @@ import re
 from streambus_migrate.config.rules import Rows, not_supported
 
 OWN_TLS = "StreamBus makes its certificates itself: see `streambus security init`"
-NO_SASL = "logins must be set up again: see `streambus user add`"
+NO_SASL = "logins must be set up again: see `streambus user add`, or the oauth_* settings"
 
 _SECRET_KEY = re.compile(
     r"password|secret|jaas|credential|token|passphrase|private|user\.?info|api[._-]?key"

@@ -22,7 +22,7 @@ from streambus_migrate.config.values import integer, minutes, seconds
 
 GROUPS = "groups work within fixed bounds, and their log keeps itself short"
 NO_SHARE_GROUPS = "this version has no share groups"
-NO_TRANSACTIONS = "this version has no transactions"
+TRANSACTIONS = "transactions are always available, and their coordinators need no tuning"
 NO_ZOOKEEPER = "there is no ZooKeeper"
 REPLICATION = "followers fetch by long poll, within fixed bounds"
 CONTROLLER = "every broker takes part in the metadata quorum; there are no controllers of their own"
@@ -91,11 +91,7 @@ def _log_files() -> Rows:
 
 
 def _replication() -> Rows:
-    yield from not_supported(
-        "a topic is told how many replicas it has when it is created (--replication-factor)",
-        "default.replication.factor",
-        harmless=["1"],
-    )
+    yield from becomes("default.replication.factor", "default_replication_factor", integer)
     yield from becomes("min.insync.replicas", "default_min_insync_replicas", integer, MIN_IN_SYNC)
     yield from becomes("replica.lag.time.max.ms", "replica_lag_ms_max", integer)
     yield from becomes("broker.session.timeout.ms", "broker_timeout_ms", integer)
@@ -133,7 +129,16 @@ def _replication() -> Rows:
         delete.records.purgatory.purge.interval.requests
         share.fetch.purgatory.purge.interval.requests""",
     )
-    yield from not_supported("clients read from leaders", "replica.selector.class", harmless=[""])
+    yield from not_supported(
+        "selectors are Java classes; a consumer that names its rack reads from a replica there",
+        "replica.selector.class",
+        harmless=["", "org.apache.kafka.common.replica.rackawarereplicaselector"],
+    )
+    yield from not_supported(
+        "only leaders throttle replication: set replication_throttle_bytes_per_s",
+        "follower.replication.throttled.rate",
+        harmless=[str(INT64_MAX)],
+    )
     yield from not_needed(
         "shutdown hands leadership over and finishes what was accepted (shutdown_timeout_ms)",
         """controlled.shutdown.enable controlled.shutdown.max.retries
@@ -229,15 +234,22 @@ def _groups_and_transactions() -> Rows:
         share.coordinator.load.buffer.size share.coordinator.state.topic.compression.codec
         share.coordinator.append.linger.ms""",
     )
-    yield from not_supported(
-        NO_TRANSACTIONS,
+    yield from becomes(
+        "transaction.max.timeout.ms",
+        "transaction_timeout_ms",
+        integer,
+        "StreamBus's producers have no timeout of their own, so this one applies to them",
+    )
+    yield from becomes("producer.id.expiration.ms", "producer_idle_ms_max", integer)
+    yield from not_needed(
+        TRANSACTIONS,
         """transaction.state.log.num.partitions transaction.state.log.segment.bytes
         transaction.state.log.replication.factor transaction.state.log.min.isr
         transaction.state.log.load.buffer.size transaction.partition.verification.enable
-        transaction.max.timeout.ms transactional.id.expiration.ms
+        transactional.id.expiration.ms
         transaction.abort.timed.out.transaction.cleanup.interval.ms
         transaction.remove.expired.transaction.cleanup.interval.ms
-        producer.id.expiration.ms producer.id.expiration.check.interval.ms""",
+        producer.id.expiration.check.interval.ms""",
     )
 
 

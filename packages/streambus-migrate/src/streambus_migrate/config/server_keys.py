@@ -58,11 +58,15 @@ SERVER_TARGETS = {
     "leader_balance_ms": Target(int, 100, DAY_MS, default=30_000),
     "replication_throttle_bytes_per_s": Target(int, 1, INT64_MAX, unlimited=True, default=-1),
     "group_retention_ms": Target(int, 1000, 2**63 - 1, default=30 * DAY_MS),
+    "transaction_timeout_ms": Target(int, 1000, DAY_MS, default=60_000),
+    "producer_idle_ms_max": Target(int, 1000, INT64_MAX, default=DAY_MS),
+    "session_ms_max": Target(int, 1000, INT64_MAX, unlimited=True, default=HOUR_MS),
+    "default_replication_factor": Target(int, 1, 32_767, unlimited=True, default=-1),
     "retention_check_ms": Target(int, 10, DAY_MS, default=60_000),
     **{f"default_{name}": target for name, target in TOPIC_TARGETS.items()},
 }
 
-PER_LISTENER = "there is one listener; what would hold for one alone has no place"
+PER_LISTENER = "settings apply to listen and kafka_listen alike, not to one listener"
 ELSEWHERE = {
     "confluent.": "belongs to Confluent Platform, not to Kafka",
     "config.providers": "values are not fetched from elsewhere; write them into the file",
@@ -75,12 +79,15 @@ ELSEWHERE = {
 
 def _network() -> Rows:
     open_address = (
-        "the listener for clients; a controller needs none of its own; an address that others"
+        "the listener for StreamBus's clients; for Kafka's clients set kafka_listen, on another"
+        " port; a controller needs none of its own; an address that others"
         " reach needs `streambus security init`, or insecure = true; set advertise where it is"
         " 0.0.0.0"
     )
     yield from becomes("listeners", "listen", listen, open_address)
-    yield from becomes("advertised.listeners", "advertise", advertise)
+    yield from becomes(
+        "advertised.listeners", "advertise", advertise, "for Kafka's clients set kafka_advertise"
+    )
     yield from not_supported(
         "replaced by listeners in Kafka too; set listen = HOST:PORT",
         "port host.name advertised.port advertised.host.name",
@@ -139,7 +146,7 @@ def _topics() -> Rows:
     )
     yield from becomes("compression.type", "default_compression", stored_codec)
     yield from not_supported(
-        "topics can always be deleted by those who reach the broker",
+        "topics can always be deleted; limit who may with `streambus grant`",
         "delete.topic.enable",
         harmless=["true"],
     )

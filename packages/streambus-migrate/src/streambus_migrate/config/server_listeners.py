@@ -34,18 +34,24 @@ UNCLEAR = (
 )
 RULED = (
     "access rules are not carried over, nor what they protected opened to everybody: see"
-    " `streambus security init` and `streambus grant`"
+    " `streambus security init` and `streambus migrate acls`"
 )
 
 
 def listen(value: str) -> str:
     """Convert ``listeners``: the one listener for clients."""
-    return _client_address(value, "the broker listens for clients at one address")
+    return _client_address(
+        value,
+        "the broker has one listener for each protocol: set listen for StreamBus's"
+        " clients and kafka_listen for Kafka's",
+    )
 
 
 def advertise(value: str) -> str:
     """Convert ``advertised.listeners``: the address of that listener."""
-    return _client_address(value, "a broker is told to clients under one address")
+    return _client_address(
+        value, "a broker has one address for each protocol: set advertise and kafka_advertise"
+    )
 
 
 def plain_map(value: str) -> bool:

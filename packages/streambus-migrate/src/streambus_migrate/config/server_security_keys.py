@@ -1,4 +1,4 @@
-"""Broker keys of TLS, SASL, authorization, delegation tokens and quotas: none is carried over.
+"""Broker keys of TLS, SASL, authorization, delegation tokens and quotas.
 
 Source: BrokerSecurityConfigs, DelegationTokenManagerConfigs, PasswordEncoderConfigs, QuotaConfig
 of Kafka 3.9.
@@ -6,12 +6,27 @@ of Kafka 3.9.
 
 from __future__ import annotations
 
-from streambus_migrate.config.rules import Rows, not_needed, not_supported
+from streambus_migrate.config.rules import Rows, becomes, not_needed, not_supported
 from streambus_migrate.config.security_keys import NO_SASL, OWN_TLS, shared_security
 from streambus_migrate.config.server_listeners import CLOSED, PLAIN, plain_map
+from streambus_migrate.config.values import integer
 
-NO_AUTHORIZER = "access rules are not carried over: `streambus grant` gives users their rights"
-NO_QUOTAS = "this version has no quotas; the limits per connection and address hold for everyone"
+NO_AUTHORIZER = (
+    "access rules are not settings: `streambus migrate acls` copies them from the cluster"
+)
+_QUOTAS = {
+    "quota.producer.default": "'*' bytes_in_per_s",
+    "quota.consumer.default": "'*' bytes_out_per_s",
+    "producer_byte_rate": "USER bytes_in_per_s",
+    "consumer_byte_rate": "USER bytes_out_per_s",
+    "request_percentage": "USER handler_percent",
+    "controller_mutation_rate": "USER changes_per_min",
+}
+
+
+def session_ms(value: str) -> int:
+    """Convert ``connections.max.reauth.ms``, where 0 means no limit."""
+    return integer(value) or -1
 
 
 def security_rows() -> Rows:
@@ -25,7 +40,7 @@ def security_rows() -> Rows:
         NO_SASL,
         """sasl.enabled.mechanisms sasl.server.callback.handler.class sasl.server.max.receive.size
         sasl.mechanism.inter.broker.protocol sasl.mechanism.controller.protocol
-        sasl.kerberos.principal.to.local.rules connections.max.reauth.ms
+        sasl.kerberos.principal.to.local.rules
         connection.failed.authentication.delay.ms principal.builder.class
         sasl.mechanism""",
         harmless=[""],
@@ -36,7 +51,7 @@ def security_rows() -> Rows:
         harmless=[""],
     )
     yield from not_supported(
-        NO_SASL,
+        "there are no delegation tokens; use passwords, certificates or OAuth tokens",
         """delegation.token.master.key delegation.token.secret.key
         delegation.token.max.lifetime.ms delegation.token.expiry.time.ms
         delegation.token.expiry.check.interval.ms""",
@@ -47,17 +62,29 @@ def security_rows() -> Rows:
         password.encoder.keyfactory.algorithm password.encoder.cipher.algorithm
         password.encoder.key.length password.encoder.iterations""",
     )
-    yield from not_supported(
-        NO_QUOTAS,
+    yield from not_needed(
+        "quotas (`streambus quota`) and the replication throttle need no sampling windows",
         """quota.window.num quota.window.size.seconds controller.quota.window.num
         controller.quota.window.size.seconds replication.quota.window.num
         replication.quota.window.size.seconds alter.log.dirs.replication.quota.window.num
-        alter.log.dirs.replication.quota.window.size.seconds client.quota.callback.class
-        quota.producer.default quota.consumer.default
-        follower.replication.throttled.rate replica.alter.log.dirs.io.max.bytes.per.second
-        producer_byte_rate consumer_byte_rate request_percentage controller_mutation_rate
-        connection_creation_rate""",
+        alter.log.dirs.replication.quota.window.size.seconds""",
     )
+    for keys, arguments in _QUOTAS.items():
+        reason = f"quotas are set on the running cluster: `streambus quota {arguments}=VALUE`"
+        yield from not_supported(reason, keys)
+    yield from not_supported(
+        "callbacks are Java classes; set quotas for users and roles with `streambus quota`",
+        "client.quota.callback.class",
+        harmless=[""],
+    )
+    yield from not_supported(
+        "the limit is the same for every address: connections_new_per_address_per_s_max",
+        "connection_creation_rate",
+    )
+    yield from not_needed(
+        "a broker has one data directory", "replica.alter.log.dirs.io.max.bytes.per.second"
+    )
+    yield from becomes("connections.max.reauth.ms", "session_ms_max", session_ms)
     yield from not_supported(CLOSED, "listener.security.protocol.map", harmless=plain_map)
     yield from not_supported(CLOSED, "security.inter.broker.protocol", harmless=[PLAIN.lower(), ""])
     yield from not_needed("clients and brokers use the same listener", "inter.broker.listener.name")

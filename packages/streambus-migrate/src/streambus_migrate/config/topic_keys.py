@@ -123,10 +123,9 @@ TOPIC = Table(
         not_supported("codecs run at one fixed level", "compression.gzip.level", harmless=["-1"]),
         not_supported("codecs run at one fixed level", "compression.lz4.level", harmless=["9"]),
         not_supported("codecs run at one fixed level", "compression.zstd.level", harmless=["3"]),
-        not_supported(
-            "this version does not throttle replication",
+        not_needed(
+            "the broker's replication_throttle_bytes_per_s covers all out-of-sync replicas",
             "leader.replication.throttled.replicas follower.replication.throttled.replicas",
-            harmless=[""],
         ),
     ),
 )
