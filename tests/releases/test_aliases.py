@@ -123,6 +123,7 @@ def test_broker_members_and_metrics(tmp_path):
         async with Extended(config) as broker:
             found = await asyncio.to_thread(samples, broker.http_address)
             assert broker.broker_count() == 1
+            assert broker.apis.stats["produce"].requests == broker.apis.produce.records == 0
             assert callable(broker.directory.errors)
             return found
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 if TYPE_CHECKING:
@@ -64,6 +65,12 @@ class BrokerAliases:
     def directory(self: Any) -> Any:
         """The broker's data directory."""
         return self._directory
+
+    @property
+    def apis(self: Any) -> SimpleNamespace:
+        """The routes, counters and handlers of requests; see ``api_stats`` and ``handlers``."""
+        routes = self.node.server.routes
+        return SimpleNamespace(routes=routes, stats=self.api_stats, **self.handlers._asdict())
 
     def broker_count(self: Any) -> int:
         """Return the number of live brokers in the cluster."""
