@@ -373,7 +373,9 @@ def check_platform(file_system: FileSystem) -> None:
     Raises:
         UnsupportedPlatformError: The operating system lacks POSIX file locks and positioned I/O.
     """
-    if isinstance(file_system, RealFileSystem) and (fcntl is None or not hasattr(os, "pread")):
+    if isinstance(file_system, RealFileSystem) and not (
+        hasattr(fcntl, "flock") and hasattr(os, "pread")
+    ):
         raise UnsupportedPlatformError(
             "the storage engine needs Linux or macOS; on Windows, use WSL or a container"
         )
