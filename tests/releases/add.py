@@ -11,7 +11,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from tests.releases import archive, samples
+from tests.releases import archive, samples, surface
 
 
 def anonymous(member):
@@ -38,6 +38,7 @@ def add(commit):
         python = archive.installed(commit, folder, "confluent-kafka", extras=extras)
         subprocess.run([python, "-P", samples.__file__, folder / "written"], check=True)
         target.mkdir(exist_ok=True)
+        surface.record(python, folder / "source", target)
         pack(folder / "written", target)
     print(f"recorded release {commit} in {target}")
 
