@@ -67,3 +67,28 @@ def test_the_looks_do_not_add_up_with_what_is_written() -> None:
             assert len(looks) <= 5 * _LOOKS_PER_S_MAX
 
     cluster.run(script)
+
+
+def test_a_partition_below_its_minimum_is_copied_without_the_limit() -> None:
+    cluster = CalmCluster(5)
+    hosts = cluster.hosts
+
+    async def script() -> None:
+        await cluster.ready()
+        async with (
+            AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin,
+            AsyncProducer(hosts.bootstrap, acks="all", random=Random(2)) as producer,
+        ):
+            await admin.alter_cluster({"replication_throttle_bytes_per_s": _RATE})
+            await admin.create_topic(TOPIC, partitions=1, replication_factor=3)
+            _, dying, behind = hosts.all
+            await hosts.stop(behind)
+            for _ in range(100):
+                await producer.send(TOPIC, bytes(5_000))
+            hosts.start(behind)
+            await cluster.ready()
+            hosts.kill(dying, power_loss=False)
+            async with asyncio.timeout(15):  # the limited copy would take 250 s
+                await producer.send(TOPIC, b"x")
+
+    cluster.run(script)

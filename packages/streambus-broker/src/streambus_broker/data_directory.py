@@ -78,7 +78,10 @@ class DataDirectory:
     def open_meta(self) -> LSMTree:
         """Open the tree of the metadata; raises as `errors`."""
         return self._open(
-            "meta", memtable_bytes=_META_MEMTABLE_BYTES, cache_bytes=_META_CACHE_BYTES
+            "meta",
+            memtable_bytes=_META_MEMTABLE_BYTES,
+            cache_bytes=_META_CACHE_BYTES,
+            reserve_for_all_writes=True,
         )
 
     def open_data(self) -> LSMTree:

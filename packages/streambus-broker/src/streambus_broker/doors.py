@@ -7,6 +7,7 @@ disk that forgets.
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 import time
 from dataclasses import dataclass, field
@@ -43,6 +44,15 @@ if hasattr(time, "CLOCK_BOOTTIME"):  # there is none on some systems
 
 else:
     steady_clock_s = time.monotonic
+
+
+def real_disk_space(path: str) -> tuple[int, int] | None:
+    """The free and the total bytes of a path's disk; None if the system does not tell."""
+    try:
+        disk = os.statvfs(path)
+    except (OSError, AttributeError):  # Windows has no statvfs
+        return None
+    return (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize) if disk.f_blocks else None
 
 
 class ObjectStore(Protocol):
@@ -84,6 +94,7 @@ class Doors:
         steady_s: A clock that never jumps, seconds; None for the event loop's time, which an event
             loop may hold still while it works.
         object_store: Opens the folder or bucket of a URL, for backups; None for the real ones.
+        disk_space: Returns the free and the total bytes of ``file_system``, or None if unknown.
     """
 
     clock_ms: Callable[[], int] = wall_clock_ms
@@ -92,6 +103,11 @@ class Doors:
     scheduler: Callable[[], Scheduler] | None = None
     steady_s: Callable[[], float] | None = None
     object_store: Callable[[str], ObjectStore] | None = None
+    disk_space: Callable[[], tuple[int, int] | None] = lambda: None
+
+    def measure_disk(self, path: str) -> tuple[int, int] | None:
+        """The free and the total bytes of a path's disk; None if they are unknown."""
+        return real_disk_space(path) if self.file_system is None else self.disk_space()
 
     async def aside(self, work: Callable[..., Any], *arguments: Any) -> Any:
         """Run a function that waits for the disk, in a thread, where there are threads."""

@@ -197,6 +197,13 @@ class RealAppendFile:
             done += os.pwrite(self._fd, rest[done:], offset + done)
         return done
 
+    def is_unlinked(self) -> bool:
+        """Whether the open file has lost its last name."""
+        try:
+            return os.fstat(self._fd).st_nlink == 0
+        except OSError:
+            return False
+
     def reserve(self, length: int) -> None:
         """See `AppendFile.reserve`: fallocate(2), and truncate(2) to give back."""
         if length > self.size:

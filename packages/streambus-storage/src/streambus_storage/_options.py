@@ -109,6 +109,8 @@ class Options:
             before it lets other threads run.
         reserve_bytes: Room kept back on the disk at least, ≥ 0, 0 for none. When the disk is full
             it lets range deletes through, and the tables under them go; see docs/storage.md.
+        reserve_for_all_writes: Let every write use the reserve on a full disk. For a small tree
+            whose writes must go on while something else fills the disk.
         helper_processes: Run large flushes and merges in two helper processes, which frees the
             tree's interpreter. The helpers start on demand, and exit when idle. Worker threads do
             the work if this is off, or if a helper cannot. A helper needs the real file system and
@@ -150,6 +152,7 @@ class Options:
     file_system: FileSystem = field(default_factory=RealFileSystem)
     randomness: random.Random = field(default_factory=random.SystemRandom)
     scheduler: Scheduler | None = None
+    reserve_for_all_writes: bool = False
 
     def __post_init__(self) -> None:
         """Refuse values of a wrong type or out of range.

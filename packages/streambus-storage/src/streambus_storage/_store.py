@@ -15,6 +15,7 @@ Readers take no lock: they load `state` once.
 from __future__ import annotations
 
 import contextlib
+import os
 import threading
 from bisect import bisect_left, insort
 from collections import deque
@@ -25,12 +26,13 @@ from weakref import WeakValueDictionary
 from streambus_storage._cache import BlockCache
 from streambus_storage._counters import Counters
 from streambus_storage._errors_io import translated
+from streambus_storage._filesystem import RealAppendFile
 from streambus_storage._group_commit import GroupCommit
 from streambus_storage._history import History
 from streambus_storage._kept_segment import KeptSegment
 from streambus_storage._manifest_format import ManifestEdit, Segment
 from streambus_storage._memtable import MemTable
-from streambus_storage._names import manifest_path, segment_path, table_path
+from streambus_storage._names import CURRENT, manifest_path, segment_path, table_path
 from streambus_storage._open_files import OpenFiles
 from streambus_storage._pressure import FREE, Dues, Pressure, is_overfull, measure
 from streambus_storage._remains import Remains
@@ -349,6 +351,32 @@ class Store:
             or self.reserve.spent
         )
         self.scheduler.notify()
+
+    def missing_file(self) -> str | None:
+        """See `LSMTree.missing_file`."""
+        if self.state is None or self.closing:
+            return None
+        used = self._paths_in_use()
+        try:
+            names = set(self.file_system.list_directory(self.directory))
+        except (FileNotFoundError, NotADirectoryError):
+            return self.directory
+        except OSError:
+            return None  # nothing is known; writes report a failing disk
+        # A file that a worker has retired meanwhile is not missing.
+        missing = {path for path in used if os.path.basename(path) not in names}
+        if missing and (missing := missing & self._paths_in_use()):
+            return min(missing)
+        with self.write_lock:  # the segment stays open
+            file = None if self.segment is None else self.segment.file
+            return file.path if isinstance(file, RealAppendFile) and file.is_unlinked() else None
+
+    def _paths_in_use(self) -> set[str]:
+        paths = {table.path for table in self.present().tables.by_number.values()}
+        paths.add(os.path.join(self.directory, CURRENT))
+        if (segment := self.segment) is not None:
+            paths.add(segment.file.path)
+        return paths
 
     # -- the reserve -------------------------------------------------------------------------
 

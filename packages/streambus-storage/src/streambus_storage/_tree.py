@@ -311,6 +311,16 @@ class LSMTree(Mapping, Divisible[TreeView], Durable, TreeAliases):
         """
         return self._store.background_error
 
+    def missing_file(self) -> str | None:
+        """Return the path of a file in use that was deleted or replaced; None if there is none.
+
+        The system lets a process go on using such a file, but the next open lacks it.
+
+        Cost:
+            One listing of the directory.
+        """
+        return self._store.missing_file()
+
     # -- reading ---------------------------------------------------------------------------
 
     @overload

@@ -232,7 +232,8 @@ class Writer:
                 segment.file.append(record)
             except OSError as exc:
                 full = isinstance(translated(segment.file.path, "append", exc), DiskFullError)
-                if not (frees and full and self._store.spend_reserve()):
+                may_spend = frees or self._store.options.reserve_for_all_writes
+                if not (may_spend and full and self._store.spend_reserve()):
                     raise
                 segment.file.append(record)
         except OSError as exc:
@@ -343,7 +344,10 @@ class Writer:
             store.check_writable()
         if (store.reserve.spent or self._lacks_room()) and self._may_grow(frees):
             return
-        if store.reserve.spent and not frees and not store.take_reserve():
+        if store.options.reserve_for_all_writes:
+            if self._lacks_room():
+                store.spend_reserve()
+        elif store.reserve.spent and not frees and not store.take_reserve():
             path = store.reserve.path
             raise DiskFullError(path, "append", OSError(errno.ENOSPC, "the reserve is spent"))
         if store.pressure is Pressure.SLOW and not store.dues.seconds(store.scheduler.now()):

@@ -420,6 +420,12 @@ class BrokerConfig(ConfigAliases):
         4 * MIB, "bytes per second read by such a round", minimum=KIB, maximum=INT64_MAX
     )
 
+    disk_free_bytes_min: int = setting(
+        -1,
+        "free bytes on the data directory's disk below which records are refused; -1 means 256 MiB,"
+        " or a tenth of the disk where that is less",
+        minimum=0, maximum=INT64_MAX, unlimited=True,
+    )  # fmt: skip
     memtable_bytes: int = setting(
         16 * MIB, "bytes held in memory before they go to a table file", minimum=64 * KIB,
         maximum=4 * GIB,

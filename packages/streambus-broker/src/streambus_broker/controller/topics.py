@@ -14,7 +14,7 @@ from streambus_broker.controller import placement, reassignment
 from streambus_broker.controller.changes import Changes, with_partitions
 from streambus_broker.controller.records import ClusterRecord, PartitionRecord, TopicRecord
 from streambus_broker.errors import RefusedError
-from streambus_protocol import ErrorCode
+from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 
 if TYPE_CHECKING:
     from streambus_broker.controller import commands as c
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 TOPIC_NAME_CHARACTERS_MAX = 249  # as Kafka, so that names move over unchanged
 PARTITIONS_PER_TOPIC_MAX = 10_000
 _FIRST_EPOCH_MAX = 1 << 30  # half of the range of an epoch
+_FLOOR_LEVEL = 3  # from this level on, brokers keep a floor of free space
 _TOPIC_NAME = re.compile(r"[A-Za-z0-9._-]+")
 
 
@@ -43,7 +44,9 @@ def create(state: ClusterState, command: c.CreateTopic) -> Changes:
             f"topic {command.name!r} exists; choose another name, or delete it first",
         )
     _check_count(state, command.partitions, command.partitions, command.partitions_max)
-    partitions = _new_partitions(state, command.partitions, command.replication_factor)
+    partitions = _new_partitions(
+        state, command.name, command.partitions, command.replication_factor
+    )
     topic = TopicRecord(command.name, command.topic_id, partitions, dict(command.overrides))
     return Changes((topic,), cluster=_after(state, command.partitions))
 
@@ -69,7 +72,7 @@ def alter(state: ClusterState, command: c.AlterTopic) -> Changes:
     added: tuple[PartitionRecord, ...] = ()
     if wanted > count:
         _check_count(state, wanted, wanted - count, command.partitions_max)
-        added = _new_partitions(state, wanted - count, topic.replication_factor)
+        added = _new_partitions(state, topic.name, wanted - count, topic.replication_factor)
     altered = replace(topic, partitions=topic.partitions + added, overrides=overrides)
     return Changes((altered,), cluster=_after(state, len(added)) if added else None)
 
@@ -139,7 +142,9 @@ def _check_count(state: ClusterState, wanted: int, added: int, partitions_max: i
         )
 
 
-def _new_partitions(state: ClusterState, count: int, factor: int) -> tuple[PartitionRecord, ...]:
+def _new_partitions(
+    state: ClusterState, name: str, count: int, factor: int
+) -> tuple[PartitionRecord, ...]:
     """Place new partitions by rack and load, on live brokers where there are enough.
 
     A broker that is away for a moment may get a replica too. It copies the records when it returns.
@@ -148,6 +153,13 @@ def _new_partitions(state: ClusterState, count: int, factor: int) -> tuple[Parti
     higher epochs than the deleted one, and its consumers notice the change.
     """
     loads = state.loads()
+    lacks_majority = sum(each.able for each in loads) <= factor // 2
+    if lacks_majority and name == COORDINATION_TOPIC and state.cluster.level >= _FLOOR_LEVEL:
+        # Brokers below their floor of free space still write this topic, so that groups can read.
+        loads = [
+            replace(each, able=each.able or state.brokers[each.broker_id].leads_at_need)
+            for each in loads
+        ]
     _check_factor(state, factor, loads)
     able = {load.broker_id for load in loads if load.able}
     first_id = state.cluster.next_partition_id

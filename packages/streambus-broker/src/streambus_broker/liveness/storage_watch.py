@@ -1,9 +1,9 @@
 """Whether this broker's storage takes writes, and what that means for its leadership.
 
 A leader whose storage refuses writes can only refuse its producers, while its followers may have
-room. The disk may be full or hang, the log may have stopped, or the state of producers may be
-unreadable. Such a broker tells the metadata quorum (SetReadOnly), which elects other leaders. It
-continues as a follower that falls behind.
+room. The disk may be nearly full or hang, files may have vanished, the log may have stopped, or the
+state of producers may be unreadable. Such a broker tells the metadata quorum (SetReadOnly), which
+elects other leaders. It continues as a follower that falls behind.
 
 The broker finds out by itself when there is room again: it writes as much as a batch may have. If
 that succeeds and writes fail again soon after, it tries less often.
@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller import commands as c
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.log.keys import TRIAL_KEY
+from streambus_protocol import COORDINATION_TOPIC
 from streambus_storage import CorruptionError, DiskFullError, StorageError
 
 if TYPE_CHECKING:
@@ -93,7 +94,8 @@ class StorageWatch:
         self._quorum = quorum
         self._sync: int | None = None
         self._looks = 0
-        self._learns_s = -math.inf
+        self._learns_s = self._checks_s = -math.inf
+        self._starts: dict[int, int] | None = None  # of the logs, while free space is low
 
     async def look(self) -> float | None:
         """See whether storage takes writes; tell the metadata quorum where that has changed.
@@ -103,17 +105,19 @@ class StorageWatch:
         """
         node, trials = self._node, self.trials
         self._look_for_damage()
+        refusal = await self._look_at_disk()
         now_s, me, error, hangs = node.loop.time(), node.me, node.storage.error, self._hangs()
         if error is not None or hangs:
             trials.broke(now_s)
         suspect = error is not None or (me is not None and me.read_only)
-        if suspect and not node.storage.is_final and trials.begin(now_s):
+        if suspect and not (node.storage.is_final or refusal) and trials.begin(now_s):
             self._try()
         if me is None:
             return None
         refuses = (
             node.storage.is_final
             or isinstance(error, DiskFullError)
+            or refusal
             or hangs
             or self._knows_too_little(now_s)
         )
@@ -123,6 +127,36 @@ class StorageWatch:
         if refuses or suspect or self._sync is not None:
             return None
         return min(_REST_S, node.config.replica_lag_ms_max / 10_000)
+
+    async def _look_at_disk(self) -> bool:
+        """Check free space and files once a second; return whether records are refused."""
+        node = self._node
+        if node.loop.time() >= self._checks_s:
+            self._checks_s = node.loop.time() + _REST_S - LOOK_S
+            node.disk.look(self._trees)
+            await self._release_deleted()
+        problem = node.disk.problem()
+        if (
+            problem is not None
+            and type(node.storage.error) is not type(problem)
+            and not node.storage.is_final
+        ):
+            node.storage.failed("watch", problem)
+        return problem is not None
+
+    async def _release_deleted(self) -> None:
+        """While space is low, flush after deletions: the write-ahead log still has the records."""
+        node, before = self._node, self._starts
+        if not node.disk.is_low:
+            self._starts = None
+            return
+        logs = (log for log in node.logs.values() if log.topic != COORDINATION_TOPIC)
+        self._starts = {log.partition_id: log.log_start_offset for log in logs}
+        if before is not None and not before.items() <= self._starts.items():
+            try:
+                await node.aside(node.store.tree.flush)
+            except StorageError:
+                self._starts = before  # the next check tries again
 
     def _look_for_damage(self) -> None:
         """Report corruption that a merge has found: no read may ever touch that range."""

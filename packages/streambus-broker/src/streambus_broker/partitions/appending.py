@@ -85,6 +85,7 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
         known = stored.producers.check(header)
         if known is not None:
             return Appended(known.base_offset, known.last_offset + 1, -1, 0, 0)
+    node.disk.admit(log.topic, header.length)
     if acks == ACKS_ALL and leading.followers:
         check_living(node, replica, leading)
     append_time_ms = -1

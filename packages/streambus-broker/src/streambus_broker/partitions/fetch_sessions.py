@@ -406,7 +406,10 @@ class FetchSessions:
             if position is None or replica is None or replica.leading is None:
                 del session.due[partition_id]
                 continue
-            throttled = session.broker_id not in replica.leading.in_sync
+            throttled = (
+                session.broker_id not in replica.leading.in_sync
+                and node.living_in_sync(replica) >= replica.leading.min_in_sync
+            )
             if throttled and throttled_bytes == 0:
                 continue
             log = replica.stored.log

@@ -255,6 +255,7 @@ class Fetcher:
     def _append(self, replica: Replica, batches: bytes) -> None:
         self.fetched_bytes += len(batches)
         try:
+            self._node.disk.admit(replica.topic, len(batches), is_copy=True)
             replica.stored.follow(batches)
         finally:
             self._moved(replica)

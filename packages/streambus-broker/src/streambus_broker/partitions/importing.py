@@ -244,6 +244,7 @@ async def _append(
                 f"the log ends at {stored.log.next_offset}, and ended at {position} a moment ago:"
                 " somebody else imports into it, too",
             )
+        node.disk.admit(replica.topic, header.length)
         if leading.followers:
             check_living(node, replica, leading)
         try:

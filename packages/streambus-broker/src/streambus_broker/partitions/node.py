@@ -24,11 +24,12 @@ from streambus_broker.log.producers import ProducerLimits, ProducerStates
 from streambus_broker.log.retention import RetentionClock
 from streambus_broker.log.waits import WaitSet
 from streambus_broker.partitions.committing import synced_later, watermark_moved
+from streambus_broker.partitions.disk_guard import DiskGuard
 from streambus_broker.partitions.replica import NOBODY, Replica
 from streambus_broker.partitions.replica_log import ReplicaLog, drop_marks, stored_partitions
 from streambus_broker.partitions.schema_check import SchemaCheck
 from streambus_broker.partitions.storage import StorageState
-from streambus_protocol import ErrorCode
+from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 from streambus_storage import StorageError, WriteBatch
 
 if TYPE_CHECKING:
@@ -79,6 +80,7 @@ class Node:
         schema_check: Checks the schema ids of produced records.
         durability: Tells when the data tree is synced.
         storage: Whether the data tree takes writes.
+        disk: Refuses records on a nearly full disk, or in a vanished directory.
         advertised: ``(host, port)`` advertised to clients.
         kafka_advertised: ``(host, port)`` advertised to Kafka's clients; port 0 without a Kafka
             listener.
@@ -133,6 +135,8 @@ class Node:
         self.cluster_logger = logger("cluster")
         self.stir: Callable[[], None] = lambda: None
         self.storage = StorageState(logger("storage"), damaged, lambda: self.stir())
+        self.disk = DiskGuard(config.data_dir, config.disk_free_bytes_min, doors.measure_disk)
+        self.aside = doors.aside
         self.incarnation = doors.random.randbytes(16)
         self.replicas: dict[int, Replica] = {}
         self.logs: dict[tuple[str, int], PartitionLog] = {}
@@ -520,5 +524,8 @@ class Node:
         count = 0
         for broker_id in replica.record.in_sync:
             broker = brokers.get(broker_id)
-            count += broker is not None and (broker_id == mine or broker.keeps_up)
+            if broker is not None:
+                # A broker below its floor of free space still copies the coordination log.
+                copies = replica.topic == COORDINATION_TOPIC and broker.leads_at_need
+                count += broker_id == mine or broker.keeps_up or copies
         return count

@@ -1,7 +1,8 @@
 """How fast replicas that are not in sync may be copied: a token bucket, pure.
 
 Only partitions outside the in-sync set count: throttling a replica that acknowledgements wait for
-would throttle the producers.
+would throttle the producers. Neither does the limit apply to a partition below its minimum of
+in-sync replicas, which takes no writes until the copy is done.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A data directory names the cluster that it belongs to, and that decides. The settings ``voters`` and
 ``join`` count for a new directory alone. A forgotten or different setting never founds another
-cluster on a directory.
+cluster on a directory. A new directory founds nothing while one of its ``voters`` has a cluster.
 """
 
 from __future__ import annotations
@@ -90,7 +90,8 @@ async def find_origin(
     """Determine which quorum a broker belongs to.
 
     Raises:
-        JoinError: The cluster to join does not answer, or has a live broker of this node id.
+        JoinError: The cluster to join does not answer, or has a live broker of this node id; or a
+            voter has a cluster that this broker does not belong to.
         NoClusterError: Nothing says which cluster it is.
     """
     voters = parse_voters(config.voters) if config.voters else {}
@@ -99,7 +100,7 @@ async def find_origin(
     if config.join:
         return await _ask_members(config, credentials, logger)
     if len(voters) > 1:
-        return Origin(_name_of(voters), tuple(voters), voters)
+        return await _found_or_return(config, voters, credentials, logger)
     if not voters and config.node_id != _FIRST_NODE_ID:
         raise NoClusterError(config.node_id, config.data_dir)
     return Origin(f"metadata-{random.getrandbits(128):032x}", (config.node_id,), {})
@@ -109,6 +110,51 @@ def _name_of(voters: Mapping[int, tuple[str, int]]) -> str:
     """The quorum's name, which all founding voters derive independently."""
     text = ",".join(f"{node}@{host}:{port}" for node, (host, port) in sorted(voters.items()))
     return "metadata-" + hashlib.sha256(text.encode()).hexdigest()[:32]
+
+
+async def _found_or_return(
+    config: BrokerConfig,
+    voters: Mapping[int, tuple[str, int]],
+    credentials: Credentials | None,
+    logger: Logger,
+) -> Origin:
+    """Found a quorum with the other voters, unless one of them has a cluster already."""
+    name = _name_of(voters)
+    others = [each for each in voters if each != config.node_id]
+    answers = await asyncio.gather(*(_cluster_of(n, voters[n], credentials) for n in others))
+    found = {voter: each for voter, each in zip(others, answers, strict=True) if each is not None}
+    if not found:
+        return Origin(name, tuple(voters), voters)
+    for voter, answer in found.items():
+        was_member = any(each.broker_id == config.node_id for each in answer.members)
+        if was_member:
+            logger.warning(
+                "join",
+                f"broker {config.node_id} is a member of the cluster of broker {voter}, but its"
+                f" data directory {config.data_dir} is empty. If a volume is not mounted, stop this"
+                " broker and mount it; otherwise it is rebuilt once a majority of the voters runs",
+                category="cluster",
+            )
+        if was_member or answer.raft_group == name:
+            return Origin(answer.raft_group, (), voters)
+    host, port = voters[min(found)]
+    raise JoinError(
+        f"{host}:{port}",
+        f"that voter has a cluster without broker {config.node_id}; to add this broker, start it"
+        f" with --join {host}:{port} instead of --voters",
+    )
+
+
+async def _cluster_of(
+    voter: int, address: tuple[str, int], credentials: Credentials | None
+) -> DescribeClusterResponse | None:
+    """A voter's description of its cluster; None if it has none, or does not respond."""
+    try:
+        async with ask_member(address, credentials) as (link, answer):
+            has_cluster = link.broker_id == voter and (link.cluster_id or answer.cluster_id)
+            return answer if has_cluster else None
+    except PeerError:
+        return None
 
 
 async def _ask_members(

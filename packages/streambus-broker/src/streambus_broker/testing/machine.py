@@ -93,7 +93,12 @@ class Machine:
             scheduler,
             steady_s=lambda: loop.time() * clock_rate,
             object_store=lambda _: self.bucket,
+            disk_space=self._disk_space,
         )
+
+    def _disk_space(self) -> tuple[int, int] | None:
+        total_bytes = self.disk.capacity_bytes
+        return None if total_bytes is None else (self.disk.room_bytes or 0, total_bytes)
 
     def kill(self, *, power_loss: bool = False, mode: str = "random") -> None:
         """End the broker between two instructions.

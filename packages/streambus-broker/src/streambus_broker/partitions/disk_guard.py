@@ -1,0 +1,108 @@
+"""Refuses records that the disk would accept but should not get.
+
+- Below a floor of free space. The rest is left to the metadata, to consumer groups and to the
+  writes that delete records. Followers copy down to half of the floor, so that the records which
+  their leaders have accepted are still committed.
+- While files of the data directory have vanished. The broker could write to the open files, but
+  the records would be gone after its next start.
+"""
+
+from __future__ import annotations
+
+import errno
+import math
+from typing import TYPE_CHECKING
+
+from streambus_broker.config.table import MIB
+from streambus_protocol import COORDINATION_TOPIC
+from streambus_storage import DiskFullError, StorageIOError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from streambus_storage import LSMTree, StorageError
+
+AUTOMATIC = -1
+_AUTOMATIC_BYTES_MAX = 256 * MIB
+_UNMEASURED_BYTES_MAX = 16 * MIB
+"""Free space is measured again after this many bytes at the latest: others use the disk, too."""
+
+
+def floor_bytes(setting: int, total_bytes: int) -> int:
+    """The free space below which records are refused, for ``disk_free_bytes_min``."""
+    return min(_AUTOMATIC_BYTES_MAX, total_bytes // 10) if setting == AUTOMATIC else setting
+
+
+class DiskGuard:
+    """Decides whether the data directory may take more records; see the module.
+
+    Args:
+        path: The data directory.
+        free_bytes_min: The setting ``disk_free_bytes_min``.
+        measure: Returns the free and the total bytes of a path's disk; None if they are unknown.
+
+    Attributes:
+        is_low: Whether free space was below the floor at the last measurement.
+    """
+
+    def __init__(
+        self, path: str, free_bytes_min: int, measure: Callable[[str], tuple[int, int] | None]
+    ) -> None:
+        self.is_low = False
+        self._path = path
+        self._setting = free_bytes_min
+        self._measure = measure
+        self._free_bytes: float = math.inf
+        self._floor_bytes = 0
+        self._allowance_bytes: float = 0  # what may be written before the next measurement
+        self._missing: str | None = None
+
+    def admit(self, topic: str, size_bytes: int, *, is_copy: bool = False) -> None:
+        """Account for records that are about to be written.
+
+        Args:
+            topic: Their topic.
+            size_bytes: Their size.
+            is_copy: Whether a follower copies them from its leader.
+
+        Raises:
+            StorageError: They must not be written.
+        """
+        self._allowance_bytes -= size_bytes
+        if self._allowance_bytes < 0:
+            self._measure_space(size_bytes)
+            may_copy = is_copy and self._free_bytes >= self._floor_bytes // 2
+            is_exempt = self._missing is None and (may_copy or topic == COORDINATION_TOPIC)
+            if not is_exempt and (error := self.problem()) is not None:
+                raise error
+
+    def look(self, trees: Iterable[LSMTree]) -> None:
+        """Measure the free space, and check that the files of the trees still exist."""
+        self._missing = next(filter(None, (tree.missing_file() for tree in trees)), None)
+        self._measure_space(0)
+
+    def problem(self) -> StorageError | None:
+        """Why records are refused, by the last measurement; None if they are accepted."""
+        if self._missing is not None:
+            reason = (
+                "the file was deleted or replaced while in use. Put it back, or copy the records"
+                " elsewhere before this broker stops: it cannot read them after a restart"
+            )
+            return StorageIOError(self._missing, "append", OSError(errno.ENOENT, reason))
+        if self.is_low:
+            reason = (
+                f"{self._free_bytes} bytes are free, and disk_free_bytes_min keeps"
+                f" {self._floor_bytes}: delete topics, shorten their retention, or enlarge the disk"
+            )
+            return DiskFullError(self._path, "append", OSError(errno.ENOSPC, reason))
+        return None
+
+    def _measure_space(self, pending_bytes: int) -> None:
+        free_bytes, total_bytes = self._measure(self._path) or (math.inf, 0)
+        self._free_bytes = free_bytes
+        self._floor_bytes = floor = floor_bytes(self._setting, total_bytes)
+        # Writing resumes a quarter above the floor, so that leaderships do not move back and forth.
+        self.is_low = free_bytes < (floor + floor // 4 if self.is_low else floor)
+        # A record is on the disk twice while its memtable is flushed.
+        room_bytes = min((free_bytes - floor) / 2, _UNMEASURED_BYTES_MAX) - pending_bytes
+        self._allowance_bytes = -1 if self.is_low or self._missing is not None else room_bytes

@@ -1,0 +1,119 @@
+"""Records are refused on a nearly full disk and in a vanished directory; the rest goes on."""
+
+import asyncio
+import shutil
+import time
+from random import Random
+
+import pytest
+
+from streambus_broker.config import BrokerConfig
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin, AsyncAdmin, AsyncConsumer, AsyncProducer, Consumer, Producer
+from streambus_client.errors import ClientError
+from tests.cluster.calm import CalmCluster, calm
+
+MIB = 1 << 20
+
+
+@pytest.mark.parametrize("brokers", [1, 3])
+@pytest.mark.parametrize("remedy", ["delete", "retention"])
+def test_full_disks_refuse_only_records_until_room_is_made(brokers, remedy):
+    cluster = CalmCluster(1, calm(voters=brokers))
+    hosts, random = cluster.hosts, Random(1)
+    for host in hosts.all:
+        host.flags = {"disk_free_bytes_min": MIB, "retention_check_ms": 500}
+
+    async def script():
+        await cluster.ready()
+        async with (
+            AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin,
+            AsyncProducer(hosts.bootstrap, delivery_timeout_ms=5000, random=Random(2)) as producer,
+        ):
+            for name in ("bulk", "orders"):
+                await admin.create_topic(name, partitions=1)
+            await producer.send("orders", b"first")
+            for host in hosts.all:
+                host.disk.capacity_bytes = host.disk.used_bytes + 3 * MIB
+
+            async def fill():
+                for _ in range(200):
+                    await producer.send("bulk", random.randbytes(20_000))
+
+            with pytest.raises(ClientError):
+                await fill()
+            assert all(host.disk.room_bytes > MIB // 4 for host in hosts.all)
+            assert any("disk_free_bytes_min" in str(host.broker.health()) for host in hosts.all)
+            async with AsyncConsumer(
+                hosts.bootstrap, "orders", group="g", start="earliest", random=Random(3)
+            ) as consumer:
+                assert (await anext(aiter(consumer))).value == b"first"
+                await consumer.commit()
+            if remedy == "delete":
+                await admin.delete_topic("bulk")
+            else:
+                await admin.alter_topic("bulk", config={"retention_ms": 1})
+            await cluster.until(
+                lambda: all(host.broker.health().ready for host in hosts.all), "room", 60
+            )
+            await producer.send("orders", b"second")
+
+    cluster.run(script)
+
+
+def test_the_metadata_spends_its_reserve_when_others_fill_the_disk():
+    cluster = CalmCluster(1)
+    hosts = cluster.hosts
+
+    async def script():
+        await cluster.ready()
+        async with AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin:
+            await admin.create_topic("t", partitions=1)
+            await asyncio.sleep(1)
+            for host in hosts.all:
+                host.disk.capacity_bytes = host.disk.used_bytes
+            for number in range(100):
+                await admin.alter_topic("t", config={"retention_ms": 1000 + number})
+            await admin.delete_topic("t")
+        assert all(host.broker.quorum.full is None for host in hosts.all)
+
+    cluster.run(script)
+
+
+def _replace_by_copy(path):
+    shutil.copytree(path, path.with_name("copy"))
+    shutil.rmtree(path)
+    path.with_name("copy").rename(path)
+
+
+@pytest.mark.parametrize(
+    "harm",
+    [
+        shutil.rmtree,
+        lambda path: shutil.rmtree(path / "meta"),
+        lambda path: (path / "data" / "CURRENT").unlink(),
+        _replace_by_copy,
+    ],
+    ids=["directory", "metadata", "one file", "replaced"],
+)
+def test_a_broker_whose_files_vanish_refuses_records_and_serves_reads(tmp_path, harm):
+    path = tmp_path / "broker"
+    config = BrokerConfig(data_dir=str(path), listen="127.0.0.1:0", http="off")
+    with EmbeddedBroker(config) as running, Admin(running.address) as admin:
+        admin.create_topic("t", partitions=1)
+        with Producer(running.address) as producer:
+            producer.send("t", b"before")
+        harm(path)
+        deadline_s = time.monotonic() + 30
+        while "deleted or replaced" not in str(running.broker.health()):
+            assert time.monotonic() < deadline_s
+            time.sleep(0.05)
+        assert not running.broker.health().ready
+        with (
+            Producer(running.address, delivery_timeout_ms=300) as producer,
+            pytest.raises(ClientError),
+        ):
+            producer.send("t", b"after")
+        with Consumer(running.address, "t", start="earliest") as consumer:
+            assert next(iter(consumer)).value == b"before"
+        assert running.broker.node.logs["t", 0].next_offset == 1
