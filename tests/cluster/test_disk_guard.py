@@ -22,7 +22,7 @@ def test_full_disks_refuse_only_records_until_room_is_made(brokers, remedy):
     cluster = CalmCluster(1, calm(voters=brokers))
     hosts, random = cluster.hosts, Random(1)
     for host in hosts.all:
-        host.flags = {"disk_free_bytes_min": MIB, "retention_check_ms": 500}
+        host.flags = {"disk_free_bytes_min": 4 * MIB, "retention_check_ms": 500}
 
     async def script():
         await cluster.ready()
@@ -34,15 +34,15 @@ def test_full_disks_refuse_only_records_until_room_is_made(brokers, remedy):
                 await admin.create_topic(name, partitions=1)
             await producer.send("orders", b"first")
             for host in hosts.all:
-                host.disk.capacity_bytes = host.disk.used_bytes + 3 * MIB
+                host.disk.capacity_bytes = host.disk.used_bytes + 10 * MIB
 
             async def fill():
-                for _ in range(200):
+                for _ in range(400):
                     await producer.send("bulk", random.randbytes(20_000))
 
             with pytest.raises(ClientError):
                 await fill()
-            assert all(host.disk.room_bytes > MIB // 4 for host in hosts.all)
+            assert all(host.disk.room_bytes > MIB for host in hosts.all)
             assert any("disk_free_bytes_min" in str(host.broker.health()) for host in hosts.all)
             async with AsyncConsumer(
                 hosts.bootstrap, "orders", group="g", start="earliest", random=Random(3)

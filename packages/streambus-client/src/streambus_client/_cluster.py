@@ -41,6 +41,11 @@ class TopicRoute:
     stale: bool = False
 
 
+SMALL_CLUSTER_BROKERS = 3
+SMALL_CLUSTER_AGE_S_MAX = 5.0
+"""The maximum age of metadata that lists fewer than `SMALL_CLUSTER_BROKERS` brokers."""
+
+
 class ClusterView:
     """Brokers by node id, topics by name.
 
@@ -143,12 +148,17 @@ class ClusterView:
         self.changes += 1
         self.topics.pop(topic, None)
 
+    def age_s_max(self, configured_s: float) -> float:
+        """How old metadata may become: a client must notice soon that a small cluster has grown."""
+        is_small = len(self.brokers) < SMALL_CLUSTER_BROKERS
+        return min(configured_s, SMALL_CLUSTER_AGE_S_MAX) if is_small else configured_s
+
     def needs_refresh(self, topics: Iterable[str], now: float, age_s_max: float) -> list[str]:
         """Those of ``topics`` that are unknown, stale or too old."""
         wanted = []
         for name in topics:
             route = self.topics.get(name)
-            if route is None or route.stale or now - route.fetched_at > age_s_max:
+            if route is None or route.stale or now - route.fetched_at > self.age_s_max(age_s_max):
                 wanted.append(name)
         return wanted
 

@@ -120,7 +120,7 @@ class ConsumerCore:
         if not fetcher.unresolved(math.inf) and not fetcher.topics_without_leader(math.inf):
             self._settled_at = state
             known = [cluster.topics[topic] for topic in self.topics if topic in cluster.topics]
-            age_s_max = self.session.options.metadata_age_s_max
+            age_s_max = cluster.age_s_max(self.session.options.metadata_age_s_max)
             self._settled_until = min((each.fetched_at for each in known), default=now) + age_s_max
             if len(known) < len(self.topics):  # a missing one is looked for again
                 self._settled_until = min(self._settled_until, fetcher.next_due(now) or now)

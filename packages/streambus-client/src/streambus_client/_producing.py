@@ -136,8 +136,9 @@ class ProducerCore:
 
     def fresh_until(self, topic: str) -> float:
         """When a topic's metadata becomes too old, in seconds; infinite where there is none."""
-        route = self.session.cluster.topics.get(topic)
-        return math.inf if route is None else route.fetched_at + self._age_s_max
+        cluster = self.session.cluster
+        route = cluster.topics.get(topic)
+        return math.inf if route is None else route.fetched_at + cluster.age_s_max(self._age_s_max)
 
     def place(
         self, topic: str, key: bytes | None, partition: int | None, count: int

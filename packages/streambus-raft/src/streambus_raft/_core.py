@@ -342,7 +342,9 @@ class RaftCore:
         """Report that every write up to ``sequence`` is durable."""
         node = self._node
         while node.writes.under_way and node.writes.under_way[0][0] <= sequence:
-            done = node.writes.under_way.popleft()[0]
+            done, began_ticks = node.writes.under_way.popleft()
+            if done == node.writes.vote_sequence:
+                _election.vote_persisted(node, node.ticks - began_ticks)
             installed = node.writes.installing.pop(done, None)
             if installed is not None and not node.writes.installing:
                 node.restore = installed
@@ -501,6 +503,8 @@ class RaftCore:
             must_sync=must_sync,
         )
         node.writes.hint_wanted = False
+        if hard_state[:2] != node.writes.hard_state[:2]:
+            node.writes.vote_sequence = node.writes.sequence
         node.writes.hard_state = hard_state
         if node.writes.install is not None:
             node.writes.installing[node.writes.sequence] = node.writes.install

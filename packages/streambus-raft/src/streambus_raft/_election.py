@@ -11,6 +11,8 @@ Rules:
 - A node votes by its log and its earlier vote alone. It ignores its own configuration, which may
   be older than the candidate's. The candidate counts only the voters and storages that its own
   log names.
+- An election waits for slow disks. A node does not time out while it persists its vote, and then
+  allows the others as much time for theirs. A candidate that times out waits longer next time.
 """
 
 from __future__ import annotations
@@ -30,6 +32,9 @@ if TYPE_CHECKING:
 
 _TURN_TICKS = 2
 """The head start of each voter over the next one, after a leader's process has ended."""
+_SYNCS_AWAITED = 3
+"""After its own slow sync a node waits this many more: a voter's sync may queue behind another."""
+_DOUBLINGS_MAX = 3
 
 
 def may_campaign(node: Node) -> bool:
@@ -50,7 +55,19 @@ def is_time_out(node: Node) -> bool:
     """
     if node.leader == NO_NODE and node.is_only_voter():
         return node.role == Role.FOLLOWER
-    return node.elapsed_ticks >= node.timeout_ticks
+    return node.elapsed_ticks >= node.timeout_ticks and not _is_persisting_vote(node)
+
+
+def _is_persisting_vote(node: Node) -> bool:
+    under_way = node.writes.under_way
+    is_pending = bool(under_way) and under_way[0][0] <= node.writes.vote_sequence
+    return is_pending and node.leader == NO_NODE
+
+
+def vote_persisted(node: Node, took_ticks: int) -> None:
+    """Extend the wait for an election's result after a sync that was slower than a heartbeat."""
+    if node.leader == NO_NODE and took_ticks > node.config.heartbeat_ticks:
+        node.timeout_ticks += (1 + _SYNCS_AWAITED) * took_ticks
 
 
 def time_out(node: Node) -> None:
@@ -59,6 +76,8 @@ def time_out(node: Node) -> None:
     A node that may not campaign stops following, too. Otherwise it would continue refusing votes to
     a successor, to protect a leader that is gone.
     """
+    if node.role == Role.CANDIDATE and node.config.pre_vote:  # a majority was reachable
+        node.lost_campaigns = min(node.lost_campaigns + 1, _DOUBLINGS_MAX)
     if node.config.priority and may_campaign(node):
         campaign(node)
     else:
@@ -166,6 +185,7 @@ def _become_leader(node: Node) -> None:
     """Become leader, and open the term with an empty entry: its commit commits all before it."""
     node.role = Role.LEADER
     node.leader = node.id
+    node.lost_campaigns = 0
     node.votes = {}
     node.elapsed_ticks = node.unheard_ticks = 0
     node.heartbeat_elapsed_ticks = 0

@@ -23,6 +23,7 @@ def become_follower(node: Node, term: Term, leader: NodeId) -> None:
     # would otherwise keep the only electable one from campaigning (paper, 5.2).
     if leader != NO_NODE or node.role == Role.LEADER:
         node.draw_timeout()
+        node.lost_campaigns = 0
     node.role = Role.FOLLOWER
     node.leader = leader
 
@@ -48,6 +49,7 @@ def become_candidate(node: Node) -> None:
     node.vote = node.id
     node.votes = {}
     node.draw_timeout(again=True)
+    node.timeout_ticks <<= node.lost_campaigns  # the voters' disks may be slow
     node.grace = False
     own = VoteReply(
         node.id, node.id, node.term, pre_vote=False, granted=True, storage_id=node.storage_id

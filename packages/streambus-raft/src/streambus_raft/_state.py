@@ -73,6 +73,8 @@ class Writes:
         """Sequence of a write to the snapshot that it installs."""
         self.under_way: deque[tuple[int, int]] = deque()
         """Writes that are not yet durable: (sequence, tick at which it was handed out)."""
+        self.vote_sequence = 0
+        """The sequence number of the latest write that changed the term or the vote."""
         self.gated: deque[tuple[int, Message]] = deque()
         """(sequence, message): the message leaves when the write is durable."""
 
@@ -133,6 +135,8 @@ class Node:
         self.unheard_ticks = 0
         """Leader: for how long it has heard no quorum, in whole election timeouts."""
         self.timeout_ticks = 0
+        self.lost_campaigns = 0
+        """Campaigns in a row that timed out; each doubles the wait of the next one."""
         self.heartbeat_elapsed_ticks = 0
         self.grace = state.hard_state.term > 0
         """After a restart: this node may have promised, before, to protect a leader for a while."""

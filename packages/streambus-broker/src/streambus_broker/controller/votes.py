@@ -11,6 +11,8 @@ Rules:
   reachable.
 - Every registered broker is made a member. A broker that rejoined during its removal may have been
   dropped from the group after it registered.
+- A cluster with fewer than three voters gives votes to learners, as soon as that makes three.
+  Brokers that an operator has demoted are left out.
 - No step leaves voters of whom a majority cannot be reached.
 - The successor of a replaced broker takes its vote, in one change of the group. Then the replaced
   broker is removed. The successor also inherits a vote that the replaced broker still waits for.
@@ -36,6 +38,8 @@ if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
     from streambus_raft import Membership, MemberStatus, Status
 
+VOTERS_MIN = 3
+"""The fewest voters that survive the loss of one."""
 LAG_ENTRIES_MAX = 100
 """Entries of the metadata that a learner may lack when it becomes a voter: moments, not minutes."""
 
@@ -113,6 +117,25 @@ def next_step(state: ClusterState, status: Status) -> Step:
         )
         if step != NOTHING:
             return step
+    return _fill_voters(state, status)
+
+
+def _fill_voters(state: ClusterState, status: Status) -> Step:
+    """Request a vote for a learner, if the cluster can have three voters and has fewer."""
+    membership, brokers = status.membership, state.brokers.values()
+    if any(each.replaced_by != NOBODY for each in brokers):
+        return NOTHING  # a replacement moves the votes itself
+    voting = {*membership.voters, *(each.broker_id for each in brokers if each.vote)}
+    ready = sorted(
+        each.broker_id
+        for each in brokers
+        if each.vote is None
+        and each.leads
+        and each.broker_id in membership.learners
+        and _is_near(status, NodeId(each.broker_id))
+    )
+    if len(voting) < VOTERS_MIN <= len(voting) + len(ready):
+        return Step(command=c.SetVote(ready[0], wanted=True))
     return NOTHING
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller import format_1, votes
@@ -60,6 +61,9 @@ ELECTION_TICKS = 12
 HEARTBEAT_TICKS = 3
 QUORUM_TICKS = 48
 """How long a controller waits for late answers of a majority. Its lease ends long before."""
+STALL_TICKS = 100
+"""How long a controller's sync may take before it hands over: two queued syncs of 2 s fit."""
+SLOW_SYNC_S = 0.5
 SNAPSHOT_LOG_BYTES = 4 * 1024 * 1024
 _PROMOTE_TICKS = 100  # a broker that has just joined may not have answered the controller yet
 _GREET_S = 2.0
@@ -204,10 +208,15 @@ class MetadataQuorum:
             election_ticks=ELECTION_TICKS,
             heartbeat_ticks=HEARTBEAT_TICKS,
             quorum_ticks=QUORUM_TICKS,
+            storage_stall_ticks=STALL_TICKS,
         )
         self._admitting = False  # another voter is about to be added
         self.another_votes: Callable[[], None] = lambda: None
         self._storage = storage = TreeLogStorage(tree, random)
+        self._logger = logger
+        self._slow_sync = ""
+        storage.clock, storage.synced_in = steady_s, self._synced_in
+        self._loop = asyncio.get_running_loop()
         self.storage_id = storage.state().storage_id
         self.machine.history_end = storage.last_index()
         self.server = RaftServer(
@@ -229,6 +238,16 @@ class MetadataQuorum:
     def cluster_id(self) -> str:
         """The cluster's id, also before the log is replayed; empty while it is unknown."""
         return self.state.cluster.cluster_id or self._noted_id
+
+    def _synced_in(self, took_s: float) -> None:
+        """Log a slow sync of the metadata log; called by the thread that syncs."""
+        self._slow_sync = ""
+        if took_s >= SLOW_SYNC_S:
+            self._slow_sync = f"a sync of the metadata log took {took_s:.1f} s"
+            event = f"slow disk: {self._slow_sync}; elections and metadata changes wait for it"
+            warn = partial(self._logger.warning, "sync", event, category="storage", sparse=True)
+            with contextlib.suppress(RuntimeError):  # the event loop has ended
+                self._loop.call_soon_threadsafe(warn)
 
     def note_cluster_id(self) -> None:
         """Store the cluster's id for later starts; after a failure the next call tries again."""
@@ -302,8 +321,10 @@ class MetadataQuorum:
             for each, problem in sorted(self.transport.problems.items())
             if each in voters or not voters
         }
-        if not missing:
-            return "no leader of the metadata quorum is known"
+        if not missing or 2 * len(missing) < len(voters):  # a majority can be reached
+            return "; ".join(
+                filter(None, ("no leader of the metadata quorum is known", self._slow_sync))
+            )
         reasons = "; ".join(f"broker {each}: {problem}" for each, problem in missing.items())
         return f"no majority of the voters can be reached: {reasons}"
 

@@ -90,8 +90,7 @@ async def find_origin(
     """Determine which quorum a broker belongs to.
 
     Raises:
-        JoinError: The cluster to join does not answer, or has a live broker of this node id; or a
-            voter has a cluster that this broker does not belong to.
+        JoinError: The cluster to join does not answer, or has a live broker of this node id.
         NoClusterError: Nothing says which cluster it is.
     """
     voters = parse_voters(config.voters) if config.voters else {}
@@ -126,8 +125,10 @@ async def _found_or_return(
     if not found:
         return Origin(name, tuple(voters), voters)
     for voter, answer in found.items():
-        was_member = any(each.broker_id == config.node_id for each in answer.members)
-        if was_member:
+        own = next((each for each in answer.members if each.broker_id == config.node_id), None)
+        if own is not None and (
+            answer.raft_group == name or (own.host, own.port) == voters[own.broker_id]
+        ):
             logger.warning(
                 "join",
                 f"broker {config.node_id} is a member of the cluster of broker {voter}, but its"
@@ -135,14 +136,9 @@ async def _found_or_return(
                 " broker and mount it; otherwise it is rebuilt once a majority of the voters runs",
                 category="cluster",
             )
-        if was_member or answer.raft_group == name:
             return Origin(answer.raft_group, (), voters)
-    host, port = voters[min(found)]
-    raise JoinError(
-        f"{host}:{port}",
-        f"that voter has a cluster without broker {config.node_id}; to add this broker, start it"
-        f" with --join {host}:{port} instead of --voters",
-    )
+    # A late founder, or a stranger: its health then says that the voters are of another cluster.
+    return Origin(name, (), voters)
 
 
 async def _cluster_of(

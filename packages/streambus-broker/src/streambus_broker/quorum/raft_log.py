@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
+import time
 from typing import TYPE_CHECKING, Any
 
 import msgpack
@@ -83,6 +84,10 @@ class TreeLogStorage:
         tree: The ``meta`` tree; the caller closes it.
         random: Draws the storage's identity, once.
 
+    Attributes:
+        clock: Measures syncs, in seconds.
+        synced_in: Called with the duration of each background sync, by the thread that syncs.
+
     Raises:
         StorageFullError: It is new, and there is no room to begin it.
         StorageError: The tree cannot be read, or its contents are invalid.
@@ -90,6 +95,8 @@ class TreeLogStorage:
 
     def __init__(self, tree: LSMTree, random: Random) -> None:
         self._tree = tree
+        self.clock: Callable[[], float] = time.monotonic
+        self.synced_in: Callable[[float], None] = lambda _took_s: None
         self._entries: list[Entry] = []
         self._start_index = 0
         self._start_term = Term(0)
@@ -315,8 +322,10 @@ class TreeLogStorage:
 
     def sync_soon(self, done: Callable[[StorageError | None], None]) -> None:
         """See ``SelfSyncing``."""
+        began_s = self.clock()
 
         def synced(error: TreeError | None) -> None:
+            self.synced_in(self.clock() - began_s)
             done(None if error is None else StorageError(f"the metadata log: {error}"))
 
         try:

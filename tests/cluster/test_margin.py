@@ -1,0 +1,70 @@
+"""A cluster survives one death on slow disks, and after it has grown without further commands."""
+
+import asyncio
+from random import Random
+
+import pytest
+
+from streambus_broker.testing import machine
+from streambus_client import AsyncAdmin, AsyncProducer
+from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.hosts import PORT
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_controller_is_elected_with_syncs_of_two_seconds(seed, monkeypatch):
+    cluster = CalmCluster(seed)
+    hosts, events = cluster.hosts, []
+    hosts.heard = lambda _host, _operation, event: events.append(event)
+
+    async def script():
+        await cluster.ready()
+        async with AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin:
+            await admin.create_topic("t", partitions=1)
+        await asyncio.sleep(1)
+        monkeypatch.setattr(machine, "SYNC_S_MIN", 2.0)
+        dead = cluster.controller()
+        hosts.kill(dead, power_loss=False)
+        others = [host for host in hosts.all if host is not dead]
+        await cluster.until(
+            lambda: all(dead.node_id not in host.node.state.living for host in others), "fenced", 30
+        )
+        term = cluster.controller().broker.quorum.term
+        async with AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin:
+            await admin.alter_topic("t", config={"retention_ms": 5})
+        assert cluster.controller().broker.quorum.term == term
+        assert any("a sync of the metadata log took 2." in each for each in events)
+
+    cluster.run(script)
+
+
+def test_a_grown_cluster_and_its_running_client_survive_the_first_broker():
+    cluster = CalmCluster(1, calm(voters=1, joined=2))
+    hosts = cluster.hosts
+    first, *joining = hosts.all
+    address = f"{first.name}:{PORT}"
+
+    async def script():
+        for host in joining:
+            hosts.kill(host, power_loss=False)
+        await cluster.until(lambda: cluster.has_session(1), "the first broker")
+        async with (
+            AsyncAdmin(address, random=Random(1)) as admin,
+            AsyncProducer(address, random=Random(2)) as producer,
+        ):
+            await admin.create_topic("t", partitions=1)
+            await producer.send("t", b"alone")
+            hosts.start(joining[0])
+            await asyncio.sleep(5)
+            assert first.broker.quorum.membership.voters == (1,), "two voters would be worse"
+            await producer.send("t", b"two")
+            hosts.start(joining[1])
+            await cluster.ready()
+            await admin.set_replication_factor("t", 3)
+            for _ in range(10):
+                await producer.send("t", b"growing")
+                await asyncio.sleep(1)
+            hosts.kill(first, power_loss=False)
+            await producer.send("t", b"after")
+
+    cluster.run(script)
