@@ -87,7 +87,7 @@ def commands():
 
 def web(base):
     assert "streambus_" in http(f"{base}/metrics")
-    assert "<html" in http(f"{base}/")
+    assert "<html" in http(f"{base}/console/")
     for kind, schema in SCHEMAS.items():
         body = {"schemaType": kind, "schema": schema}
         assert json.loads(http(f"{base}/subjects/{kind}/versions", body))["id"]
