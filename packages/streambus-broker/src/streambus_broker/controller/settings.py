@@ -10,7 +10,13 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.config.broker import BrokerConfig
-from streambus_broker.config.table import parse_setting, setting, settings_of, unknown_key
+from streambus_broker.config.table import (
+    check_settings,
+    parse_setting,
+    setting,
+    settings_of,
+    unknown_key,
+)
 from streambus_broker.controller.command_kinds import LEVEL_OF
 from streambus_broker.controller.commands import ReportTopicDefaults
 from streambus_broker.controller.topic_defaults import BUILT_IN, PREFIX
@@ -57,6 +63,9 @@ class ClusterSettings:
     default_delete_retention_ms: int = _as_broker("default_delete_retention_ms")
     default_min_compaction_lag_ms: int = _as_broker("default_min_compaction_lag_ms")
     default_max_compaction_lag_ms: int = _as_broker("default_max_compaction_lag_ms")
+
+    def __post_init__(self) -> None:
+        check_settings(self)
 
 
 _TOPIC_KEYS = {PREFIX + key: key for key in BUILT_IN}

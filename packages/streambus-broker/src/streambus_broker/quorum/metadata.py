@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller import format_1, votes
 from streambus_broker.controller.commands import (
+    LEVEL_MAX,
     LEVEL_MIN,
     FormCluster,
     NoteStamp,
@@ -29,6 +30,7 @@ from streambus_broker.controller.commands import (
 from streambus_broker.controller.levels import check_rise
 from streambus_broker.controller.settings import level_of_setting
 from streambus_broker.controller.state import ClusterState
+from streambus_broker.controller.validation import check_changes, check_command
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.peers import PeerError
 from streambus_broker.quorum.identity import note_cluster_id, noted_cluster_id
@@ -104,15 +106,25 @@ class MetadataMachine:
 
     def _apply(self, index: int, data: bytes) -> list[Any]:
         state = self.state
-        command = decode_command(format_1.convert(state, data))  # an unknown one stops this node
         state.index = index
         try:
+            command = decode_command(format_1.convert(state, data))
+            check_command(command)
             changes = format_1.judge(state, index, command)
+            check_changes(changes)
         except RefusedError as error:
             # The operators of the other brokers should know, too.
             if isinstance(command, RegisterBroker) and index > self.history_end:
                 self._logger.warning("register", error.detail, category="cluster", sparse=True)
             return [int(error.code), error.detail, None, []]
+        except Exception as error:
+            # A later release writes its commands only into a new cluster, or above this level.
+            may_be_later = not state.cluster.cluster_id or state.cluster.level > LEVEL_MAX
+            if may_be_later or isinstance(error, MemoryError):
+                raise
+            detail = f"a malformed metadata command was refused: {error!r:.300}"
+            self._logger.error("metadata", detail, category="cluster", index=index, sparse=True)
+            return [int(ErrorCode.INVALID_REQUEST), detail, None, []]
         deleted = [state.topics[name] for name in changes.deleted]
         state.adopt(changes)
         for warning in changes.warnings if index > self.history_end else ():

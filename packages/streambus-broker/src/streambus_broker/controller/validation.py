@@ -1,0 +1,100 @@
+"""Checks a command of the metadata log before it changes the state. Pure.
+
+Any broker can propose any bytes, and every broker replays a committed command at each start. So a
+command that a state machine cannot apply has to be refused, by all brokers alike.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cache
+from types import UnionType
+from typing import TYPE_CHECKING, Any, get_args, get_origin, get_type_hints
+
+from streambus_broker.config.table import INT64_MAX
+from streambus_broker.config.topics import TopicSettings
+from streambus_broker.controller import commands as c
+from streambus_broker.controller.link_commands import CopyTopic
+from streambus_broker.controller.schemas import record_from, subject_from
+from streambus_broker.controller.settings import ClusterSettings
+from streambus_broker.controller.topic_defaults import BUILT_IN
+
+if TYPE_CHECKING:
+    from streambus_broker.controller.changes import Changes
+
+_PRODUCER_IDS_MAX = 1 << 24  # in one command
+
+
+def check_command(command: c.Command) -> None:
+    """Check the types of a decoded command's fields, and the settings that it carries.
+
+    Raises:
+        ValueError, TypeError, ConfigError: The command is malformed.
+    """
+    kind: type = type(command)
+    for name, hint in _hints(kind).items():
+        if not _fits(getattr(command, name), hint):
+            raise ValueError(f"{kind.__name__}.{name} is no {hint}")
+    match command:
+        case c.CreateTopic() | c.AlterTopic() if command.overrides:
+            TopicSettings().overridden(command.overrides)
+        case CopyTopic():
+            TopicSettings().overridden(command.settings)
+        case c.ReportTopicDefaults():
+            TopicSettings().overridden(command.flags)
+            if not command.flags.keys() <= BUILT_IN.keys():
+                raise ValueError("a reported setting has no default")
+        case c.SetClusterSettings():
+            chosen: dict[str, Any] = {key: new for key, new in command.settings if new is not None}
+            ClusterSettings(**chosen)
+        case c.TakeProducerIds() if not 0 <= command.count <= _PRODUCER_IDS_MAX:
+            raise ValueError(f"{command.count} producer ids")
+
+
+def check_changes(changes: Changes) -> None:
+    """Check the changes that are built from nested rows, before the state adopts them.
+
+    Raises:
+        Exception: Any error means that the command is malformed.
+    """
+    if changes.schemas is not None:
+        for record in map(record_from, changes.schemas.records):
+            if not _fits((record.schema_id, record.digest), tuple[int, bytes | str]):
+                raise ValueError("a schema's id or digest is malformed")
+        for row in changes.schemas.subjects.values():
+            if row is not None:
+                hash(subject_from(row))  # its parts become keys of indexes
+    if (restored := changes.restored) is not None:
+        type(restored)().load(restored.encode())
+        settings: dict[str, Any] = restored.settings
+        ClusterSettings(**settings)
+        defaults = TopicSettings().overridden(restored.topic_defaults.decided)
+        for topic in restored.topics.values():
+            defaults.overridden(topic.overrides)
+
+
+@cache
+def _hints(kind: type) -> dict[str, Any]:
+    return get_type_hints(kind, localns={"Mapping": Mapping})
+
+
+def _fits(value: Any, hint: Any) -> bool:
+    """Whether a value that msgpack has decoded is of a type."""
+    if hint is int:
+        return isinstance(value, int) and value <= INT64_MAX
+    if hint is Any:
+        return True
+    origin = get_origin(hint)
+    if origin is None:
+        return isinstance(value, hint)
+    parts = get_args(hint)
+    if origin is UnionType:
+        return any(_fits(value, each) for each in parts)
+    if origin is tuple and isinstance(value, tuple):
+        parts = parts[:1] * len(value) if parts[-1] is ... else parts
+        return len(value) == len(parts) and all(map(_fits, value, parts))
+    return (
+        origin in (Mapping, dict)
+        and isinstance(value, dict)
+        and all(_fits(key, parts[0]) and _fits(each, parts[1]) for key, each in value.items())
+    )
