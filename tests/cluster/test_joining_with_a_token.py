@@ -133,6 +133,8 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
 def test_brokers_join_with_one_token_each_once(world: World) -> None:
     token = world.token(2, 3)
     with world.joining(2, token) as second:
+        wait_until(lambda: len(world.admin.cluster().brokers) == 2)
+        world.admin.alter_member(2, "demote")  # as voters, 2 and 3 would be missed by later tests
         # The third asks the second, which does not have the authority's key.
         with world.joining(3, token, join=second.address):
             wait_until(lambda: len(world.admin.cluster().brokers) == 3)
