@@ -129,9 +129,9 @@ def _integer(text: str, number: str, problem: str) -> int:
     if re.fullmatch(r"[1-9]\d{0,2}(?:\.\d{3})+", number):
         raise invalid(text, "is ambiguous; write it without a thousands separator or decimals")
     if re.fullmatch(_NUMBER, number):
-        whole, remainder = divmod(*_scaled(number, 1))
-        if not remainder:
-            return whole
+        numerator, denominator = _scaled(number, 1)
+        if numerator % denominator == 0:
+            return numerator // denominator
     raise invalid(text, problem)
 
 

@@ -34,7 +34,8 @@ _MARKS = (  # UTF-32 first: its little-endian mark starts with that of UTF-16
     (codecs.BOM_UTF8, UTF_8),
 )
 _HEAD_BYTES = 4
-_UNMARKED = {  # by the positions of the zero bytes in ASCII characters (RFC 4627, section 3)
+# By the positions of the zero bytes in ASCII characters (RFC 4627, section 3).
+_UNMARKED: dict[tuple[bool, ...], str] = {
     (False, True, False, True): "utf-16-le",
     (True, False, True, False): "utf-16-be",
     (False, True, True, True): "utf-32-le",
