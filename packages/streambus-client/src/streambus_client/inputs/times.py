@@ -137,7 +137,7 @@ def _zone(text: str, name: str) -> dt.tzinfo:
         offset = -offset if found[1] == "-" else offset
         if _OFFSET_MIN <= offset <= _OFFSET_MAX:
             return dt.timezone(offset)
-    elif "/" in name:  # abbreviations are not looked up: CST and IST each name several zones
+    elif "/" in name:  # abbreviations are not looked up: CST alone names several zones
         from zoneinfo import ZoneInfo
 
         try:
