@@ -68,6 +68,8 @@ SENTENCES = {
 """,
     },
     "_consumer": {
+        "from streambus_client._compat import AsyncConsumerAliases\n": "",
+        ", AsyncConsumerAliases)": ")",
         "For one task at a time.": "For one thread at a time.",
         "Both may be async, and run within calls of this consumer.": (
             "Both run within calls of this consumer."

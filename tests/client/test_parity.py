@@ -33,7 +33,7 @@ PAIRS = [
     (SendManyFuture, AsyncSendManyFuture),
 ]
 # what the one has and the other need not: a blocking client belongs to no event loop
-ONE_SIDED = {"start"}
+ONE_SIDED = {"start", "next_columns"}  # the second is a former name that only the async one had
 
 
 def public(kind: type) -> dict[str, Any]:
