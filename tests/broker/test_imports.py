@@ -19,7 +19,9 @@ LATER = {
     "starlette",
     "streambus_broker.http.app",
     "streambus_broker.kafka.connection",
-    "streambus_client",
+    "streambus_client._aio",  # of the client, only its errors and input readers are needed
+    "streambus_client._blocking",
+    "streambus_client._options",
     "streambus_raft._file_storage",
     "streambus_raft._tcp_transport",
     "streambus_storage._aio",

@@ -21,6 +21,13 @@ FOLDER = ROOT / "build" / "reference"
 MODULES = (
     "streambus_client",
     "streambus_client.errors",
+    "streambus_client.inputs.documents",
+    "streambus_client.inputs.options",
+    "streambus_client.inputs.paths",
+    "streambus_client.inputs.pem",
+    "streambus_client.inputs.quantities",
+    "streambus_client.inputs.text",
+    "streambus_client.inputs.times",
     "streambus_broker",
     "streambus_broker.errors",
     "streambus_storage",

@@ -257,7 +257,8 @@ def consumption_of(
         return _unnamed
     if consumer is None:
         raise InvalidArgumentError("records", "need the consumer that has read them")
-    named = list(records) if isinstance(records, Iterable) else None
+    given: object = records  # callers without a type checker can pass anything
+    named = list(given) if isinstance(given, Iterable) else None
     if named is None or not all(isinstance(each, Record) for each in named):
         raise InvalidArgumentError("records", "must be a list of records that were read")
     return partial(_Named, records=named)

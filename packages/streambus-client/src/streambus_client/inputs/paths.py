@@ -71,8 +71,8 @@ def read_chunks(path: AnyPath) -> Generator[bytes, None, None]:
         OSError: The file cannot be read; ``filename`` names it.
     """
     name = expand_path(path)
+    target = sys.stdin.fileno() if name == STDIN else name
     try:
-        target = sys.stdin.fileno() if name == STDIN else name
         with open(target, "rb", buffering=0, closefd=name != STDIN) as file:
             while chunk := os.read(file.fileno(), _CHUNK_BYTES):
                 yield chunk
