@@ -32,8 +32,8 @@ _NOTES = {
     " to 2 are on offer and refused, as Kafka does it (KAFKA-18659).",
     "ConsumerGroupHeartbeat": "Members with `group.protocol=consumer` (KIP-848) share groups with"
     " StreamBus's own clients.",
-    "DescribeAcls": "Rules are grants under another name.",
-    "CreateAcls": "Nobody gets more than a rule says: what no grant allows alone is refused.",
+    "DescribeAcls": "Lists the stored ACLs, and the grants of users as ACLs.",
+    "CreateAcls": "[Stored as written](guides/security.md#kafkas-acls): all of a request, or none.",
     "AlterPartitionReassignments": "All moves of a request, or none.",
     "DescribeLogDirs": "One directory for each broker.",
     "ListConfigResources": "Topics and brokers.",
@@ -120,9 +120,11 @@ later parts fail too, because they use settings of brokers or groups.
 - A request may name 100,000 topics, partitions, replicas and groups together, or five times
   `partitions_max` if that is more. Produce, Fetch, Metadata, the requests about offsets and a few
   others may name half as many. The broker closes the connection of a larger request.
+- An ACL for a single host is refused, and with it the whole request. An ACL that denies Create on
+  a topic also overrides Create on the cluster.
 - A broker accepts 256 connections from one address (`connections_per_address_max`).
 - `__consumer_offsets` is a read-only view of [`__coordination`](formats/coordination.md), and needs
-  the grant `read __coordination`. It shows the committed offsets of all groups, and their
+  an ACL or the grant `read __coordination`. It shows the committed offsets of all groups, and their
   deletions. The offsets of a deleted topic get no tombstones. It has no records of a group's
   members, and a group's partition is not the one that Kafka would choose.
 - There is no `__transaction_state`.

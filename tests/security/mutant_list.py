@@ -138,7 +138,7 @@ MUTANTS = (
            "an answer lists every user",
            "test_the_answer_to_a_change_shows_only_users_that_the_caller_manages"),
     Mutant("29-created-unasked", "requests.metadata", "MetadataApi._fresh",
-           "may_also(grants, caller, 'manage', 'topic', name)", "True",
+           "is_allowed(state, caller, 'create', 'topic', name)", "True",
            "a question creates a topic",
            "test_looking_for_a_topic_creates_it_only_for_those_who_may"),
     Mutant("30-all-topics", "requests.table", "_topics_shown", "topics=seen", "",

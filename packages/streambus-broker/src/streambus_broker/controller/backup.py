@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import placement
+from streambus_broker.controller.acls import Acls
 from streambus_broker.controller.changes import Changes
 from streambus_broker.controller.records import PartitionRecord, TopicRecord
 from streambus_broker.controller.users import Users
@@ -156,6 +157,7 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
     saved.settings = {**saved.settings, **state.settings}
     saved.topic_defaults = state.topic_defaults.after_restore(saved.topic_defaults)
     saved.grants = {**saved.grants, **state.grants}
+    saved.acls = Acls((*saved.acls, *state.acls))
     saved.quotas = {**saved.quotas, **state.quotas}
     saved.revoked = {**saved.revoked, **state.revoked}
     saved.users = Users(
@@ -166,6 +168,7 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
         topics,
         settings=saved.settings,
         grants=saved.grants,
+        acls=saved.acls,
         quotas=saved.quotas,
         revoked=saved.revoked,
         users=saved.users,

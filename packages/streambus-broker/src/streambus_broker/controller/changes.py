@@ -10,6 +10,7 @@ from streambus_protocol import NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from streambus_broker.controller.acls import Acls
     from streambus_broker.controller.backup import BackupRecord
     from streambus_broker.controller.brokers import BrokerRecord
     from streambus_broker.controller.commands import ChangeSchemas
@@ -35,6 +36,8 @@ class Changes(NamedTuple):
         settings: The settings of the cluster; None where unchanged.
         topic_defaults: The defaults of topic settings; None where unchanged.
         grants: The grants of all users and roles; None where unchanged.
+        acls: All ACLs; None where unchanged. They always come with a new ``grants`` object, whose
+            identity invalidates cached authorizations.
         quotas: All quotas; None where unchanged.
         revoked: For each owner, the time before which its certificates are revoked; None where
             unchanged.
@@ -60,6 +63,7 @@ class Changes(NamedTuple):
     settings: dict[str, int | str] | None = None
     topic_defaults: TopicDefaults | None = None
     grants: dict[str, tuple[Grant, ...]] | None = None
+    acls: Acls | None = None
     quotas: dict[str, Mapping[str, int]] | None = None
     revoked: dict[str, int] | None = None
     audited: dict[int, tuple[int, str]] | None = None

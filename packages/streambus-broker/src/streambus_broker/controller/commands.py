@@ -247,6 +247,21 @@ class AlterGrants:
     remove: tuple[tuple[str, ...], ...]
 
 
+@_kind(44, level=3)
+class AlterAcls:
+    """Add and remove ACLs at once (`controller.acls`).
+
+    Attributes:
+        add: The ACLs to store, as `acls.Acl`.
+        remove: The ACLs to remove.
+        remove_grants: (user, right, kind, pattern) of the grants that were deleted as ACLs.
+    """
+
+    add: tuple[tuple[Any, ...], ...]
+    remove: tuple[tuple[Any, ...], ...] = ()
+    remove_grants: tuple[tuple[str, ...], ...] = ()
+
+
 @_kind(25)
 class RevokeCertificates:
     """Revoke the certificates that an owner had at a given moment.
@@ -483,6 +498,7 @@ Command = (
     | ReportTopicDefaults
     | SetLevel
     | AlterGrants
+    | AlterAcls
     | AlterQuota
     | NoteAudit
     | NoteStamp

@@ -2,7 +2,7 @@
 
 Rules:
 
-- Nothing is allowed without a grant, and nothing takes a right away but the end of its grant.
+- A grant only allows. `authorizer` combines grants with ACLs, which can also deny.
 - A grant is a right and, for ``read``, ``write`` and ``manage``, a resource. A resource names one
   topic, group, transaction, user or schema subject. A final ``*`` matches all names with that
   prefix.
@@ -23,7 +23,7 @@ from streambus_broker.security.principal import BROKER
 from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
     from streambus_broker.controller.commands import AlterGrants
     from streambus_broker.controller.state import ClusterState
@@ -136,20 +136,26 @@ def alter(state: ClusterState, command: AlterGrants) -> Changes:
     Raises:
         RefusedError: The name is invalid, or a grant to remove or a role to add does not exist.
     """
-    holder = command.user
+    return Changes(grants=altered(state.grants, command.user, command.add, command.remove))
+
+
+def altered(
+    before: Grants, holder: str, add: Iterable[tuple[str, ...]], remove: Iterable[tuple[str, ...]]
+) -> dict[str, tuple[Grant, ...]]:
+    """Return all grants after a change of one user or role; raises as `alter`."""
     if not is_holder(holder):
         raise RefusedError(ErrorCode.INVALID_REQUEST, f"{holder!r:.300} is no name of a user")
-    held = dict.fromkeys(state.grants.get(holder, ()))
-    for grant in map(Grant._make, command.remove):
+    held = dict.fromkeys(before.get(holder, ()))
+    for grant in map(Grant._make, remove):
         if grant not in held:
             lister = "role" if holder.startswith(ROLE) else "grant"
             detail = f"{holder} has no grant {str(grant)!r}; see `streambus {lister}`"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         del held[grant]
-    for grant in map(Grant._make, command.add):
-        _check_role(state, holder, grant)
+    for grant in map(Grant._make, add):
+        _check_role(before, holder, grant)
         held[grant] = None
-    grants = {name: each for name, each in state.grants.items() if name != holder}
+    grants = {name: each for name, each in before.items() if name != holder}
     if held:
         grants[holder] = tuple(held)
     elif holder.startswith(ROLE):  # a later role of this name would be granted to the old owners
@@ -158,16 +164,16 @@ def alter(state: ClusterState, command: AlterGrants) -> Changes:
             for name, each in grants.items()
         }
         grants = {name: each for name, each in left.items() if each}
-    return Changes(grants=grants)
+    return grants
 
 
-def _check_role(state: ClusterState, holder: str, grant: Grant) -> None:
+def _check_role(grants: Grants, holder: str, grant: Grant) -> None:
     if not grant.right.startswith(ROLE):
         return
     if holder.startswith(ROLE):
         detail = "a role is granted to users, and not to another role"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-    if grant.right not in state.grants:
+    if grant.right not in grants:
         name = grant.right.removeprefix(ROLE)
         detail = f"there is no role {name}: `streambus role {name} RIGHT ...` makes it"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
@@ -188,7 +194,7 @@ def is_admin(grants: Grants, user: str) -> bool:
 
 
 def may(grants: Grants, caller: Principal, operation: str, kind: str, name: str = "") -> bool:
-    """Whether a caller may do this; brokers and administrators may do everything.
+    """Whether the grants allow this; brokers and administrators may do everything.
 
     Args:
         grants: The grants of every user and role.
@@ -203,19 +209,3 @@ def may(grants: Grants, caller: Principal, operation: str, kind: str, name: str 
     if not any(grant.allows(operation, kind, name) for grant in held_by(grants, caller.name)):
         return False
     return kind != "user" or is_admin(grants, caller.name) or not is_admin(grants, name)
-
-
-def may_also(
-    grants: Grants, caller: Principal | None, operation: str, kind: str, name: str
-) -> bool:
-    """Whether a caller whom the pipeline has let pass may do this, too.
-
-    Args:
-        grants: The grants of every user and role.
-        caller: The caller's identity. None if the broker does not authenticate: then everything is
-            allowed.
-        operation: The operation that the caller asks for.
-        kind: The kind of resource, as for `may`.
-        name: The name of the resource.
-    """
-    return caller is None or may(grants, caller, operation, kind, name)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import msgpack
 
 from streambus_broker.controller import (
+    acls,
     backup,
     election,
     in_sync,
@@ -32,6 +33,7 @@ from streambus_broker.controller import (
     users,
 )
 from streambus_broker.controller import commands as c
+from streambus_broker.controller.acls import Acl, Acls
 from streambus_broker.controller.backup import BackupRecord
 from streambus_broker.controller.brokers import BrokerRecord
 from streambus_broker.controller.changes import Changes, with_partitions
@@ -73,6 +75,7 @@ class ClusterState:
         settings: Settings of the whole cluster that differ from the brokers' own.
         topic_defaults: The defaults of topic settings, and the flags that they come from.
         grants: The grants of each user and role.
+        acls: The ACLs that Kafka's clients have created.
         users: Everybody with a password.
         join_tokens: The tokens with which new brokers may join.
         removed: The storage id of each removed broker. It cannot rejoin with that data directory.
@@ -107,6 +110,7 @@ class ClusterState:
     backup: BackupRecord | None = None
     backup_writers: dict[str, tuple[bytes, ...]] = field(default_factory=dict)
     links: dict[str, LinkRecord] = field(default_factory=dict)
+    acls: Acls = field(default_factory=Acls)
     index: int = 0
     changed_index: int = field(default=0, compare=False)
 
@@ -129,7 +133,7 @@ class ClusterState:
         """Whether clients have made nothing but topics; groups live in an internal topic."""
         made = (self.settings, self.grants, self.quotas, self.users.passwords, self.links)
         internal = any(name.startswith("__") for name in self.topics)
-        return not (any(made) or internal or self.schemas.revision or self.backup)
+        return not (any(made) or self.acls or internal or self.schemas.revision or self.backup)
 
     @property
     def registrations(self) -> dict[int, int]:
@@ -270,6 +274,8 @@ class ClusterState:
             self.topic_defaults = changes.topic_defaults
         if changes.grants is not None:
             self.grants = changes.grants
+        if changes.acls is not None:
+            self.acls = changes.acls
         if changes.quotas is not None:
             self.quotas = changes.quotas
         if changes.revoked is not None:
@@ -442,6 +448,7 @@ class ClusterState:
                 self.stamps,
                 self.backup_writers,
                 self.topic_defaults,
+                list(self.acls),
             ]
         )
         return packed
@@ -485,6 +492,7 @@ class ClusterState:
             writers = row[18] if len(row) > 18 else {}
             self.backup_writers = {url: tuple(each) for url, each in writers.items()}
             self.topic_defaults = TopicDefaults.from_row(row[19]) if len(row) > 19 else NO_DEFAULTS
+            self.acls = Acls(map(Acl._make, row[20] if len(row) > 20 else ()))
         except (TypeError, ValueError, IndexError, msgpack.UnpackException) as exc:
             raise ValueError(f"not a snapshot of the metadata: {exc}") from exc
         self.index, self.changed_index, self.next_producer_id = index, index, next_producer_id
@@ -512,6 +520,7 @@ _JUDGES: dict[type, Callable[..., Changes]] = {
     c.ReportTopicDefaults: topic_defaults.note,
     c.SetLevel: levels.set_level,
     c.AlterGrants: alter,
+    c.AlterAcls: acls.alter,
     c.AlterQuota: quotas.alter,
     c.RevokeCertificates: ClusterState._revoke,
     c.NoteAudit: ClusterState._note_audit,

@@ -5,13 +5,15 @@ Rules:
 - The metadata holds a password's SCRAM keys, never the password.
 - An unknown name gets fake keys, the same at every broker and on every attempt. So a login does not
   reveal which users exist.
-- A removed user loses the grants, too. Another user of that name begins with nothing.
+- A removed user loses the grants and the ACLs that allow, too. Another user of that name begins
+  with nothing.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.controller.acls import WILDCARD
 from streambus_broker.controller.changes import Changes
 from streambus_broker.errors import RefusedError
 from streambus_broker.security.principal import is_name
@@ -104,17 +106,18 @@ def set_password(state: ClusterState, command: SetPassword) -> Changes:
 
 
 def remove(state: ClusterState, command: RemoveUser) -> Changes:
-    """Remove a user with password and grants.
+    """Remove a user with password, grants and the ACLs that allow.
 
     Raises:
         RefusedError: No user has this name.
     """
     user = command.user
     passwords, grants = dict(state.users.passwords), dict(state.grants)
-    if passwords.pop(user, None) is None and user not in grants:
+    acls = state.acls if user == WILDCARD else state.acls.without_allowed(user)
+    if passwords.pop(user, None) is None and user not in grants and acls == state.acls:
         raise _unknown(user)
     grants.pop(user, None)
-    return Changes(users=Users(state.users.secret, passwords), grants=grants)
+    return Changes(users=Users(state.users.secret, passwords), grants=grants, acls=acls)
 
 
 def _unknown(user: str) -> RefusedError:

@@ -12,7 +12,8 @@ import math
 from functools import partial
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.grants import SOME_TOPIC, may
+from streambus_broker.controller.authorizer import is_allowed
+from streambus_broker.controller.grants import SOME_TOPIC
 from streambus_broker.coordinators import claims, named_producers, reserving, transactions
 from streambus_broker.coordinators.entries import (
     Key,
@@ -91,7 +92,7 @@ class Transactor:
         """
         if not user:
             return
-        known, grants, caller = self.known, self._node.state.grants, Principal("", USER, user)
+        known, state, caller = self.known, self._node.state, Principal("", USER, user)
         needed = {(SOME_TOPIC, "")}
         others = known.latest_of(transaction_id), known.reserved_of(transaction_id)
         for each in (transaction_id, *others):
@@ -99,7 +100,7 @@ class Transactor:
                 needed.add(("transaction", known.names[each]))
             elif each in known.by_id:
                 needed |= {("topic", one.topic) for one in known.by_id[each].partitions}
-        if not all(may(grants, caller, "write", kind, name) for kind, name in needed):
+        if not all(is_allowed(state, caller, "write", kind, name) for kind, name in needed):
             detail = f"{user} lacks the grant `write` for this transaction's name, or its topics"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
 

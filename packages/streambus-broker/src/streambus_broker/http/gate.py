@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, cast
 
 from starlette.responses import PlainTextResponse
 
-from streambus_broker.controller.grants import may
+from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.http.protocol import FREE, HttpProtocol
 
 if TYPE_CHECKING:
@@ -81,7 +81,7 @@ class Gate:
             self._note("http without a login", None)
         elif scope["path"].lstrip("/").partition("/")[0] in OWN_RIGHTS:
             scope["state"] = {**scope.get("state", {}), "caller": caller}
-        elif not may(self._state.grants, caller, "describe", "cluster"):
+        elif not is_allowed(self._state, caller, "describe", "cluster"):
             detail = f"{caller.name} may not see this: `streambus grant {caller.name} monitor`\n"
             app = PlainTextResponse(detail, status_code=403)
             self._note("http describe cluster", caller)

@@ -1,70 +1,96 @@
-"""Grants as access rules of Kafka, and the way back. Pure.
+"""The decisions behind Kafka's ACL requests. Pure.
 
-A grant is written as an equivalent set of rules: ``manage`` means create, delete and alter. So a
-rule makes a grant only together with all others that this stands for. No user gets more than the
-rules allow. Rules that deny, or that are for one host, have no counterpart.
+ACLs are stored as written (`controller.acls`). Grants are listed and deleted as the equivalent
+ACLs, too: ``manage`` means Create, Delete and Alter.
+
+Below `ACL_LEVEL` the metadata cannot hold ACLs. A request is then translated into grants, or
+refused as a whole if that is impossible.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.grants import ADMIN, ROLE, Grant, is_holder, may_also
+from streambus_broker.controller import acls as a
+from streambus_broker.controller.acls import Acl
+from streambus_broker.controller.authorizer import OPERATIONS, is_allowed
+from streambus_broker.controller.grants import ADMIN, ROLE, Grant, is_holder
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Sequence
 
-    from streambus_broker.controller.grants import Grants
+    from streambus_broker.controller.state import ClusterState
     from streambus_broker.security.principal import Principal
 
-_ANY = 1
-_MATCH, _LITERAL, _PREFIXED = 2, 3, 4
-_ALLOW = 3
-_TOPIC, _GROUP, _CLUSTER, _TRANSACTION = 2, 3, 4, 5
-_ALL, _READ, _WRITE, _CREATE, _DELETE, _ALTER, _DESCRIBE = range(2, 9)
-_CLUSTER_ACTION, _DESCRIBE_CONFIGS, _ALTER_CONFIGS, _IDEMPOTENT_WRITE = range(9, 13)
-_KINDS = {"topic": _TOPIC, "group": _GROUP, "transaction": _TRANSACTION, "user": 7}
+ACL_LEVEL = 3
+_ANY, _MATCH = 1, 2
+_TEXT_CHARACTERS_MAX = 1_000
+_KINDS = {"topic": a.TOPIC, "group": a.GROUP, "transaction": a.TRANSACTION, "user": a.USER}
 _TYPES = {number: kind for kind, number in _KINDS.items() if kind != "user"}
-_OPERATIONS = {"read": {_READ}, "write": {_WRITE}, "manage": {_CREATE, _DELETE, _ALTER}}
+_OPERATIONS = {"read": {a.READ}, "write": {a.WRITE}, "manage": {a.CREATE, a.DELETE, a.ALTER}}
 _RIGHTS = {
-    _TOPIC: ("read", "write", "manage"),
-    _GROUP: ("read", "manage"),
-    _TRANSACTION: ("write",),
+    a.TOPIC: ("read", "write", "manage"),
+    a.GROUP: ("read", "manage"),
+    a.TRANSACTION: ("write",),
 }
-_IMPLIED = {_DESCRIBE, _DESCRIBE_CONFIGS}
-_FREE = {_CLUSTER_ACTION, _IDEMPOTENT_WRITE}
+"""The rights that the operation All is translated into."""
+_IMPLIED = {a.DESCRIBE, a.DESCRIBE_CONFIGS}
+_FREE = {a.CLUSTER_ACTION, a.IDEMPOTENT_WRITE}
 """Cluster operations that need no grant: brokers have certificates, and every producer may be
 idempotent."""
-_WHOLE_CLUSTER = {"monitor": _DESCRIBE, "operate": _ALTER, ADMIN: _ALL}
-_CLUSTER_NAME = "kafka-cluster"
-_USER = "User:"
+_WHOLE_CLUSTER = {"monitor": a.DESCRIBE, "operate": a.ALTER, ADMIN: a.ALL}
+_CONFIGS = ("describe_configs", "alter_configs")
 _AUTHORIZED = {
-    "topic": {
-        **_OPERATIONS,
-        "manage": {*_OPERATIONS["manage"], _ALTER_CONFIGS},
-        "describe": _IMPLIED,
-    },
-    "group": {"read": {_READ}, "manage": {_DELETE}, "describe": {_DESCRIBE}},
-    "cluster": {
-        "operate": {_ALTER, _ALTER_CONFIGS},
-        "manage": {_CREATE, *_FREE},
-        "describe": _IMPLIED,
-    },
+    "topic": ("read", "write", "create", "delete", "alter", "describe", *_CONFIGS),
+    "group": ("read", "delete", "describe"),
+    "cluster": ("create", "alter", "describe", "cluster_action", "idempotent_write", *_CONFIGS),
 }
-"""Kind of resource → StreamBus's operation → Kafka's operations."""
+"""The operations that responses report for each kind of resource."""
 
 
-class Acl(NamedTuple):
-    """One access rule, with Kafka's numbers."""
+class Filter(NamedTuple):
+    """Selects ACLs; None and the number 1 match any value."""
 
-    resource_type: int
-    resource_name: str
-    pattern_type: int
-    principal: str
-    host: str
-    operation: int
-    permission_type: int
+    resource_type: int = _ANY
+    resource_name: str | None = None
+    pattern_type: int = _ANY
+    principal: str | None = None
+    host: str | None = None
+    operation: int = _ANY
+    permission_type: int = _ANY
+
+    def matches(self, acl: Acl) -> bool:
+        """Whether the filter selects an ACL."""
+        if not (
+            self.resource_type in (_ANY, acl.resource_type)
+            and self.operation in (_ANY, acl.operation)
+            and self.permission_type in (_ANY, acl.permission_type)
+            and self.principal in (None, acl.principal)
+            and self.host in (None, acl.host)
+        ):
+            return False
+        name, pattern = self.resource_name, self.pattern_type
+        if pattern == _MATCH and name is not None:  # all ACLs that apply to this resource
+            if acl.pattern_type == a.PREFIXED:
+                names = a.names_of(acl.resource_type, name)
+                return any(each.startswith(acl.resource_name) for each in names)
+            return acl.resource_name in (a.WILDCARD, name)
+        return pattern in (_ANY, _MATCH, acl.pattern_type) and name in (None, acl.resource_name)
+
+
+class Deletion(NamedTuple):
+    """The effect of a DeleteAcls request.
+
+    Attributes:
+        matches: For each filter, the ACLs that it selects.
+        grants: The (user, grant) pairs to remove.
+        remainder: The ACLs that replace grants of which the filters select only a part.
+    """
+
+    matches: list[set[Acl]]
+    grants: list[tuple[str, Grant]]
+    remainder: set[Acl]
 
 
 class Wanted(NamedTuple):
@@ -81,88 +107,133 @@ class Wanted(NamedTuple):
 
 def acls_of(holder: str, grant: Grant) -> Iterator[Acl]:
     """Write a user's grant as rules; roles and rights without a counterpart have none."""
-    principal = _USER + holder
+    principal = a.USER_PREFIX + holder
     operation = _WHOLE_CLUSTER.get(grant.right)
     if operation is not None:
-        yield Acl(_CLUSTER, _CLUSTER_NAME, _LITERAL, principal, "*", operation, _ALLOW)
+        yield Acl(a.CLUSTER, a.CLUSTER_NAME, a.LITERAL, principal, "*", operation, a.ALLOW)
     elif grant.kind in _KINDS and not holder.startswith(ROLE):
-        name, pattern = grant.pattern, _LITERAL
+        name, pattern = grant.pattern, a.LITERAL
         if name.endswith("*") and name != "*":
-            name, pattern = name[:-1], _PREFIXED
+            name, pattern = name[:-1], a.PREFIXED
         for each in sorted(_OPERATIONS[grant.right]):
-            yield Acl(_KINDS[grant.kind], name, pattern, principal, "*", each, _ALLOW)
+            yield Acl(_KINDS[grant.kind], name, pattern, principal, "*", each, a.ALLOW)
 
 
-def authorized_operations(grants: Grants, caller: Principal | None, kind: str, name: str) -> int:
+def authorized_operations(
+    state: ClusterState, caller: Principal | None, kind: str, name: str
+) -> int:
     """A bit for each of Kafka's operations that the caller may perform on a resource (KIP-430)."""
     return sum(
-        1 << number
-        for operation, numbers in _AUTHORIZED[kind].items()
-        if may_also(grants, caller, operation, kind, name)
-        for number in numbers
+        1 << OPERATIONS[operation]
+        for operation in _AUTHORIZED[kind]
+        if is_allowed(state, caller, operation, kind, name)
     )
 
 
-def listed(grants: Mapping[str, Iterable[Grant]]) -> Iterator[tuple[Acl, str, Grant]]:
-    """Every rule, with the user and the grant behind it."""
-    for holder, each in sorted(grants.items()):
-        for grant in each:
-            for acl in acls_of(holder, grant):
-                yield acl, holder, grant
+def listed(state: ClusterState) -> set[Acl]:
+    """The stored ACLs, and those that are equivalent to grants."""
+    granted = (
+        acl
+        for holder, grants in state.grants.items()
+        for grant in grants
+        for acl in acls_of(holder, grant)
+    )
+    return {*state.acls, *granted}
 
 
-def fits(asked: Acl, acl: Acl) -> bool:
-    """Whether a rule matches a filter; an empty text matches anything."""
-    for wanted, value in (
-        (asked.resource_type, acl.resource_type),
-        (asked.operation, acl.operation),
-        (asked.permission_type, acl.permission_type),
-    ):
-        if wanted not in (_ANY, value):
-            return False
-    if (asked.principal or acl.principal) != acl.principal or (asked.host or "*") != "*":
-        return False
-    name, pattern = asked.resource_name, asked.pattern_type
-    if pattern == _MATCH and name:  # whatever applies to a resource of this name
-        if acl.pattern_type == _PREFIXED:
-            return name.startswith(acl.resource_name)
-        return acl.resource_name in ("*", name)
-    return pattern in (_ANY, _MATCH, acl.pattern_type) and name in ("", acl.resource_name)
+def problem_of(acl: Acl) -> str | None:
+    """The reason why an ACL cannot be stored; None if it is valid."""
+    texts = (acl.resource_name, acl.principal)
+    checks = (
+        (acl.resource_type in a.RESOURCE_NAMES, "invalid resource type"),
+        (acl.pattern_type in (a.LITERAL, a.PREFIXED), "the pattern must be literal or prefixed"),
+        (acl.operation in a.OPERATION_NAMES, "invalid operation"),
+        (acl.permission_type in (a.ALLOW, a.DENY), "the permission must be allow or deny"),
+        (acl.resource_name, "the resource name is empty"),
+        (
+            acl.resource_type != a.CLUSTER or acl.resource_name == a.CLUSTER_NAME,
+            f"the name of the cluster resource is {a.CLUSTER_NAME}",
+        ),
+        (":" in acl.principal, "a principal is written as User:NAME"),
+        (acl.host == a.WILDCARD, "ACLs for single hosts are not supported: use the host *"),
+        (
+            max(map(len, texts)) <= _TEXT_CHARACTERS_MAX,
+            f"a name is longer than {_TEXT_CHARACTERS_MAX} characters",
+        ),
+    )
+    return next((problem for is_valid, problem in checks if not is_valid), None)
+
+
+def deletion(state: ClusterState, filters: Sequence[Filter]) -> Deletion:
+    """Find the ACLs and grants that the filters select together."""
+    matches = [set(filter(each.matches, state.acls)) for each in filters]
+    found = Deletion(matches, [], set())
+    for holder, held in state.grants.items():
+        for grant in held:
+            parts = set(acls_of(holder, grant))
+            candidates = (*parts, *_origins(grant, held, parts))
+            selected: set[Acl] = set()
+            for each, matched in zip(filters, matches, strict=True):
+                # An origin is not listed, so only a filter that names its operation selects it.
+                pool = parts if each.operation == _ANY else candidates
+                chosen = set(filter(each.matches, pool))
+                matched.update(chosen)
+                selected |= chosen
+            if selected:
+                found.grants.append((holder, grant))
+                if all(acl.operation != a.ALL for acl in selected):
+                    found.remainder.update(parts - selected)
+    return found
+
+
+def _origins(grant: Grant, held: Sequence[Grant], parts: set[Acl]) -> Iterator[Acl]:
+    """The unlisted ACLs that `wanted` may have translated into this grant."""
+    acl = min(parts, default=None)
+    if acl is None or acl.resource_type not in _RIGHTS:
+        return
+    if all(grant._replace(right=right) in held for right in _RIGHTS[acl.resource_type]):
+        yield acl._replace(operation=a.ALL)
+    if grant.right == "manage":
+        yield acl._replace(operation=a.ALTER_CONFIGS)
 
 
 def wanted(acls: Iterable[Acl]) -> Wanted:
-    """Turn rules into grants."""
+    """Translate ACLs into grants, for a cluster below `ACL_LEVEL`."""
     refused: dict[int, str] = {}
     alike: dict[tuple[str, int, str], dict[int, int]] = {}
     for place, acl in enumerate(acls):
-        user = acl.principal.removeprefix(_USER)
-        if acl.permission_type != _ALLOW:
+        user = acl.principal.removeprefix(a.USER_PREFIX)
+        if acl.permission_type != a.ALLOW:
             refused[place] = "grants do not deny: take the grant back that allows it"
         elif acl.host != "*":
             refused[place] = "grants do not look at hosts"
-        elif not acl.principal.startswith(_USER) or not is_holder(user) or user.startswith(ROLE):
+        elif (
+            not acl.principal.startswith(a.USER_PREFIX)
+            or not is_holder(user)
+            or user.startswith(ROLE)
+        ):
             refused[place] = (
                 f"{acl.principal:.100} is no user; grant it to a role, and that to users"
             )
-        elif acl.resource_type == _CLUSTER:
+        elif acl.resource_type == a.CLUSTER:
             if acl.operation not in _FREE:
                 refused[place] = "see `streambus grant` for monitor, operate and admin"
-        elif acl.resource_type not in _TYPES or acl.pattern_type not in (_LITERAL, _PREFIXED):
+        elif acl.resource_type not in _TYPES or acl.pattern_type not in (a.LITERAL, a.PREFIXED):
             refused[place] = "rules are for topics, groups and transactions, literal or prefixed"
-        elif "*" in acl.resource_name and (acl.resource_name, acl.pattern_type) != ("*", _LITERAL):
+        elif "*" in acl.resource_name and (acl.resource_name, acl.pattern_type) != ("*", a.LITERAL):
             refused[place] = "Kafka takes a * within a name literally: use a prefixed rule"
         else:
-            name = acl.resource_name + "*" * (acl.pattern_type == _PREFIXED)
+            name = acl.resource_name + "*" * (acl.pattern_type == a.PREFIXED)
             alike.setdefault((user, acl.resource_type, name), {})[place] = acl.operation
     grants: dict[str, list[Grant]] = {}
     for (user, kind, name), operations in alike.items():
         asked = set(operations.values())
-        rights = [right for right in _RIGHTS[kind] if _ALL in asked or _OPERATIONS[right] <= asked]
-        covered = {_ALL, *(each for right in rights for each in _OPERATIONS[right])}
+        rights = [right for right in _RIGHTS[kind] if a.ALL in asked or _OPERATIONS[right] <= asked]
+        covered = {a.ALL, *(each for right in rights for each in _OPERATIONS[right])}
         if rights:
             covered |= _IMPLIED
         if "manage" in rights:
-            covered.add(_ALTER_CONFIGS)
+            covered.add(a.ALTER_CONFIGS)
         for place, operation in operations.items():
             if operation not in covered:
                 refused[place] = (

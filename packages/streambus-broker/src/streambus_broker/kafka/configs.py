@@ -8,6 +8,7 @@ from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.settings import SHARED, ConfigType, KafkaSetting, to_kafka, to_native
 from streambus_broker.kafka.translation import Translation, kafka_code
+from streambus_broker.requests.rules import Operation
 from streambus_protocol import (
     AlterTopicsRequest,
     AlterTopicsResponse,
@@ -43,6 +44,7 @@ class DescribeConfigsTranslation(Translation):
     """Asks for settings in force."""
 
     api = ApiKey.DESCRIBE_TOPICS
+    operation = Operation.DESCRIBE_CONFIGS
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
@@ -128,6 +130,7 @@ class ChangeConfigsTranslation(Translation):
     """Changes single settings of topics (KIP-339)."""
 
     api = ApiKey.ALTER_TOPICS
+    operation = Operation.ALTER_CONFIGS
     _messages: Any = incremental_alter_configs
     _response: Any = incremental_alter_configs.IncrementalAlterConfigsResponse
 

@@ -93,6 +93,11 @@ class KafkaCall(Call):
         self.is_renamed = False
 
     @property
+    def operation(self) -> Any:
+        """See `Translation`."""
+        return self.translation.operation
+
+    @property
     def size_bytes(self) -> int:
         """Length of the request."""
         return self._size_bytes
@@ -324,7 +329,9 @@ class KafkaConnection(Connection):
         request = with_names(self._node, key, version, renamed(request) if is_renamed else request)
         refused: Refused | RefusedError | None = None
         if self._pipeline.has_rules:
-            judge = partial(self._pipeline.judge_one, self, served.translation.api)
+            judge = partial(
+                self._pipeline.judge_one, self, served.translation.api, served.translation.operation
+            )
             try:
                 request, refused = split(key, request, self._node, judge)
             except RefusedError as error:

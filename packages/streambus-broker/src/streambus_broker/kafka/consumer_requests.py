@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller.grants import may_also
+from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group_requests import GroupRequest, NamedGroups
 from streambus_broker.kafka.groups import group_code
@@ -134,11 +134,11 @@ class ConsumerHeartbeat(GroupRequest):
         """
         if not holding.pattern:
             return holding.topics or (_NOTHING,)
-        grants, caller = self.node.state.grants, call.connection.principal
+        state, caller = self.node.state, call.connection.principal
         matching = (
             name
             for name in self.groups.matching(holding.pattern)
-            if may_also(grants, caller, "read", "topic", name)
+            if is_allowed(state, caller, "read", "topic", name)
         )
         return tuple(dict.fromkeys((*holding.topics, *matching))) or (_NOTHING,)
 
@@ -236,8 +236,8 @@ class DescribeConsumerGroups(GroupRequest):
         """Whether the caller may see every topic that a member reads, or subscribes to."""
         topics = {topic for member in group.members.values() for topic in member.topics}
         topics |= {claim.topic for claim in group.claims.values() if claim.owner in group.members}
-        grants = self.node.state.grants
-        return all(may_also(grants, self.caller, "describe", "topic", each) for each in topics)
+        state = self.node.state
+        return all(is_allowed(state, self.caller, "describe", "topic", each) for each in topics)
 
     def _member(self, group: Group, member_id: str, epoch: int) -> consumer_group_describe.Member:
         member = group.members[member_id]

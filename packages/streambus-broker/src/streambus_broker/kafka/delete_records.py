@@ -17,6 +17,7 @@ from streambus_broker.kafka.group_requests import GroupRequest
 from streambus_broker.kafka.translation import kafka_code
 from streambus_broker.partitions.committing import COMMIT_S
 from streambus_broker.partitions.shortening import shorten, shortened
+from streambus_broker.requests.rules import Operation
 from streambus_protocol import ApiKey
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import delete_records
@@ -35,6 +36,7 @@ class DeleteRecords(GroupRequest):
     """Served by the leader of each partition."""
 
     api = ApiKey.ALTER_TOPICS
+    operation = Operation.DELETE
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)

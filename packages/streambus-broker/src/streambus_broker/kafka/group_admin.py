@@ -5,13 +5,14 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller.grants import may_also
+from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.coordinators.claims import Kept, keep
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group_requests import GroupRequest, NamedGroups
 from streambus_broker.kafka.groups import group_code
 from streambus_broker.kafka.membership import ClassicGroup, State
 from streambus_broker.network.calls import Turn
+from streambus_broker.requests.rules import Operation
 from streambus_protocol import NO_OFFSET, AlterGroupRequest, ApiKey, GroupOffset
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import (
@@ -106,7 +107,8 @@ class ListGroups(GroupRequest):
     async def serve(self, call: Any) -> Any:
         """List the groups that the caller may see: of both kinds, and those of offsets alone."""
         await self.groups.coordinators.all()  # after a start, they read their logs first
-        grants, caller = self.node.state.grants, call.connection.principal
+        metadata, caller = self.node.state, call.connection.principal
+        sees_all = is_allowed(metadata, caller, "describe", "cluster")
         found: dict[str, list_groups.ListedGroup] = {}
         for group in self.groups.coordinators.groups():
             state, kind = (State.STABLE, _OWN) if group.members else (State.EMPTY, _CLASSIC)
@@ -122,7 +124,7 @@ class ListGroups(GroupRequest):
                 for one in found.values()
                 if (not states or one.group_state.lower() in states)
                 and (not kinds or one.group_type.lower() in kinds)
-                and may_also(grants, caller, "describe", "group", one.group_id)
+                and (sees_all or is_allowed(metadata, caller, "describe", "group", one.group_id))
             )
         )
 
@@ -135,6 +137,7 @@ class DeleteGroups(GroupRequest):
     """Forgets groups without members."""
 
     api = ApiKey.ALTER_GROUP
+    operation = Operation.DELETE
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
@@ -170,6 +173,7 @@ class DeleteOffsets(GroupRequest):
     """Forgets a group's offsets of topics that none of its members reads (KIP-496)."""
 
     api = ApiKey.ALTER_GROUP
+    operation = Operation.DELETE
 
     async def serve(self, call: Any) -> Any:
         """Answer when they are forgotten."""

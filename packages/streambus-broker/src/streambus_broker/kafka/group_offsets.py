@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller.grants import may_also
+from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.coordinators.claims import Kept
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.consumer_requests import EPOCH_MAX
@@ -14,6 +14,7 @@ from streambus_broker.kafka.membership import State
 from streambus_broker.kafka.topic_ids import NO_ID
 from streambus_broker.kafka.translation import Translation
 from streambus_broker.network.calls import Later
+from streambus_broker.requests.rules import Operation
 from streambus_protocol import (
     COORDINATION_TOPIC,
     ApiKey,
@@ -107,12 +108,12 @@ class OffsetCommit(GroupRequest):
         request = self.request
         codes: list[int] = []
         kept = []
-        grants, caller = self.node.state.grants, call.connection.principal
+        state, caller = self.node.state, call.connection.principal
         for topic in request.topics:
             if not topic.name:
                 codes += [KafkaErrorCode.UNKNOWN_TOPIC_ID] * len(topic.partitions)
                 continue
-            if not may_also(grants, caller, "read", "topic", topic.name):
+            if not is_allowed(state, caller, "read", "topic", topic.name):
                 call.note_refusal(f"topic {topic.name}")
                 codes += [KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED] * len(topic.partitions)
                 continue
@@ -213,6 +214,8 @@ def _kept_epoch(offset: int, leader_epoch: int) -> int:
 class OffsetFetch(GroupRequest):
     """Asks how far groups are. Every partition that is asked for is in the answer."""
 
+    operation = Operation.DESCRIBE
+
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
         if version >= _GROUPS_FROM:
@@ -294,7 +297,7 @@ class OffsetFetch(GroupRequest):
                 (topic, NO_ID, [p.partition for p in known[topic] if p.partition_id in claims])
                 for topic in sorted({claim.topic for claim in claims.values()})
                 if topic in known
-                and may_also(self.node.state.grants, self._caller, "describe", "topic", topic)
+                and is_allowed(self.node.state, self._caller, "describe", "topic", topic)
             ]
         else:
             wanted = [
@@ -305,6 +308,10 @@ class OffsetFetch(GroupRequest):
         for topic, topic_id, partitions in wanted:
             placed = known.get(topic, ())
             rows = []
+            if topic and not is_allowed(self.node.state, self._caller, "describe", "topic", topic):
+                denied = int(KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED)
+                found.append((topic, topic_id, [(each, -1, -1, "", denied) for each in partitions]))
+                continue
             for partition in partitions:
                 there = 0 <= partition < len(placed)
                 if there and placed[partition].partition_id in unstable:

@@ -16,6 +16,7 @@ import re
 import struct
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.controller.acls import OFFSETS_TOPIC
 from streambus_broker.coordinators.entries import ClaimValue, Kind, decode_entry
 from streambus_protocol import (
     COORDINATION_TOPIC,
@@ -36,7 +37,6 @@ if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
     from streambus_broker.coordinators.entries import Entry
 
-OFFSETS_TOPIC = "__consumer_offsets"
 FETCH_BYTES_MAX = 4096
 """Limits a fetch from each partition: every entry is translated on the event loop."""
 

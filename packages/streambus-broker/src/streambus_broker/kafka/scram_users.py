@@ -14,6 +14,7 @@ from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.kafka.group_requests import GroupRequest
 from streambus_broker.kafka.translation import kafka_code
 from streambus_broker.network.calls import Turn
+from streambus_broker.requests.rules import Operation
 from streambus_protocol import AlterUserRequest, ApiKey, ErrorCode
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages.alter_user_scram_credentials import (
@@ -40,6 +41,7 @@ class DescribeScramUsers(GroupRequest):
     """Which mechanisms the users have."""
 
     api = ApiKey.ALTER_USER
+    operation = Operation.DESCRIBE
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)

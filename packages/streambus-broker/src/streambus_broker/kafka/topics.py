@@ -9,6 +9,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.settings import to_native
 from streambus_broker.kafka.topic_ids import NO_ID, names_by_id
 from streambus_broker.kafka.translation import Translation, kafka_code
+from streambus_broker.requests.rules import Operation
 from streambus_protocol import (
     AlterTopicsRequest,
     AlterTopicsResponse,
@@ -33,6 +34,7 @@ class CreateTopicsTranslation(Translation):
     """Creates topics. A topic with an unknown option is refused; the others are created."""
 
     api = ApiKey.CREATE_TOPICS
+    operation = Operation.CREATE
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
@@ -123,6 +125,7 @@ class CreatePartitionsTranslation(Translation):
     """More partitions for topics."""
 
     api = ApiKey.ALTER_TOPICS
+    operation = Operation.ALTER
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
@@ -153,6 +156,7 @@ class DeleteTopicsTranslation(Translation):
     """Topics to delete, by name or by id."""
 
     api = ApiKey.DELETE_TOPICS
+    operation = Operation.DELETE
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)

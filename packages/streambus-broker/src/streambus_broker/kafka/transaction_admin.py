@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller.grants import may_also
+from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.coordinators.entries import State
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group_requests import GroupRequest
@@ -59,7 +59,7 @@ class _Inquiry(GroupRequest):
         self.native = MetadataRequest(())
 
     def _shows(self, call: Any, kind: str, name: str) -> bool:
-        return may_also(self.node.state.grants, call.connection.principal, "describe", kind, name)
+        return is_allowed(self.node.state, call.connection.principal, "describe", kind, name)
 
 
 class ListTransactions(_Inquiry):

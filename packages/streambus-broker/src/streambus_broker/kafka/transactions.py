@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.config.table import DAY_MS
-from streambus_broker.controller.grants import may_also
+from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.coordinators.entries import Participant
 from streambus_broker.coordinators.named_producers import EPOCHS_END
 from streambus_broker.errors import RefusedError
@@ -104,8 +104,8 @@ def check_name(translation: GroupRequest, call: Any, name: str) -> None:
     Raises:
         RefusedError: It may not.
     """
-    grants = translation.node.state.grants
-    if not may_also(grants, call.connection.principal, "write", "transaction", name):
+    state = translation.node.state
+    if not is_allowed(state, call.connection.principal, "write", "transaction", name):
         call.note_refusal(f"transaction {name}")
         detail = f"the caller needs the grant `write transaction:{name}`"
         raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
@@ -145,11 +145,11 @@ class AddPartitionsToTxn(TransactionRequest):
     async def serve(self, call: Any) -> Any:
         """Add all of them to its transaction, or none."""
         request, transactor = self.request, self.coordinator(call).transactor
-        grants, caller = self.node.state.grants, call.connection.principal
+        state, caller = self.node.state, call.connection.principal
         partitions, problems = {}, {}
         for topic, numbers in request.v3_and_below_topics:
             for number in numbers:
-                if not may_also(grants, caller, "write", "topic", topic):
+                if not is_allowed(state, caller, "write", "topic", topic):
                     problems[topic, number] = KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED
                 elif found := self.participant(topic, number):
                     partitions[topic, number] = found

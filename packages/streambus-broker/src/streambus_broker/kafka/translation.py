@@ -11,6 +11,7 @@ from streambus_protocol.kafka import kafka_code_of
 
 if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
+    from streambus_broker.requests.rules import Operation
     from streambus_broker.security.principal import Principal
     from streambus_protocol import ApiKey
     from streambus_protocol.kafka import KafkaErrorCode
@@ -30,6 +31,7 @@ class Translation:
 
     Attributes:
         api: The native API that serves it.
+        operation: The operation that Kafka authorizes, where it is not that of the native API.
         native: The native request.
         named: A request with every resource that the client names, for the rules; None where
             ``native`` is one.
@@ -38,6 +40,7 @@ class Translation:
     """
 
     api: ClassVar[ApiKey]
+    operation: ClassVar[Operation | None] = None
     native: Any
     named: Any = None
     is_silent = False
@@ -52,7 +55,7 @@ class Translation:
         """The response field that lists the caller's authorised operations on a resource."""
         if not asked:
             return _NOT_ASKED
-        return authorized_operations(self.node.state.grants, self.caller, kind, name)
+        return authorized_operations(self.node.state, self.caller, kind, name)
 
     def check(self) -> bool:
         """Validate a request whose parts the caller may use; most requests need nothing.

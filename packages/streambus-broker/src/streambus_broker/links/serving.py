@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.config.table import MIB, setting_text, settings_of
 from streambus_broker.config.topics import TopicSettings
-from streambus_broker.controller.grants import may_also
+from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.controller.link_records import PROMOTED
 from streambus_broker.errors import RefusedError
 from streambus_broker.jobs import set_or_later
@@ -79,7 +79,7 @@ class Serving:
         self._coordinators = coordinators
 
     def _may(self, call: Call, operation: str, kind: str, name: str) -> bool:
-        return may_also(self._node.state.grants, call.connection.principal, operation, kind, name)
+        return is_allowed(self._node.state, call.connection.principal, operation, kind, name)
 
     async def topics(self, call: Call, request: LinkTopicsRequest) -> LinkTopicsResponse:
         """LINK_TOPICS."""

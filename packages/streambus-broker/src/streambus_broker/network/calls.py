@@ -116,6 +116,11 @@ class Call:
         self.throttle_ms = 0
 
     @property
+    def operation(self) -> Any:
+        """The `requests.rules.Operation` to authorize; None for that of the API."""
+        return None
+
+    @property
     def size_bytes(self) -> int:
         """Length of the request."""
         return len(self.body)

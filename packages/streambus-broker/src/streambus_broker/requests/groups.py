@@ -8,7 +8,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.grants import may_also
+from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.coordinators.claims import NewOffset
 from streambus_broker.coordinators.classic import assigned_partitions, classic_members
 from streambus_broker.coordinators.coordinator import unknown_group
@@ -113,8 +113,8 @@ class GroupsApi:
         """
         topic, number, offset = wanted
         placed = self._coordinators.catalogue().topics.get(topic)
-        grants, caller = self._node.state.grants, call.connection.principal
-        if placed is None or not may_also(grants, caller, "describe", "topic", topic):
+        state, caller = self._node.state, call.connection.principal
+        if placed is None or not is_allowed(state, caller, "describe", "topic", topic):
             detail = f"there is no topic {topic!r} that you may see"
             raise RefusedError(ErrorCode.UNKNOWN_TOPIC, detail)
         if not 0 <= number < len(placed):

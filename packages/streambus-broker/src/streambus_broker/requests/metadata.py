@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker._version import __version__
-from streambus_broker.controller.grants import may_also
+from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import BROKER_NAME
 from streambus_broker.network.repeats import refuse_repeats
@@ -152,9 +152,9 @@ class MetadataApi:
             await self._topics.create_coordination()
         creates = request.create and node.config.auto_create_topics
         if missing and creates and not node.closing:
-            grants, caller = node.state.grants, call.connection.principal
+            state, caller = node.state, call.connection.principal
             await self._topics.create_missing(
-                name for name in missing if may_also(grants, caller, "manage", "topic", name)
+                name for name in missing if is_allowed(state, caller, "create", "topic", name)
             )
         # A stale copy cannot tell that a topic does not exist.
         unknown = ErrorCode.UNKNOWN_TOPIC if fresh else ErrorCode.LEADER_NOT_AVAILABLE

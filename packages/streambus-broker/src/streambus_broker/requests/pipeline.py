@@ -71,6 +71,7 @@ class Row(NamedTuple):
         changes: Describes a request's change for the audit log (`requests.changed`).
         is_urgent: Whether a client's latency depends on it. Such a request is followed by a
             `network.vigil`; any other may wait for a batch (`network.coalescing`).
+        narrow: Returns the part of ``operation`` that a request needs, where ACLs distinguish it.
     """
 
     api: ApiKey
@@ -83,6 +84,7 @@ class Row(NamedTuple):
     shown: Callable[[Any, Callable[[Resource], bool]], Any] | None = None
     changes: Callable[[Any], Mapping[str, Any] | None] | None = None
     is_urgent: bool = True
+    narrow: Callable[[Any], Operation] | None = None
 
 
 def _result(answer: Any) -> str:
@@ -277,7 +279,7 @@ class Pipeline:
         """
         row, audit = self._row_of[call.api], self._server.audit
         if self._rules is not None:
-            self._permit(self._rules, row, call.connection, row.resources(message))
+            self._permit_request(self._rules, row, call, message)
         if audit is not None and row.changes is not None:
             tell = tell or partial(row.changes, message)
             if tell() is not None:
@@ -286,19 +288,32 @@ class Pipeline:
         return await work()
 
     def judge_one(
-        self, connection: Connection, api: ApiKey, resource: Resource
+        self, connection: Connection, api: ApiKey, operation: Operation | None, resource: Resource
     ) -> RefusedError | None:
-        """Say why a caller may not use an API on one resource; None where it may."""
+        """Say why a caller may not use an API on one resource; None where it may.
+
+        An ``operation`` replaces that of the API.
+        """
         row, rules = self._row_of[api], self._rules
         assert rules is not None, "to be asked where there are rules"
         try:
-            self._permit(rules, row, connection, (resource,))
+            self._permit(rules, row, connection, operation or row.operation, (resource,))
         except RefusedError as error:
             return error
         return None
 
+    def _permit_request(self, rules: Rules, row: Row, call: Call, message: Any) -> None:
+        """Apply `_permit` to every resource of a request."""
+        operation = call.operation or (row.narrow(message) if row.narrow else row.operation)
+        self._permit(rules, row, call.connection, operation, row.resources(message))
+
     def _permit(
-        self, rules: Rules, row: Row, connection: Connection, resources: Iterable[Resource]
+        self,
+        rules: Rules,
+        row: Row,
+        connection: Connection,
+        operation: Operation,
+        resources: Iterable[Resource],
     ) -> None:
         """Authenticate and authorise; a refusal is in the audit log.
 
@@ -309,7 +324,7 @@ class Pipeline:
         try:
             rules.authenticate(connection, row.callers)
             for resource in resources:
-                rules.authorise(connection, row.operation, resource)
+                rules.authorise(connection, operation, resource)
         except RefusedError:
             audit = self._server.audit
             if audit is not None:
@@ -341,7 +356,7 @@ class Pipeline:
             RefusedError: The caller may not do this.
         """
         connection = call.connection
-        self._permit(rules, row, connection, row.resources(message))
+        self._permit_request(rules, row, call, message)
         call.meter = meter = rules.meter(connection)
         if meter is not None:
             now_s = self._server.loop.time()

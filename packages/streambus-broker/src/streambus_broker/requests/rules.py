@@ -9,7 +9,8 @@ from __future__ import annotations
 from enum import IntEnum, StrEnum
 from typing import TYPE_CHECKING, Protocol
 
-from streambus_broker.controller.grants import ADMIN, SOME_TOPIC, Grant, may
+from streambus_broker.controller.authorizer import denying_acl, is_allowed, right_for
+from streambus_broker.controller.grants import ADMIN, SOME_TOPIC, Grant
 from streambus_broker.errors import RefusedError
 from streambus_broker.requests.meters import Meters
 from streambus_broker.security.principal import BROKER
@@ -45,14 +46,22 @@ class Operation(StrEnum):
     """Change how the cluster works: members, replicas, leaders, settings."""
     AUDIT = "audit"
     """Read the audit log."""
+    # ACLs distinguish the following; a grant includes them in one of the operations above.
+    CREATE = "create"
+    DELETE = "delete"
+    ALTER = "alter"
+    DESCRIBE_CONFIGS = "describe_configs"
+    ALTER_CONFIGS = "alter_configs"
+    INSPECT = "inspect"
+    """Describe a topic with its settings, as the native clients do before they read or write."""
 
 
 class Resource(NamedTuple):
     """Something that a right is for.
 
     Attributes:
-        kind: ``topic``, ``group``, ``transaction``, ``user``, ``cluster``, ``grants`` or ``audit``;
-            `SOME_TOPIC`; ``broker`` for the one in whose name a request between brokers speaks.
+        kind: ``topic``, ``group``, ``transaction``, ``user``, ``cluster``, ``grants``, ``acls`` or
+            ``audit``; `SOME_TOPIC`; ``broker`` for the sender of a request between brokers.
         name: Its name; empty where there is only one.
     """
 
@@ -62,6 +71,7 @@ class Resource(NamedTuple):
 
 CLUSTER = Resource("cluster", "")
 GRANTS = Resource("grants", "")
+ACLS = Resource("acls", "")
 LINK_SOURCES = Resource("link sources", "")
 """Which clusters this one copies from. No grant but ``admin`` covers it."""
 BACKUP_PLACE = Resource("the backup's place", "")
@@ -93,7 +103,7 @@ class Rules(Protocol):
 
 
 class GrantRules:
-    """The rules for authenticated clients: each user is limited to its grants.
+    """The rules for authenticated clients: each user is limited by its grants and ACLs.
 
     Brokers may do everything, each in its own name. Requests between brokers are theirs alone.
 
@@ -108,7 +118,7 @@ class GrantRules:
         self._domain = domain
         self._state = state
         self._allowed: dict[Principal, set[tuple[Operation, Resource]]] = {}
-        self._allowed_by = state.grants  # replaced whenever a grant changes
+        self._allowed_by = state.grants  # replaced whenever a grant or an ACL changes
         self._allowed_count = 0
         self._meters = Meters(state)
 
@@ -162,6 +172,10 @@ class GrantRules:
             detail = f"{caller} may not speak for broker {resource.name}"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
         if not self._may(caller, operation, resource):
+            if acl := denying_acl(self._state, caller.name, operation.value, *resource):
+                detail = f"{caller.name} is denied by the ACL `{acl!s:.400}`"
+                raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
+            operation = Operation(right_for(operation.value, resource.kind))
             # Kafka's answers repeat the refusal for each partition, so a long name is cut.
             resource = resource._replace(name=resource.name[:_NAME_CHARACTERS_MAX])
             wanted = _missing(operation, resource)
@@ -169,7 +183,7 @@ class GrantRules:
             if operation.value == resource.kind == "audit":
                 what = "read the audit log"
             detail = f"{caller.name} may not {what}: `streambus grant {caller.name} {wanted}`"
-            if operation is Operation.DESCRIBE and resource.kind != "cluster":
+            if operation is Operation.DESCRIBE and resource.kind not in ("cluster", "acls", "user"):
                 detail += ", or write, or manage"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
 
@@ -197,14 +211,14 @@ class GrantRules:
         return caller
 
     def _may(self, caller: Principal, operation: Operation, resource: Resource) -> bool:
-        if operation is Operation.DESCRIBE and resource == _COORDINATION:
+        if resource == _COORDINATION and right_for(operation.value, "topic") == "describe":
             return True  # by it clients find the coordinator of their group
-        return may(self._state.grants, caller, operation.value, *resource)
+        return is_allowed(self._state, caller, operation.value, *resource)
 
 
 def _missing(operation: Operation, resource: Resource) -> str:
     """The grant that would allow this, as it is typed."""
-    if resource.kind in (GRANTS.kind, LINK_SOURCES.kind, BACKUP_PLACE.kind):
+    if resource.kind in (GRANTS.kind, ACLS.kind, LINK_SOURCES.kind, BACKUP_PLACE.kind):
         return ADMIN
     if resource.kind == "audit":
         return resource.kind
@@ -212,5 +226,7 @@ def _missing(operation: Operation, resource: Resource) -> str:
         return "monitor" if operation is Operation.DESCRIBE else operation.value
     if resource.kind == SOME_TOPIC:
         return f"{operation.value} TOPIC"
-    right = Operation.READ if operation is Operation.DESCRIBE else operation
+    right = operation
+    if operation is Operation.DESCRIBE:
+        right = Operation.MANAGE if resource.kind == "user" else Operation.READ
     return str(Grant(right.value, resource.kind, resource.name))

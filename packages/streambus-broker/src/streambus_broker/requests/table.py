@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.controller.settings import LEVEL
 from streambus_broker.liveness.short_logs import tell_ends
 from streambus_broker.requests.audit import AuditApi
 from streambus_broker.requests.backup import BackupApi
@@ -23,6 +24,7 @@ from streambus_broker.requests.produce import ProduceApi, encode_produced
 from streambus_broker.requests.producer_ids import ProducersApi
 from streambus_broker.requests.quotas import QuotasApi
 from streambus_broker.requests.rules import (
+    ACLS,
     AUDIT,
     BACKUP_PLACE,
     CLUSTER,
@@ -37,7 +39,7 @@ from streambus_broker.requests.schemas import SchemasApi
 from streambus_broker.requests.topics import TopicsApi
 from streambus_broker.requests.transactions import TransactionsApi
 from streambus_broker.requests.users import UsersApi
-from streambus_protocol import ApiKey, NamedTuple
+from streambus_protocol import AlterGrantsRequest, ApiKey, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -143,7 +145,7 @@ def make_table(
         Row(key.ELECT_LEADERS, operations.elect, client, operate, _cluster),
         Row(key.REBALANCE, operations.rebalance, client, operate, _cluster),
         Row(key.ALTER_CLUSTER, operations.settings, client, operate, _cluster),
-        Row(key.ALTER_GRANTS, GrantsApi(node.state, quorum).alter, client, manage, _grants),
+        Row(key.ALTER_GRANTS, GrantsApi(node.state, quorum).alter, client, manage, _access),
         Row(key.ALTER_QUOTA, QuotasApi(node.state, quorum).alter, client, operate, _cluster),
         Row(key.RENEW_CERTIFICATE, certificates.renew, client, describe, _nothing),
         Row(key.REVOKE_CERTIFICATES, certificates.revoke, client, manage, _grants),
@@ -166,7 +168,10 @@ def make_table(
         Row(key.BACKUP_SAVE, _answering(saving.save), broker, operate, _broker),
         Row(key.BACKUP_CHECK, _answering(saving.check), broker, operate, _broker),
     )
-    return tuple(row._replace(changes=tell_changes(row.api, node.state)) for row in rows)
+    return tuple(
+        row._replace(changes=tell_changes(row.api, node.state), narrow=_NARROW.get(row.api))
+        for row in rows
+    )
 
 
 def _cluster_rows(node: Node, quorum: MetadataQuorum, control: Control) -> Iterable[Row]:
@@ -203,6 +208,27 @@ def _answering(handle: Callable[[Any], Any]) -> Callable[[Any, Any], Any]:
     return lambda _call, request: handle(request)
 
 
+def _alteration(request: Any) -> Operation:
+    """ACLs distinguish adding partitions from changing settings."""
+    if all(each.partitions == -1 for each in request.topics):
+        return Operation.ALTER_CONFIGS
+    return Operation.MANAGE if any(each.config for each in request.topics) else Operation.ALTER
+
+
+_NARROW: dict[ApiKey, Callable[[Any], Operation]] = {
+    ApiKey.CREATE_TOPICS: lambda _: Operation.CREATE,
+    ApiKey.DELETE_TOPICS: lambda _: Operation.DELETE,
+    ApiKey.ALTER_TOPICS: _alteration,
+    ApiKey.DESCRIBE_TOPICS: lambda _: Operation.INSPECT,
+    ApiKey.ALTER_GROUP: lambda request: Operation.DELETE if request.delete else Operation.MANAGE,
+    ApiKey.ALTER_QUOTA: lambda _: Operation.ALTER_CONFIGS,
+    ApiKey.ALTER_CLUSTER: lambda request: (
+        Operation.ALTER if LEVEL in request.settings else Operation.ALTER_CONFIGS
+    ),
+}
+"""See `Row.narrow`."""
+
+
 # --- what a request names ----------------------------------------------------------------------
 
 
@@ -221,6 +247,11 @@ def _audit(_: Any) -> Iterable[Resource]:
 
 def _grants(_: Any) -> Iterable[Resource]:
     return (GRANTS,)
+
+
+def _access(request: Any) -> Iterable[Resource]:
+    """The grants; for the requests of Kafka's clients, the ACLs."""
+    return (GRANTS,) if isinstance(request, AlterGrantsRequest) else (ACLS,)
 
 
 def _backup_action(request: Any) -> Iterable[Resource]:

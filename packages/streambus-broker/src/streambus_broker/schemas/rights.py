@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.grants import may, may_also
+from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.errors import SchemaError
 
 if TYPE_CHECKING:
@@ -33,21 +33,21 @@ class Rights:
     """One caller's rights in the registry.
 
     Args:
-        state: The metadata, with the grants.
+        state: The metadata, with grants and ACLs.
         caller: The caller; None on a broker without authentication, which allows everything.
     """
 
     def __init__(self, state: ClusterState, caller: Principal | None) -> None:
-        self._grants = state.grants
+        self._state = state
         self._caller = caller
 
     def may(self, operation: str, subject: str) -> bool:
         """Whether the caller may ``describe``, ``write`` or ``manage`` a subject."""
         caller = self._caller
-        if caller is None or may(self._grants, caller, operation, "subject", subject):
+        if is_allowed(self._state, caller, operation, "subject", subject):
             return True
         topic = topic_of(subject)
-        return topic is not None and may(self._grants, caller, operation, "topic", topic)
+        return topic is not None and is_allowed(self._state, caller, operation, "topic", topic)
 
     def check(self, operation: str, subject: str) -> None:
         """Refuse what the caller may not do.
@@ -70,7 +70,7 @@ class Rights:
         Raises:
             SchemaError: It may not.
         """
-        if not may_also(self._grants, self._caller, operation, "cluster", ""):
+        if not is_allowed(self._state, self._caller, operation, "cluster", ""):
             assert self._caller is not None
             name = self._caller.name
             right = "monitor" if operation == "describe" else operation

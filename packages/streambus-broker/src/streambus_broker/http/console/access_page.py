@@ -25,7 +25,9 @@ async def access_page(visit: Visit) -> Context:
             grants.setdefault(name, ())
     elif secured and caller is not None:
         grants = {caller.name: tuple(map(str, held_by(state.grants, caller.name)))}
+    acls = list(state.acls) if sees_all else state.acls.of_user(caller.name) if caller else []
     return {
+        "acls": [str(acl) for acl in acls],
         "title": "Access",
         "secured": secured,
         "sees_all": sees_all,

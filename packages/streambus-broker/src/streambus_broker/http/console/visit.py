@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from streambus_broker.controller.grants import may_also
+from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.http.console.reading import Reader
 from streambus_broker.http.view import is_open
 from streambus_broker.http.visitor import Visitor
@@ -63,7 +63,7 @@ class Visit:
         """Whether the caller has a right; used for the optional parts of a page."""
         if self.caller is None and not is_open(self.broker):
             return False  # the gate refuses anonymous callers; this is a second defence
-        return may_also(self.broker.node.state.grants, self.caller, operation, kind, name)
+        return is_allowed(self.broker.node.state, self.caller, operation, kind, name)
 
     @property
     def may_change(self) -> bool:

@@ -1,0 +1,153 @@
+"""The authorizer of both ports, the console and the schema registry. Pure.
+
+Rules:
+
+- Brokers and the user ``admin`` may do everything, like Kafka's super users.
+- Otherwise an ACL that denies an operation wins over every grant and every other ACL.
+- Otherwise a grant or an ACL must allow the operation.
+- An ACL that allows Read, Write, Delete or Alter also allows Describe, and AlterConfigs also allows
+  DescribeConfigs. An ACL that denies implies nothing.
+
+Source: Kafka's StandardAuthorizer (KIP-801, ACLs in the metadata log).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller import acls as a
+from streambus_broker.controller import grants
+from streambus_broker.controller.grants import ADMIN, SOME_TOPIC, is_admin
+from streambus_broker.security.principal import BROKER
+
+if TYPE_CHECKING:
+    from streambus_broker.controller.state import ClusterState
+    from streambus_broker.security.principal import Principal
+
+OPERATIONS = {
+    "read": a.READ,
+    "write": a.WRITE,
+    "create": a.CREATE,
+    "delete": a.DELETE,
+    "alter": a.ALTER,
+    "describe": a.DESCRIBE,
+    "cluster_action": a.CLUSTER_ACTION,
+    "describe_configs": a.DESCRIBE_CONFIGS,
+    "alter_configs": a.ALTER_CONFIGS,
+    "idempotent_write": a.IDEMPOTENT_WRITE,
+}
+"""The operations that are exactly one of Kafka's."""
+_COMBINED = {
+    ("manage", "topic"): (a.CREATE, a.DELETE, a.ALTER, a.ALTER_CONFIGS),
+    ("manage", "group"): (a.READ, a.DELETE),
+    ("manage", "user"): (a.ALTER,),
+    ("manage", "acls"): (a.ALTER,),
+    ("inspect", "topic"): (a.DESCRIBE,),
+    ("operate", "cluster"): (a.ALTER,),
+}
+"""(Operation, kind of resource) → all of Kafka's operations that it needs."""
+_RESOURCE_TYPES = {
+    "topic": a.TOPIC,
+    "group": a.GROUP,
+    "transaction": a.TRANSACTION,
+    "cluster": a.CLUSTER,
+    "user": a.CLUSTER,
+    "acls": a.CLUSTER,
+}
+"""ACLs do not apply to other kinds of resource."""
+_IMPLIED_BY = {
+    a.DESCRIBE: (a.READ, a.WRITE, a.DELETE, a.ALTER),
+    a.DESCRIBE_CONFIGS: (a.ALTER_CONFIGS,),
+}
+
+
+def right_for(operation: str, kind: str) -> str:
+    """The operation of grants that includes this one; grants are coarser than ACLs."""
+    if operation in ("describe_configs", "inspect"):
+        return "describe"
+    if kind == "cluster" and operation in ("alter", "alter_configs"):
+        return "operate"
+    if operation in OPERATIONS and operation not in ("read", "write", "describe"):
+        return "manage"
+    return operation
+
+
+def is_allowed(
+    state: ClusterState, caller: Principal | None, operation: str, kind: str, name: str = ""
+) -> bool:
+    """Whether a caller may perform an operation on a resource.
+
+    Args:
+        state: The metadata, with grants and ACLs.
+        caller: The authenticated caller. None, on a broker that does not authenticate, may do
+            everything.
+        operation: One of `OPERATIONS`, ``inspect``, ``manage``, ``operate`` or ``audit``.
+        kind: The kind of resource, as for `grants.may`, or ``acls``.
+        name: The name of the resource.
+    """
+    if caller is None or caller.kind == BROKER or caller.name == ADMIN:
+        return True
+    is_granted = grants.may(state.grants, caller, right_for(operation, kind), kind, name)
+    if not state.acls:
+        return is_granted
+    user = caller.name
+    if denying_acl(state, user, operation, kind, name) is not None:
+        return False
+    if kind == "user" and _outranks(state, name, user):
+        return False
+    return is_granted or _acls_allow(state, user, operation, kind, name)
+
+
+def denying_acl(
+    state: ClusterState, user: str, operation: str, kind: str, name: str
+) -> a.Acl | None:
+    """Find an ACL that denies a user the operation."""
+    needed = _needed(operation, kind)
+    if operation == "inspect":
+        needed += (a.DESCRIBE_CONFIGS,)
+    for acl in _matching(state, user, kind, name) if needed else ():
+        if acl.permission_type == a.DENY and acl.operation in (a.ALL, *needed):
+            return acl
+    return None
+
+
+def _needed(operation: str, kind: str) -> tuple[int, ...]:
+    if kind in _RESOURCE_TYPES and operation in OPERATIONS:
+        return (OPERATIONS[operation],)
+    return _COMBINED.get((operation, kind), ())
+
+
+def _matching(state: ClusterState, user: str, kind: str, name: str) -> list[a.Acl]:
+    resource_type = _RESOURCE_TYPES[kind]
+    name = a.CLUSTER_NAME if resource_type == a.CLUSTER else name
+    return list(state.acls.matching(user, resource_type, name))
+
+
+def _acls_allow(state: ClusterState, user: str, operation: str, kind: str, name: str) -> bool:
+    """Whether the ACLs alone allow an operation."""
+    if kind == SOME_TOPIC:  # KIP-679: any writer may be idempotent
+        return _acls_allow(state, user, "idempotent_write", "cluster", "") or any(
+            (acl.resource_type, acl.permission_type) == (a.TOPIC, a.ALLOW)
+            and acl.operation in (a.ALL, a.WRITE)
+            for acl in state.acls.of_user(user)
+        )
+    needed = _needed(operation, kind)
+    if not needed or denying_acl(state, user, operation, kind, name) is not None:
+        return False
+    if (operation, kind) == ("create", "topic") and _acls_allow(
+        state, user, operation, "cluster", ""
+    ):
+        return True
+    matching = _matching(state, user, kind, name)
+    allowed = {acl.operation for acl in matching if acl.permission_type == a.ALLOW}
+    return all(allowed & {a.ALL, each, *_IMPLIED_BY.get(each, ())} for each in needed)
+
+
+def _outranks(state: ClusterState, target: str, user: str) -> bool:
+    """Whether setting the target's password would give the user control over access."""
+    if is_admin(state.grants, user):
+        return False
+    return is_admin(state.grants, target) or (
+        _acls_allow(state, target, "manage", "acls", "")
+        and not _acls_allow(state, user, "manage", "acls", "")
+    )
