@@ -102,13 +102,12 @@ class DataDirectory:
         Raises:
             StorageError: It cannot be read.
         """
-        try:
-            tree = LSMTree.open(f"{self.path}/{name}", self._options(), read_only=True)
-        except NotATreeError:
-            yield None
-        else:
-            with tree:
-                yield tree
+        path, tree = f"{self.path}/{name}", None
+        if (self._doors.file_system or RealFileSystem()).exists(path):
+            with contextlib.suppress(NotATreeError):
+                tree = LSMTree.open(path, self._options(), read_only=True)
+        with contextlib.nullcontext() if tree is None else tree:
+            yield tree
 
     def damaged_files(self) -> list[str]:
         """The files that `streambus storage repair` has set aside in the tree of the records."""
