@@ -1,0 +1,1 @@
+"""Formal models, and the command that checks them."""
