@@ -52,6 +52,13 @@ def test_a_small_batch_that_differs_is_found_before_a_large_one() -> None:
     assert [(each.node_id, each.offset) for each in differences] == [(1, 1)]
 
 
+@pytest.mark.parametrize("odd", range(3))
+def test_the_minority_is_reported(odd):
+    replicas = [[b"one", b"TWO" if each == odd else b"two"] for each in range(3)]
+    _, differences = compare(*replicas)
+    assert [(each.node_id, each.offset) for each in differences] == [(odd, 1)]
+
+
 def test_equal_replicas_are_read_in_few_requests() -> None:
     batches = [b"x" * 1000] * 1000
     assert compare(batches, batches, batches) == (1_000_000, ())

@@ -86,6 +86,7 @@ class Host(Machine):
         failing: Whether its disk fails, so that the broker may give up at any time.
         full: Whether its disk was full at some time in its process's life.
         wiped: Whether its disk was emptied at some time.
+        lost_data: Whether synced data was taken from its disk at some time.
         removed: How often it was told that it was removed; it was emptied then, and joins again.
         skew_ms: How far its wall clock is ahead.
         rate: How fast its steady clock runs, 1 for as time does.
@@ -104,6 +105,7 @@ class Host(Machine):
         self.failing = False
         self.full = False
         self.wiped = False
+        self.lost_data = False
         self.removed = 0
         self.skew_ms = 0
         self.rate = 1.0
@@ -273,6 +275,8 @@ class Hosts:
         no_room = host.full and isinstance(error, DataDirectoryError)
         removed = isinstance(error, RemovedBrokerError)
         # A broker must report damage, so that its operator knows to empty it.
+        if host.lost_data and not host.wiped and isinstance(error, DataDirectoryError):
+            host.damaged = True
         damage = host.damaged and isinstance(error, DataDirectoryError)
         trouble = host.failing or damage or no_room or removed
         if not trouble and not isinstance(error, _EXPECTED):

@@ -120,7 +120,7 @@ MOVES = [
         "moves-leave-too-few",
         "controller.reassignment",
         "_missing",
-        "return max(0, need - len(after.in_sync))",
+        "return max(0, need - len(left))",
         "return 0",
         "a reassignment ends, or is called off, with too few of the rest in sync",
         "tests/cluster/test_reassignment.py",

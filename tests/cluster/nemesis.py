@@ -10,6 +10,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.brokers import NOBODY
+from tests.cluster import losses
 from tests.cluster.aimed import AimedTroubles
 from tests.cluster.operators import Operators
 
@@ -403,6 +404,32 @@ class Nemesis(Operators, AimedTroubles):
                 host.disk.shorten(path, random.randrange(files[path]))
         if not live:
             self._later(self._again(host))
+
+    async def _data_loss(self) -> None:
+        """One broker loses synced data of one tree; the others may die too, and start in any order.
+
+        One broker is fewer than min_insync_replicas, so no acknowledged record may be lost.
+        """
+        random, host = self._random, self._any()
+        earlier = host.disk.process_kill()
+        await self._next_acknowledged(1.0)
+        if random.random() < 0.5:
+            await asyncio.sleep(random.random())
+        if self.hosts.rebuilding not in (None, host) or not self._storages_are_known():
+            return
+        if host.damaged or host.wiped:
+            return
+        share = random.choice((0.0, 0.5, 1.0))
+        down = [each for each in self.hosts.all if each is host or random.random() < share]
+        for each in down:
+            self._kill_now(each, power_loss=False)
+        self.hosts.rebuilding = host
+        host.lost_data = True
+        kind, tree = losses.lose(random, host.disk, earlier)
+        self.simulation.happened(f"{kind} in {tree}", host.node_id)
+        self._later(self._again(host, 0.1))
+        for each in down:
+            self._later(self._again(each, random.choice((0.1, 4.0))))
 
     def _storages_are_known(self) -> bool:
         """Whether the metadata group would notice that a voter lost its disk, and can do without.

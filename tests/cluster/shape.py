@@ -39,6 +39,7 @@ SOMETIMES = {
     "disk fails": 2.0,
     "disk full": 0.7,
     "damage": 2.0,
+    "data loss": 3.0,
     "transfer": 0.7,
     "elect": 0.7,
     "reassign": 1.0,

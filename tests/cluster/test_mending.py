@@ -92,6 +92,7 @@ def test_a_leaders_fault_does_not_spread(
                 await site.admin.alter_topic(TOPIC, config={"cleanup_policy": "compact"})
             for value in (b"a", b"b", b"c"):
                 await site.write(value, key=value)
+            await asyncio.sleep(1)  # followers serve the records once they know the high watermark
             brokers = [broker_of(site, each) for each in replicas]
             tree, number = brokers[0].data_tree, brokers[0].node.logs[TOPIC, 0].partition_id
             assert brokers[0].node.logs[TOPIC, 0].leads

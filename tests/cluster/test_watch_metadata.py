@@ -73,8 +73,13 @@ def test_another_disk_is_in_sync_with_nobody() -> None:
     assert judge(RECORD, changed(in_sync=(1, 2)), BROKERS, lost) is None
 
 
-def test_a_restarted_broker_may_leave_but_not_as_the_last() -> None:
+def test_a_restarted_broker_does_not_take_the_set_below_its_minimum() -> None:
     restarted = BROKERS | {2: BROKERS[2]._replace(epoch=9, incarnation=b"other")}
-    two, last = RECORD._replace(in_sync=(1, 2)), RECORD._replace(leader=-1, in_sync=(2,))
-    assert judge(two, changed(in_sync=(1,)), BROKERS, restarted) is None
-    assert "in sync were" in str(judge(last, changed(leader=-1, in_sync=()), BROKERS, restarted))
+    two = RECORD._replace(in_sync=(1, 2))
+    assert "in sync were" in str(judge(two, changed(in_sync=(1,)), BROKERS, restarted))
+    assert judge(two, changed(in_sync=(1,)), BROKERS, restarted, older={2}) is None
+
+
+def test_an_unproven_member_does_not_count_for_the_minimum() -> None:
+    after = changed(in_sync=(1, 2), unproven=(2,))
+    assert "in sync were" in str(judge(RECORD, after, BROKERS, BROKERS))

@@ -5,7 +5,7 @@ Looked at every few milliseconds of virtual time, and before a broker is killed:
 - A broker's high watermark never goes back while it lives, and never lies beyond its log's end.
 - In one leader epoch at most one broker leads a partition.
 - Every in-sync replica, by the newest metadata that any broker has had, holds all committed
-  records. So the next leader does, too.
+  records; one that has lost data does once it is proven. So the next leader does, too.
 - What a broker knows beside a log (leader epochs, producers, batches in memory) speaks of nothing
   beyond the log's end.
 - Once any broker sees a live broker as fenced, the fenced broker's lease has expired, even if it is
@@ -71,7 +71,7 @@ class Watch:
         self.suspicious = 0
         self.reads = FollowerReads(hosts, history)
         self._minimum = hosts.shape.replication_factor // 2 + 1
-        self._metadata = MetadataWatch()
+        self._metadata = MetadataWatch(hosts)
         hosts.opened, hosts.heard, hosts.given = self._opened, self._heard, self._given
 
     async def run(self) -> None:
@@ -169,8 +169,10 @@ class Watch:
             watermark = self._history.watermarks[number]
             for member in record.in_sync:
                 host = self._hosts.hosts[member]
-                if host.node is None or not _is_sound(host) or not host.node.knows_latest:
+                if host.node is None or host.damaged or host.wiped or not host.node.knows_latest:
                     continue  # until it is registered, sets speak of the life before this one
+                if host.lost_data and member in record.unproven:
+                    continue
                 held = host.node.replicas.get(record.partition_id)
                 if held is None or held.stored.durable >= watermark:
                     continue
@@ -239,7 +241,7 @@ class Watch:
         """
         holders, unknown, offset = [], 0, record.offset
         for host in self._hosts.all:
-            found = None if host.damaged or host.wiped or host.failing else host.node
+            found = None if not _is_sound(host) or host.failing else host.node
             replica = None if found is None else _replica_of(found, record.partition)
             if replica is None:
                 unknown += 1
@@ -324,7 +326,7 @@ def _replica_of(node: Node, partition: int) -> Replica | None:
 
 def _is_sound(host: Host) -> bool:
     """Whether the disk must still hold its synced data."""
-    return not (host.damaged or host.wiped)
+    return not (host.damaged or host.wiped or host.lost_data)
 
 
 def _check_belief(

@@ -6,8 +6,8 @@ Looked at on every broker with every change that it carries out:
   epoch with each change of leader and with each new registration of the leader's broker.
 - A leader is in sync and registered.
 - The in-sync set is part of the replicas. It does not fall below its minimum, except for a broker
-  that came back with another disk: that one is in no in-sync set. A restarted broker may leave the
-  set, too, because its log is short; but not as the last member.
+  that came back with another disk: that one is in no in-sync set. The same holds for an older copy
+  of its disk. A leader is proven, and a member leaves only if the minimum of proven ones remains.
 - Whom a reassignment adds is not in sync by that, and is when it ends.
 - A block of producer ids is taken once. The random bits of an id would hide a repeated block.
 """
@@ -17,22 +17,26 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Collection, Mapping
 
     from streambus_broker.controller.brokers import BrokerRecord
     from streambus_broker.controller.records import PartitionRecord
     from streambus_broker.controller.state import ClusterState
-    from tests.cluster.hosts import Host
+    from tests.cluster.hosts import Host, Hosts
 
 
 class MetadataWatch:
     """Checks each change of the metadata.
 
+    Args:
+        hosts: The machines.
+
     Attributes:
         problem: The first violation; None while all is well.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, hosts: Hosts) -> None:
+        self._hosts = hosts
         self.problem: str | None = None
 
     def attach(self, host: Host) -> None:
@@ -45,8 +49,12 @@ class MetadataWatch:
         partitions = _partitions(state)
 
         def changed(changes: Any, deleted: list[Any]) -> None:
+            is_older = any("an older copy" in each for each in changes.warnings)
+            older = {each.broker_id for each in changes.brokers if is_older}
+            if any(not self._hosts.hosts[each].lost_data for each in older):
+                self.problem = self.problem or f"broker {older} is taken for an older copy"
             for number, record in _partitions(state).items():
-                problem = judge(partitions.get(number), record, brokers, state.brokers)
+                problem = judge(partitions.get(number), record, brokers, state.brokers, older)
                 if problem is not None and self.problem is None:
                     self.problem = f"broker {host.node_id} went by {record}: {problem}"
             if changes.next_producer_id is not None and state.next_producer_id <= changes.answer:
@@ -79,12 +87,13 @@ def judge(
     after: PartitionRecord,
     brokers_before: Mapping[int, BrokerRecord],
     brokers: Mapping[int, BrokerRecord],
+    older: Collection[int] = (),
 ) -> str | None:
-    """Judge one partition's step; None where nothing is wrong with it."""
+    """Judge one partition's step, in which ``older`` came back with older copies of their disks."""
     leader = brokers.get(after.leader)
     if not set(after.in_sync) <= set(after.replicas):
         return "who is in sync is no replica"
-    if leader is not None and (leader.fenced or after.leader not in after.in_sync):
+    if leader is not None and (leader.fenced or after.leader not in after.proven):
         return "its leader is not registered, or not in sync"
     if before is None:
         return None
@@ -98,7 +107,7 @@ def judge(
     new = set(after.adding) - set(before.adding) - set(before.in_sync)
     if not done <= set(after.in_sync) or new & set(after.in_sync):
         return f"those that were to be added were {before.adding}"
-    return _judge_in_sync(before, after, brokers_before, brokers)
+    return _judge_in_sync(before, after, brokers_before, brokers, older)
 
 
 def _judge_in_sync(
@@ -106,8 +115,9 @@ def _judge_in_sync(
     after: PartitionRecord,
     brokers_before: Mapping[int, BrokerRecord],
     brokers: Mapping[int, BrokerRecord],
+    older: Collection[int],
 ) -> str | None:
-    lost = {
+    lost = set(older) | {
         each for each in before.replicas
         if each in brokers and each in brokers_before
         and brokers[each].storage_id != brokers_before[each].storage_id
@@ -116,11 +126,7 @@ def _judge_in_sync(
         return f"brokers {lost} came back with other disks"
     count = len(after.replicas) - max(len(after.adding), len(after.removing))
     sound = set(before.in_sync) - lost
-    restarted = {
-        each for each in sound
-        if each in brokers and brokers[each].incarnation != brokers_before[each].incarnation
-    }  # fmt: skip
-    need = min(count // 2 + 1, len(sound - restarted or sound))
-    if len(after.in_sync) < need:
+    left = after.in_sync if sound <= set(after.in_sync) else after.proven
+    if len(left) < min(count // 2 + 1, len(sound)):
         return f"in sync were {before.in_sync}"
     return None

@@ -73,9 +73,13 @@ inline leave(i) {
     in_sync = in_sync & ~BIT(i); unproven = unproven & ~BIT(i); changed()
 }
 
+/* A copy without the noted stamp leaves the in-sync set: take it for an empty directory. */
+#define STAMP_IF(condition) copy_lacks_stamp = copy_lacks_stamp || (condition); \
+    copy = (copy_lacks_stamp -> 0 : copy)
+
 inline register_unclean(i) {
     live = live | BIT(i);
-    copy_lacks_stamp = copy_lacks_stamp || (ON(RESTAMP) && i == 0);
+    STAMP_IF(ON(RESTAMP) && i == 0);
     unproven = unproven | (ON(UNPROVEN) * (in_sync & BIT(i)));
     depose(i); changed()
 }
@@ -96,7 +100,7 @@ inline register_unclean(i) {
     :: d_step { FOLLOWS(i) && logs[i] != logs[leader] && PREFIX(logs[i], logs[leader]) -> \
         logs[i] = (logs[i] -> logs[leader] : FIRST(logs[leader])) } \
     :: d_step { FOLLOWS(i) && !PREFIX(logs[i], logs[leader]) -> \
-        copy_lacks_stamp = copy_lacks_stamp || (ON(STAMP) && i == 0 \
+        STAMP_IF(ON(STAMP) && i == 0 \
             && LAST(logs[i]) != FIRST(logs[leader]) && LAST(logs[i]) != SECOND(logs[leader])); \
         logs[i] = CUT(logs[i]) } \
     /* The leader has a replica join the in-sync set, proves it, or has it leave. */ \

@@ -48,7 +48,6 @@ def partition(cluster: SimulatedCluster, seen_by: int = 1) -> PartitionRecord:
 async def fill(cluster: SimulatedCluster, replication_factor: int) -> PartitionRecord:
     async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
         await admin.create_topic("t", partitions=1, replication_factor=replication_factor)
-    await asyncio.sleep(3)  # each broker's first stamp lies before the records
     await produce(cluster, b"first", LAST)
     return partition(cluster)
 
@@ -174,7 +173,7 @@ def test_a_sound_log_does_not_yield_to_a_longer_one_on_a_failed_disk() -> None:
         await until(lambda: partition(cluster, failing).leader != failing)
         cluster.start(sound)
         await asyncio.sleep(3)
-        assert partition(cluster, sound).leader == sound
+        assert partition(cluster, sound).leader == -1  # it was killed, and has no proof
         cluster.kill(failing)
         cluster.machines[failing].disk = SimulatedFileSystem()
         await start(cluster, [failing])
@@ -183,7 +182,7 @@ def test_a_sound_log_does_not_yield_to_a_longer_one_on_a_failed_disk() -> None:
     cluster.run(program)
 
 
-def test_a_whole_log_keeps_its_leadership() -> None:
+def test_a_killed_leader_stays_in_sync_and_is_proven_again() -> None:
     cluster = SimulatedCluster()
 
     async def program() -> None:
@@ -191,6 +190,7 @@ def test_a_whole_log_keeps_its_leadership() -> None:
         cluster.kill(before.leader)
         await start(cluster, [before.leader])
         after = partition(cluster, before.leader)
-        assert (after.leader, after.in_sync) == (before.leader, before.in_sync)
+        assert (after.leader, after.in_sync) == (before.replicas[1], before.in_sync)
+        await until(lambda: partition(cluster, before.leader).proven == before.in_sync)
 
     cluster.run(program)

@@ -7,17 +7,14 @@ from __future__ import annotations
 
 import io
 import shutil
-import time
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
 import pytest
 
 from streambus_broker import EmbeddedBroker
-from streambus_broker.liveness import stamps
 from streambus_client import Admin, Consumer, Producer
 from tests.cluster.conftest import running_cluster
-from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -30,15 +27,10 @@ def produce(cluster: Cluster, value: bytes) -> None:
         producer.send("t", value)
 
 
-def noted_stamps(cluster: Cluster, of: int) -> list[int]:
-    return [cluster.broker(each).node.state.stamps.get(of, 0) for each in (1, 2, 3)]
-
-
 @pytest.mark.parametrize("is_rolled_back", [True, False])
 def test_a_broker_leads_again_only_with_the_directory_that_it_left(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_rolled_back: bool
+    tmp_path: Path, is_rolled_back: bool
 ) -> None:
-    monkeypatch.setattr(stamps, "STAMP_S", 0.2)
     with running_cluster(tmp_path) as cluster:
         with Admin(cluster.bootstrap) as admin:  # no broker ever leaves the in-sync set
             admin.create_topic("t", replication_factor=3, config={"min_insync_replicas": 3})
@@ -50,9 +42,7 @@ def test_a_broker_leads_again_only_with_the_directory_that_it_left(
         cluster.start(first)
         cluster.wait_ready()
         produce(cluster, b"new")
-        written_ms = cluster.broker(first).node.clock_ms()
         produce(cluster, b"newest")
-        wait_until(lambda: min(noted_stamps(cluster, first)) >= written_ms, "a stamp is noted")
         cluster.stop_all()
         if is_rolled_back:
             shutil.rmtree(own)
@@ -69,17 +59,3 @@ def test_a_broker_leads_again_only_with_the_directory_that_it_left(
             values = list(takewhile(b"after".__ne__, (each.value for each in consumer)))
         assert values == [b"old", b"new", b"newest"]
     assert ("came back with an older copy" in log.getvalue()) == is_rolled_back
-
-
-def test_an_idle_broker_adds_no_stamps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stamps, "STAMP_S", 0.05)
-    with running_cluster(tmp_path) as cluster:
-        state = cluster.broker(1).node.state
-        wait_until(lambda: len(state.stamps) == 3, "each broker stamps after its start")
-
-        def stays() -> bool:
-            before = state.stamps
-            time.sleep(0.5)
-            return state.stamps is before
-
-        wait_until(stays, "the stamps rest")

@@ -32,6 +32,10 @@ from streambus_broker.errors import DataDirectoryError, RefusedError
 from streambus_broker.http.history import History
 from streambus_broker.jobs import Jobs
 from streambus_broker.liveness.control import Control
+from streambus_broker.liveness.level_2 import stamp_periodically
+from streambus_broker.liveness.log_comparison import LOOK_S as COMPARE_S
+from streambus_broker.liveness.log_comparison import LogComparison
+from streambus_broker.liveness.losses import note_clean_stop
 from streambus_broker.liveness.outage import LOOK_S as OUTAGE_LOOK_S
 from streambus_broker.liveness.outage import Outage, why_apart
 from streambus_broker.liveness.registration import IncompatibleReleaseError, Registration
@@ -45,6 +49,7 @@ from streambus_broker.partitions.fetch_sessions import FetchSessions
 from streambus_broker.partitions.fetcher import Fetchers
 from streambus_broker.partitions.in_sync_requests import CHECK_S, InSyncRequests
 from streambus_broker.partitions.node import Node
+from streambus_broker.partitions.stamps import LOOK_S as STAMP_S
 from streambus_broker.partitions.throttle import Throttle
 from streambus_broker.partitions.upkeep import CHECKPOINT_S, Upkeep
 from streambus_broker.quorum.identity import keep_group, note_damage, note_repair
@@ -361,7 +366,9 @@ class Broker(BrokerAliases):
         jobs.every(EXPIRE_S, "expire_groups", self.coordinators.expire)
         jobs.every(ASK_S, "group_lag", self.ends.ask)
         jobs.every(LOOK_S, "watch_storage", storage.look)
-        jobs.every(LOOK_S, "stamp_directory", self.registration.stamps.look)
+        jobs.every(STAMP_S, "stamp_directory", node.stamps.look)
+        jobs.every(COMPARE_S, "compare_logs", LogComparison(node, quorum).look)
+        jobs.begin(stamp_periodically(node, quorum))
         jobs.every(REPORT_S, "topic_defaults", DefaultsReporter(node, quorum).look)
         outage = Outage(self._cluster_problem, node.cluster_logger, node.steady_s)
         jobs.every(OUTAGE_LOOK_S, "watch_outage", outage.look)
@@ -428,6 +435,8 @@ class Broker(BrokerAliases):
         with contextlib.suppress(StorageError):
             for replica in node.replicas.values():
                 replica.stored.checkpoint_if_moved()
+            if not self.failed.is_set():
+                note_clean_stop(node)
             self.data_tree.sync()
         self._logger.info("stop", "broker stopped")
 

@@ -2,7 +2,7 @@
 
 Committed records must be identical on every replica: batches are copied unchanged. The comparison
 covers the committed range that all replicas hold, by digests. If two digests differ, the range is
-divided until the batch is found.
+divided until the batch is found. The replicas outside the majority are reported.
 """
 
 from __future__ import annotations
@@ -94,19 +94,20 @@ def compare_replicas(
         mine = yield from ask(first, start, stop, step)
         if mine is None:
             return compared_bytes, tuple(found)
-        differ = []
+        digests = {first: mine.digest}
         for node_id in list(others):
             theirs = yield from ask(node_id, start, mine.next_offset, 2**32 - 1)
             if theirs is None:
                 others.remove(node_id)
-            elif theirs.digest != mine.digest:
-                differ.append(node_id)
+            else:
+                digests[node_id] = theirs.digest
+        usual, differ = _minority(digests)
         if differ and mine.batches > 1:
             step = max(1, min(step, mine.size_bytes) // 16)  # one large batch may exceed it
             continue
         found += [
             ReplicaDifference(
-                partition, node_id, f"holds another batch than broker {first} there", start
+                partition, node_id, f"holds another batch than broker {usual} there", start
             )
             for node_id in differ
         ]
@@ -117,18 +118,22 @@ def compare_replicas(
     return compared_bytes, tuple(found)
 
 
+def _minority(values: dict[int, Any]) -> tuple[int, list[int]]:
+    """A broker with the commonest value (the first among equals), and those with other values."""
+    usual = max(values, key=lambda node_id: list(values.values()).count(values[node_id]))
+    return usual, [node_id for node_id, value in values.items() if value != values[usual]]
+
+
 def _other_epochs(
     partition: TopicPartition, ends: dict[int, Any], start: int, stop: int
 ) -> list[ReplicaDifference]:
-    """Replicas that tell other leader epochs between two offsets than the first one does."""
-    first, *others = ends
-    known = _epochs(ends[first], start, stop)
+    """Replicas whose leader epochs between two offsets differ from those of the majority."""
+    usual, differ = _minority({each: _epochs(end, start, stop) for each, end in ends.items()})
     return [
         ReplicaDifference(
-            partition, node_id, f"tells other leader epochs than broker {first}", start
+            partition, node_id, f"tells other leader epochs than broker {usual}", start
         )
-        for node_id in others
-        if _epochs(ends[node_id], start, stop) != known
+        for node_id in differ
     ]
 
 

@@ -294,7 +294,7 @@ class ReplicaProgressRequest(NamedTuple):
 
 
 class ReplicaEndsRequest(NamedTuple):
-    """A starting broker asks where another broker's replicas end, to compare them with its own.
+    """A broker asks where another broker's replicas end, to compare the logs for an election.
 
     ``metadata_index``: the receiver applies the metadata up to this index before it answers.
     """

@@ -52,8 +52,14 @@ class RegisterBroker:
         alone: Whether it is the only metadata voter; then the duplicate check is skipped.
         kafka_host: Where Kafka's clients reach it.
         kafka_port: The port for Kafka's clients; 0 where it does not listen for them.
-        is_older_copy: Whether its data directory lacks the noted stamp (`NoteStamp`).
-        short_logs: The ids of the partitions whose other in-sync replicas have more records.
+        is_older_copy: Whether its data directory is known to have lost records: it lacks the noted
+            stamp (`NoteStamp`), or it was repaired.
+        short_logs: The ids of the partitions whose other in-sync replicas have more records;
+            ignored from level 3 on.
+        stopped_cleanly: The incarnation whose clean stop its data directory records, if any.
+        stamp: A stamp to note, as by `NoteStamp`; 0 for none.
+        unknown_id_max: The highest partition id in its data directory, if the metadata has not
+            given that id out; else 0.
     """
 
     broker_id: int
@@ -69,6 +75,9 @@ class RegisterBroker:
     kafka_port: int = 0
     is_older_copy: bool = field(default=False, metadata={"level": 2})
     short_logs: tuple[int, ...] = field(default=(), metadata={"level": 2})
+    stopped_cleanly: bytes = field(default=b"", metadata={"level": 3})
+    stamp: int = field(default=0, metadata={"level": 3})
+    unknown_id_max: int = field(default=0, metadata={"level": 3})
 
 
 @_kind(26, level=2)
@@ -126,7 +135,8 @@ class AlterInSync:
 
     Attributes:
         members: (broker, its epoch as the leader knows it). A broker that has registered again may
-            have come back without its disk (KIP-903).
+            have come back without its disk (KIP-903). An unproven member becomes proven by being
+            named with its epoch; until it has caught up, the leader names it with -1.
     """
 
     topic: str
@@ -184,6 +194,18 @@ class ElectLeaders:
     partitions: tuple[tuple[str, int], ...] | None
     unclean: bool
     fullest: tuple[tuple[str, int, int], ...] = field(default=(), metadata={"level": 2})
+
+
+@_kind(27, level=3)
+class ElectByLogs:
+    """Elect leaders for partitions without a live, proven member, by their members' logs.
+
+    Attributes:
+        compared: (topic, partition, partition id, partition epoch, logs). Each log is (broker id,
+            last leader epoch, end offset). A row is ignored if the partition epoch has changed.
+    """
+
+    compared: tuple[tuple[str, int, int, int, tuple[tuple[int, int, int], ...]], ...]
 
 
 @_kind(12)
@@ -490,6 +512,7 @@ Command = (
     | Reassign
     | SetReplicationFactor
     | ElectLeaders
+    | ElectByLogs
     | TakeProducerIds
     | SetVote
     | ReplaceBroker

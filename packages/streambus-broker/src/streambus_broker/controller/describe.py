@@ -31,7 +31,7 @@ def member_state(broker: BrokerRecord) -> str:
 
 def problem_of(record: PartitionRecord, living: set[int], min_in_sync: int) -> str | None:
     """A partition's most severe problem, or None."""
-    in_sync = sum(each in living for each in record.in_sync)
+    in_sync = sum(each in living for each in record.proven)
     if record.leader < 0:
         return "offline"
     if in_sync < min_in_sync:
@@ -48,7 +48,7 @@ def troubles(state: ClusterState) -> Iterator[PartitionTrouble]:
         for number, record in enumerate(topic.partitions):
             problem = problem_of(record, living, min_in_sync_of(record, topic.overrides))
             if problem is not None:
-                in_sync = tuple(each for each in record.in_sync if each in living)
+                in_sync = tuple(each for each in record.proven if each in living)
                 found = PartitionTrouble(
                     topic.name, number, problem, record.leader, record.replicas, in_sync,
                     record.adding, record.removing,

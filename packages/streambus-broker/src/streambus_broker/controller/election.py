@@ -1,16 +1,19 @@
 """Leader election and in-sync sets: pure functions over one partition's record.
 
-Rules:
+A replica leads only with proof that it has every committed record (KIP-966: eligible leader
+replicas). No acknowledged record is lost while fewer than min_insync_replicas replicas lose data.
+``tests/models/election.pml`` checks these rules:
 
-- A leader is chosen from the in-sync set alone, in the order of the replicas; so the preferred one
-  comes first. If no in-sync replica is alive, the partition stays without a leader.
+- Every member of the in-sync set was given every committed record. A member is *proven* while its
+  process runs on, and after a clean stop. After any other start it is *unproven*, until it has
+  caught up with a leader. A replica that is known to have lost records leaves the set.
+- A live, proven member leads, in the order of the replicas; so the preferred one comes first.
+- Without one, the logs of min_insync_replicas members are compared, or of all if they are fewer.
+  One of these logs is complete, so the greatest has every committed record. No timer ends the wait.
+- A member leaves the set only if min_insync_replicas proven members remain. Nothing more is
+  committed while the last ones are away, because they count and do not respond.
 - A broker whose storage takes no writes leads only while no other replica can: consumers can still
   read from it. The same holds for a broker that an operator keeps from leading.
-- Brokers that die do not take the in-sync set below min_insync_replicas: the last ones stay in it.
-  They hold everything committed, so any of them may lead when it returns. Nothing more is committed
-  while they are away, because they count and do not answer (KIP-966).
-- A broker that lost its disk leaves every in-sync set, whatever is left.
-- A broker that restarts with the shortest log of an in-sync set leaves it, unless it is the last.
 - Every change raises the partition epoch; every change of leader raises the leader epoch.
 """
 
@@ -27,6 +30,8 @@ if TYPE_CHECKING:
     from streambus_broker.controller.records import PartitionRecord
 
 NO_LEADER = -1
+PROOF_LEVEL = 3
+"""The level of the cluster from which members can be unproven; see `level_2` for lower ones."""
 
 
 class Electable(NamedTuple):
@@ -55,24 +60,89 @@ class Electable(NamedTuple):
         )
 
 
-def choose_leader(record: PartitionRecord, electable: Electable) -> int:
-    """The first able in-sync replica, else the first spare one, else NO_LEADER."""
-    leader = _first_of(record, electable.able)
-    return _first_of(record, electable.spare) if leader == NO_LEADER else leader
+class LogEnd(NamedTuple):
+    """Where a replica's log ends.
+
+    Attributes:
+        broker_id: The broker that holds it.
+        last_epoch: The leader epoch of its last record; negative if it has no record.
+        end_offset: The offset after its last record.
+    """
+
+    broker_id: int
+    last_epoch: int
+    end_offset: int
 
 
-def _first_of(record: PartitionRecord, able: Collection[int]) -> int:
-    in_sync = record.in_sync
-    return next((each for each in record.replicas if each in in_sync and each in able), NO_LEADER)
+def choose_leader(
+    record: PartitionRecord, electable: Electable, logs: Iterable[LogEnd] = (), min_in_sync: int = 1
+) -> int:
+    """Elect a replica that has every committed record: an able one, else a spare one.
+
+    Args:
+        record: The partition.
+        electable: The brokers that may lead.
+        logs: The logs of its members, reported since ``record`` last changed.
+        min_in_sync: The min_insync_replicas in force; it matters only with ``logs``.
+
+    Returns:
+        The broker, or NO_LEADER if no live replica has proof.
+    """
+    proven = record.in_sync if len(record.in_sync) == 1 else record.proven
+    leader = _first_live(record, proven, electable)
+    if leader != NO_LEADER:
+        return leader
+    members = {each.broker_id: each for each in logs if each.broker_id in record.in_sync}
+    if not members or len(members) < min(min_in_sync, len(record.in_sync)):
+        return NO_LEADER
+    return _first_live(record, _greatest(members.values()), electable)
+
+
+def _first_live(record: PartitionRecord, candidates: Collection[int], electable: Electable) -> int:
+    for brokers in electable:
+        for each in record.replicas:
+            if each in candidates and each in brokers:
+                return each
+    return NO_LEADER
+
+
+def _greatest(logs: Collection[LogEnd]) -> list[int]:
+    """The brokers with the most up-to-date log, as in Raft: by last epoch, then by end offset.
+
+    A log that retention has emptied has no epoch, but all offsets before its end were committed.
+    """
+    committed = max((each.end_offset for each in logs if each.last_epoch < 0), default=0)
+    ranks = {
+        each.broker_id: (each.last_epoch, each.end_offset)
+        for each in logs
+        if each.end_offset >= committed
+    }
+    best = max(ranks.values())
+    return [broker_id for broker_id, rank in ranks.items() if rank == best]
 
 
 def with_leader(record: PartitionRecord, leader: int) -> PartitionRecord:
-    """Give the partition to a leader, in a new epoch."""
-    return record._replace(
+    """Give the partition to a leader, in a new epoch. A leader is proven by its election."""
+    return with_proof(record, (leader,))._replace(
         leader=leader,
         leader_epoch=record.leader_epoch + 1,
         partition_epoch=record.partition_epoch + 1,
     )
+
+
+def with_proof(record: PartitionRecord, proven: Collection[int]) -> PartitionRecord:
+    """Count members as proven; the caller raises the partition epoch."""
+    if not record.unproven:
+        return record
+    return record._replace(unproven=tuple(each for each in record.unproven if each not in proven))
+
+
+def without_proof(record: PartitionRecord, broker_id: int) -> PartitionRecord:
+    """Count a member as unproven. The new partition epoch voids comparisons of its former log."""
+    if broker_id not in record.in_sync or len(record.in_sync) == 1:
+        return record
+    unproven = tuple(sorted({*record.unproven, broker_id}))
+    return record._replace(unproven=unproven, partition_epoch=record.partition_epoch + 1)
 
 
 def keep_led(record: PartitionRecord, electable: Electable) -> PartitionRecord:
@@ -100,10 +170,12 @@ def shrink(record: PartitionRecord, gone: Collection[int], min_in_sync: int) -> 
         return record
     # Prefer to keep the leader: it may be the only replica with the latest records.
     spare = sorted(
-        (each for each in record.in_sync if each in gone),
+        (each for each in record.proven if each in gone),
         key=lambda each: (each != record.leader, record.replicas.index(each)),
     )
-    missing = max(0, min_in_sync - len(stay))
+    missing = max(0, min_in_sync - sum(each not in record.unproven for each in stay))
+    if record.unproven and missing > len(spare):
+        return record
     return with_in_sync(record, (*stay, *spare[:missing]))
 
 
@@ -112,7 +184,11 @@ def with_in_sync(record: PartitionRecord, in_sync: Collection[int]) -> Partition
     ordered = tuple([each for each in record.replicas if each in in_sync])
     if ordered == record.in_sync:
         return record
-    return record._replace(in_sync=ordered, partition_epoch=record.partition_epoch + 1)
+    return record._replace(
+        in_sync=ordered,
+        unproven=tuple([each for each in record.unproven if each in ordered]),
+        partition_epoch=record.partition_epoch + 1,
+    )
 
 
 def min_in_sync_of(record: PartitionRecord, overrides: dict[str, int | bool | str]) -> int:

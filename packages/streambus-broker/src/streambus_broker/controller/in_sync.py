@@ -1,4 +1,4 @@
-"""How the controller decides leaders' requests to change in-sync sets. Pure.
+"""How the controller decides requests to change in-sync sets, and comparisons of logs. Pure.
 
 One command carries the requests for many partitions. A restarted broker rejoins thousands of
 in-sync sets at once, and each command costs a round of the metadata quorum.
@@ -53,6 +53,27 @@ def alter_many(state: ClusterState, command: c.AlterInSyncs) -> Changes:
     return Changes(topics, answer=answer)
 
 
+def elect_by_logs(state: ClusterState, command: c.ElectByLogs) -> Changes:
+    """Elect the greatest of enough logs, for each partition that is unchanged since the reports."""
+    electable = state.electable()
+    changed: dict[str, dict[int, PartitionRecord]] = {}
+    for name, number, partition_id, partition_epoch, logs in command.compared:
+        try:
+            record = state.partition(name, number)
+        except RefusedError:
+            continue  # deleted meanwhile
+        is_fresh = (record.partition_id, record.partition_epoch) == (partition_id, partition_epoch)
+        if not is_fresh or record.leader != election.NO_LEADER:
+            continue
+        minimum = state.min_in_sync(state.topics[name], number)
+        ends = map(election.LogEnd._make, logs)
+        leader = election.choose_leader(record, electable, ends, minimum)
+        if leader != election.NO_LEADER:
+            changed.setdefault(name, {})[number] = election.with_leader(record, leader)
+    topics = tuple(with_partitions(state.topics[name], some) for name, some in changed.items())
+    return Changes(topics, answer=sum(map(len, changed.values())))
+
+
 def _altered(state: ClusterState, command: c.AlterInSync, electable: Electable) -> PartitionRecord:
     record = state.partition(command.topic, command.partition)
     topic = state.topics[command.topic]
@@ -79,7 +100,10 @@ def _altered(state: ClusterState, command: c.AlterInSync, electable: Electable) 
         ):
             problem = f"broker {broker_id} is shutting down, or its storage takes no writes"
             raise RefusedError(ErrorCode.STALE_BROKER_EPOCH, problem)
-    grown = election.with_in_sync(record, wanted | set(record.in_sync))
+    registrations = state.registrations if record.unproven else {}
+    caught_up = [each for each, epoch in command.members if registrations.get(each) == epoch]
+    grown = election.with_proof(record, caught_up)
+    grown = election.with_in_sync(grown, wanted | set(record.in_sync))
     gone = set(record.in_sync) - wanted
     minimum = election.min_in_sync_of(record, topic.overrides)
     altered = election.shrink(grown, gone, minimum)

@@ -119,14 +119,15 @@ def _only(record: PartitionRecord, live: Collection[int]) -> PartitionRecord:
 def _missing(before: PartitionRecord, after: PartitionRecord, overrides: Overrides) -> int:
     """By how many replicas a step would leave the in-sync set too small."""
     need = min(election.min_in_sync_of(after, overrides), len(before.in_sync))
-    return max(0, need - len(after.in_sync))
+    left = after.proven if len(after.in_sync) < len(before.in_sync) else after.in_sync
+    return max(0, need - len(left))
 
 
 def _check_left(before: PartitionRecord, after: PartitionRecord, overrides: Overrides) -> None:
     if _missing(before, after, overrides):
         raise RefusedError(
             ErrorCode.NOT_ENOUGH_REPLICAS,
-            f"of replicas {list(after.replicas)} only {list(after.in_sync)} are in sync: wait until"
+            f"of replicas {list(after.replicas)} only {list(after.proven)} are in sync: wait until"
             " the others have caught up",
         )
 

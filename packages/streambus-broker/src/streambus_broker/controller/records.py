@@ -28,6 +28,8 @@ class PartitionRecord(NamedTuple):
         adding: Replicas that a reassignment adds; they are among ``replicas``.
         removing: Replicas that leave when the added ones are in sync; they are among ``replicas``
             too.
+        unproven: Members of ``in_sync`` that started without a clean stop, and have not caught up
+            with a leader since. They may have lost records (`election`).
     """
 
     partition_id: int
@@ -38,6 +40,14 @@ class PartitionRecord(NamedTuple):
     partition_epoch: int = 0
     adding: tuple[int, ...] = ()
     removing: tuple[int, ...] = ()
+    unproven: tuple[int, ...] = ()
+
+    @property
+    def proven(self) -> tuple[int, ...]:
+        """The members of the in-sync set that are known to have every committed record."""
+        if not self.unproven:
+            return self.in_sync
+        return tuple(each for each in self.in_sync if each not in self.unproven)
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +81,8 @@ class TopicRecord:
 
     def encode(self) -> bytes:
         """Encode the record."""
-        row = [self.name, self.topic_id, self.partitions, self.overrides]
+        partitions = [each if each.unproven else each[:8] for each in self.partitions]
+        row = [self.name, self.topic_id, partitions, self.overrides]
         packed: bytes = msgpack.packb(row if self.copy is None else [*row, self.copy])
         return packed
 
@@ -100,14 +111,22 @@ class ClusterRecord(NamedTuple):
         level: Which commands and formats the brokers may use (`levels`).
         epochs_from: The base for leader epochs of new partitions. After a restore it is above all
             epochs of the saved cluster.
+        skipped_ids: (first, last) of partition ids that lost metadata had given out. Brokers keep
+            the records under these ids, and no new partition gets one.
     """
 
     cluster_id: str = ""
     next_partition_id: int = 1
     level: int = 1
     epochs_from: int = 0
+    skipped_ids: tuple[tuple[int, int], ...] = ()
+
+    def gave_out(self, partition_id: int) -> bool:
+        """Whether this metadata has ever had a partition of this id."""
+        is_skipped = any(first <= partition_id <= last for first, last in self.skipped_ids)
+        return partition_id < self.next_partition_id and not is_skipped
 
 
 def _partition(row: list[Any]) -> PartitionRecord:
-    values: list[Any] = [tuple(each) if isinstance(each, list) else each for each in row[:8]]
+    values: list[Any] = [tuple(each) if isinstance(each, list) else each for each in row[:9]]
     return PartitionRecord(*values)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller import election, levels
+from streambus_broker.controller import election, level_2, levels
 from streambus_broker.controller.brokers import NOBODY, BrokerRecord
 from streambus_broker.controller.changes import Changes
 from streambus_broker.errors import RefusedError
@@ -58,17 +58,21 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
         kafka_port=command.kafka_port,
     )
     electable, short_logs = state.electable(broker), set(command.short_logs)
+    is_proven = known is None or known.incarnation in (command.incarnation, command.stopped_cleanly)
 
     def change(placed: Placed) -> PartitionRecord:
         record = placed.record
         if broker.broker_id not in record.replicas:
             return record
-        # The replicas with more records may have left the set since the logs were compared.
-        if lost_records or (record.partition_id in short_logs and len(record.in_sync) > 1):
-            stay = [each for each in record.in_sync if each != broker.broker_id]
-            record = election.with_in_sync(record, stay)
-        if lost_disk and election.choose_leader(record, electable) == election.NO_LEADER:
-            record = _put_last(record, broker.broker_id)
+        if lost_records:
+            record = election.with_in_sync(record, set(record.in_sync) - {broker.broker_id})
+        if state.cluster.level < election.PROOF_LEVEL:
+            is_short = record.partition_id in short_logs
+            record = level_2.returned(
+                record, broker.broker_id, electable, is_short=is_short, is_new=lost_disk
+            )
+        elif not is_proven:
+            record = election.without_proof(record, broker.broker_id)
         if record.leader == broker.broker_id:
             # Its unsynced records are gone. A new epoch keeps others from trusting its old log.
             return election.with_leader(record, election.choose_leader(record, electable))
@@ -80,15 +84,23 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
         what = "another" if lost_disk else "an older copy of its"
         warnings = (f"broker {broker.broker_id} came back with {what} data directory",)
     stamps = None
-    if lost_records or known is None:
+    if command.stamp:
+        stamps = state.stamps | {broker.broker_id: command.stamp}
+    elif lost_records or known is None:
         stamps = {each: stamp for each, stamp in state.stamps.items() if each != broker.broker_id}
-    return Changes(topics, brokers=(broker,), stamps=stamps, answer=index, warnings=warnings)
-
-
-def _put_last(record: PartitionRecord, broker_id: int) -> PartitionRecord:
-    """Move an empty replica to the end, because an unclean election takes the first live one."""
-    replicas = (*(each for each in record.replicas if each != broker_id), broker_id)
-    return record._replace(replicas=replicas, partition_epoch=record.partition_epoch + 1)
+    cluster, first, last = None, state.cluster.next_partition_id, command.unknown_id_max
+    if first <= last:
+        skipped = (*state.cluster.skipped_ids, (first, last))
+        cluster = state.cluster._replace(next_partition_id=last + 1, skipped_ids=skipped)
+        warnings += (
+            (
+                f"the metadata has lost topics: broker {broker.broker_id} has records of partition"
+                f" ids up to {last}, which it never gave out; they stay on disk, unreadable"
+            ),
+        )
+    return Changes(
+        topics, cluster=cluster, brokers=(broker,), stamps=stamps, answer=index, warnings=warnings
+    )
 
 
 def note_stamp(state: ClusterState, command: c.NoteStamp) -> Changes:

@@ -346,7 +346,7 @@ class ClusterState:
                 ranked.sort(key=lambda each: each != fullest.get((name, placed.number)))
                 leader = next((each for each in ranked if each in living), -1)
                 if leader >= 0:
-                    record = record._replace(in_sync=(leader,))
+                    record = record._replace(in_sync=(leader,), unproven=())
                     warnings.append(
                         f"unclean election: broker {leader} leads {name}[{placed.number}] although"
                         " it was not in sync; acknowledged records may be lost"
@@ -430,6 +430,7 @@ class ClusterState:
                     cluster.next_partition_id,
                     cluster.level,
                     cluster.epochs_from,
+                    *cluster.skipped_ids,
                 ],
                 [broker.row() for broker in self.brokers.values()],
                 [topic.encode() for topic in self.topics.values()],
@@ -471,7 +472,9 @@ class ClusterState:
                 raise ValueError(f"version {version}, this broker reads {SNAPSHOT_VERSION}")
             decoded = [TopicRecord.decode(topic) for topic in stored]
             records = [BrokerRecord.from_row(row) for row in brokers]
-            self.cluster = ClusterRecord(*cluster[:4])
+            self.cluster = ClusterRecord(*cluster[:4])._replace(
+                skipped_ids=tuple((first, last) for first, last in cluster[4:])
+            )
             if len(cluster) == 2:  # a snapshot of format 1, which had no level: see `format_1`
                 self.cluster = self.cluster._replace(level=0)
             granted = row[8] if len(row) > 8 else {}
@@ -514,6 +517,7 @@ _JUDGES: dict[type, Callable[..., Changes]] = {
     c.Reassign: ClusterState._reassign,
     c.SetReplicationFactor: topics.set_factor,
     c.ElectLeaders: ClusterState._elect,
+    c.ElectByLogs: in_sync.elect_by_logs,
     c.TakeProducerIds: ClusterState._take_ids,
     c.SetVote: ClusterState._set_vote,
     c.SetClusterSettings: ClusterState._set_settings,

@@ -108,7 +108,7 @@ def set_factor(state: ClusterState, command: c.SetReplicationFactor) -> Changes:
         if len(now) < command.factor:
             target = placement.extend(now, command.factor, loads, number)
         else:
-            target = placement.reduce(now, command.factor, record.leader, record.in_sync, live)
+            target = placement.reduce(now, command.factor, record.leader, record.proven, live)
         changed[number] = reassignment.begin(record, target, electable, topic.overrides)
     return Changes((with_partitions(topic, changed),))
 

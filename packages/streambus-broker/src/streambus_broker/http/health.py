@@ -44,7 +44,7 @@ def health_routes(broker: BrokerView) -> Sequence[Route]:
         behind = [
             f"{each.topic}[{each.partition}]"
             for each in broker.node.replicas.values()
-            if number not in each.record.in_sync
+            if number not in each.record.proven
         ]
         if judged.ready and behind and judged.uptime_ms < _COPYING_MS_MAX:
             reason = f"{len(behind)} replicas are not in sync yet" + f": {behind[0]}" * for_all

@@ -277,7 +277,7 @@ class Control:
             for number, record in enumerate(topic.partitions)
             if record.leader != record.replicas[0]
             and record.replicas[0] in able
-            and record.replicas[0] in record.in_sync
+            and record.replicas[0] in record.proven
         )
         if due:
             try:

@@ -17,8 +17,7 @@ from streambus_broker.controller.lease import Lease
 from streambus_broker.errors import BrokerError, RefusedError, UncertainError
 from streambus_broker.jobs import set_or_later
 from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
-from streambus_broker.liveness.short_logs import find_short_logs
-from streambus_broker.liveness.stamps import Stamps
+from streambus_broker.liveness.losses import with_losses
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
     AlterMemberRequest,
@@ -84,14 +83,12 @@ class Registration:
 
     Attributes:
         lease: How long this broker may lead.
-        stamps: Tells whether its data directory is an older copy.
     """
 
     def __init__(
         self, node: Node, quorum: MetadataQuorum, control: Control, storage_id: bytes
     ) -> None:
         self.lease = Lease()
-        self.stamps = Stamps(node, quorum)
         self._node = node
         self._quorum = quorum
         self._control = control
@@ -254,28 +251,8 @@ class Registration:
         """Whether the data tree has failed or the metadata log is full: keepalives stop then."""
         return self._node.storage.is_final or self._quorum.full is not None
 
-    async def _find_losses(self) -> tuple[bool, tuple[int, ...]]:
-        """Return whether the data directory is an older copy, or else its logs that are too short.
-
-        Raises:
-            RefusedError: The present metadata cannot be learnt now; a retry may succeed.
-        """
-        node, quorum = self._node, self._quorum
-        is_only_member = quorum.is_alone and not quorum.membership.learners
-        if is_only_member or not quorum.machine.history_end:
-            return False, ()  # nobody else could know more; or the directory is new
-        if not await quorum.catch_up(REQUEST_TIMEOUT_S):
-            raise RefusedError(ErrorCode.NO_QUORUM, quorum.why_no_quorum())
-        if self.stamps.is_older_copy():
-            return True, ()
-        return False, await find_short_logs(node, quorum)
-
     async def _register(self) -> None:
         node, quorum = self._node, self._quorum
-        is_older_copy, short_logs = await self._find_losses()
-        forming: list[c.Command] = []
-        if not node.state.cluster.cluster_id:
-            forming.append(_founding(node.random))
         host, port = node.advertised
         rack = node.config.rack or None
         command = c.RegisterBroker(
@@ -289,14 +266,19 @@ class Registration:
             c.LEVEL_MAX,
             quorum.is_alone,
             *node.kafka_advertised,
-            is_older_copy,
-            short_logs,
         )
+        command = await with_losses(node, quorum, command)
+        forming: list[c.Command] = []
+        if not node.state.cluster.cluster_id:
+            forming.append(_founding(node.random))
         # Proposed together, they share one write to the disk.
         *_, epoch = await asyncio.gather(*map(quorum.propose, [*forming, command]))
+        quorum.vote_floor.caught_up()
         quorum.note_cluster_id()
         quorum.follow_addresses()
         node.cluster_logger.info("register", "broker registered", epoch=epoch)
+        if command.is_older_copy:
+            node.stamps.hold(*node.replicas)
 
     async def _keepalive(self) -> None:
         node, quorum = self._node, self._quorum

@@ -8,8 +8,11 @@ Keys, all big-endian, so that order in the tree is order in the log::
     u64 0             u64 partition_id | 2 << 61   its high watermark and producer states
     u64 0             u64 partition_id | 3 << 61   what is known of its compaction
     u64 0             u64 partition_id | 4 << 61   u64: clients see no record before this offset
+    u64 0             u64 partition_id | 5 << 61   empty: the log was repaired; id 0 for all logs
     u64 0             u64 0                what a write is tried with; deleted at once
     u64 0             u64 2**64 - 2        u64: the stamp by which an older copy is recognised
+    u64 0             u64 2**64 - 3        u64, u64: term and index that the metadata log has held
+    u64 0             u64 2**64 - 4        the incarnation of the last process that stopped cleanly
 
 A batch's value is 16 bytes of running totals and the batch as it travels::
 
@@ -60,6 +63,10 @@ NO_START_MARK = StartMark(0, 0, 0, -1)
 TRIAL_KEY = KEY.pack(0, 0)
 """Bytes of no meaning, by which a storage that refused writes is tried."""
 STAMP_KEY = KEY.pack(0, 2**64 - 2)
+METADATA_END_KEY = KEY.pack(0, 2**64 - 3)
+CLEAN_STOP_KEY = KEY.pack(0, 2**64 - 4)
+ALL_PARTITIONS = 0
+"""Stands for every partition in `repaired_key`."""
 
 
 def batch_key(partition_id: int, base_offset: int) -> bytes:
@@ -100,6 +107,11 @@ def compaction_key(partition_id: int) -> bytes:
 def deleted_key(partition_id: int) -> bytes:
     """Build the key of the offset to which a partition's records were deleted on request."""
     return KEY.pack(0, partition_id | 4 << 61)
+
+
+def repaired_key(partition_id: int) -> bytes:
+    """Build the key that marks a log as repaired: it may have gaps."""
+    return KEY.pack(0, partition_id | 5 << 61)
 
 
 def encode_start_mark(mark: StartMark) -> bytes:

@@ -9,8 +9,10 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from streambus_broker.controller.election import PROOF_LEVEL
 from streambus_broker.network.peers import PeerConnection, PeerError, connect
 from streambus_broker.partitions.committing import readable
+from streambus_broker.partitions.epochs import NO_EPOCH
 from streambus_broker.partitions.follower import Append, FollowerFetchSession, StartOver, Truncate
 from streambus_broker.partitions.replica import NOBODY
 from streambus_broker.partitions.shortening import shorten
@@ -61,7 +63,12 @@ class Fetcher:
         self._problem = ""
 
     def follow(self, replica: Replica) -> None:
-        """Follow a partition, from where its log ends."""
+        """Follow a partition, from where its log ends; a repaired log counts as empty."""
+        if replica.partition_id in self._node.repaired.ids:
+            self.session.follow(replica.partition_id, replica.record.leader_epoch, 0, NO_EPOCH, 0)
+            self._wanted.set()
+            self._wake()
+            return
         stored = replica.stored
         end = stored.log.next_offset
         self.session.follow(
@@ -223,6 +230,9 @@ class Fetcher:
         stored = replica.stored
         log = stored.log
         try:
+            if action.partition_id in node.repaired.ids:
+                stored.start_over(0)
+                node.repaired.clear(action.partition_id)
             match action:
                 case Append(_, batches, high_watermark, leader_start):
                     if batches:
@@ -232,7 +242,11 @@ class Fetcher:
                     self._shorten(replica, leader_start)
                 case Truncate(_, leader_end):
                     end = stored.epochs.common_end(leader_end, log.next_offset)
+                    drops_epoch = leader_end.epoch < stored.epochs.latest
                     self._go_back(replica, end)
+                    if drops_epoch and node.state.cluster.level >= PROOF_LEVEL:
+                        self.forget(action.partition_id)
+                        node.stamps.hold(action.partition_id)
                 case StartOver(_, offset):
                     node.cluster_logger.info(
                         "follow", "a replica starts over", topic=log.topic,
@@ -318,6 +332,8 @@ class Fetcher:
 
     def _moved(self, replica: Replica) -> None:
         """Name the partition's new end in the next request."""
+        if replica.partition_id in self._node.repaired.ids:
+            return  # it could not be emptied, and still counts as empty
         stored = replica.stored
         end = stored.log.next_offset
         self.session.positioned(replica.partition_id, end, stored.epochs.epoch_before(end))
@@ -378,6 +394,8 @@ class Fetchers:
         if former not in (NOBODY, leader):
             self._fetchers[former].forget(replica.partition_id)
         if leader == NOBODY or leader == self._node.config.node_id:
+            return
+        if replica.partition_id in self._node.stamps.held:
             return
         self._following[replica.partition_id] = leader
         fetcher = self._fetchers.get(leader)

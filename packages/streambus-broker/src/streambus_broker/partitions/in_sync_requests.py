@@ -26,6 +26,8 @@ _LOOKED_AT_ONCE = 2_000
 """Led partitions checked in one pass. A pass blocks the event loop for a few milliseconds."""
 _ASKED_AT_ONCE = 1_000
 """In-sync sets in one command: some tens of kilobytes."""
+_NOT_CAUGHT_UP = -1
+"""Stands for the broker epoch of a member that stays unproven."""
 
 
 class _Asked(NamedTuple):
@@ -74,7 +76,9 @@ class InSyncRequests:
     def _due(self, now_s: float) -> list[_Asked]:
         """Find the in-sync sets that should change, and mark the changes as requested."""
         led = self._next_led()
-        self._missing |= any(len(each.in_sync) <= len(each.followers) for _, each in led)
+        self._missing |= any(
+            each.unproven or len(each.in_sync) <= len(each.followers) for _, each in led
+        )
         if not led:
             return []
         brokers = self._node.state.brokers
@@ -87,7 +91,12 @@ class InSyncRequests:
             if wanted is None:
                 continue
             record = replica.record
-            members = tuple((each, brokers[each].epoch) for each in wanted if each in brokers)
+            unproven = _unproven(leading, living)
+            members = tuple(
+                (each, _NOT_CAUGHT_UP if each in unproven else brokers[each].epoch)
+                for each in wanted
+                if each in brokers
+            )
             row = (
                 replica.topic, replica.partition, record.partition_id, record.leader_epoch,
                 record.partition_epoch, members,
@@ -156,6 +165,11 @@ class InSyncRequests:
                 watermark_moved(self._node, each.replica)
 
 
+def _unproven(leading: LeaderReplication, living: set[int]) -> frozenset[int]:
+    """The members that a request leaves unproven."""
+    return leading.still_unproven() | (leading.unproven - living)
+
+
 def _possible(
     leading: LeaderReplication, wanted: tuple[int, ...] | None, living: set[int]
 ) -> tuple[int, ...] | None:
@@ -164,7 +178,9 @@ def _possible(
         return None
     now = leading.in_sync
     stay = {each for each in wanted if each in now or each in living}
-    missing = leading.min_in_sync - len(stay)
+    unproven = _unproven(leading, living)
+    spare = sorted(now - stay - unproven)
+    missing = leading.min_in_sync - len(stay - unproven)
     if missing > 0:  # the set does not shrink below its minimum
-        stay |= set(sorted(now - stay)[:missing])
-    return None if stay == now else tuple(sorted(stay))
+        stay |= now if missing > len(spare) else set(spare[:missing])
+    return None if stay == now and unproven == leading.unproven else tuple(sorted(stay))

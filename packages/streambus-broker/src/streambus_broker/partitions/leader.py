@@ -13,7 +13,7 @@ Rules:
 
 A follower is in sync by position and by time. By position: it holds everything committed, and
 everything that the leader had when it was elected. By time: within the lag limit, it has held all
-that the leader's log had at that moment.
+that the leader's log had at that moment. An unproven member is proven by the same position.
 """
 
 from __future__ import annotations
@@ -89,6 +89,7 @@ class LeaderReplication:
         "lag_s_max",
         "log_end",
         "min_in_sync",
+        "unproven",
     )
 
     def __init__(
@@ -106,6 +107,7 @@ class LeaderReplication:
     ) -> None:
         self.broker_id = broker_id
         self.in_sync = frozenset(in_sync)
+        self.unproven: frozenset[int] = frozenset()
         self.log_end = self.epoch_start = log_end
         self.durable = durable
         self.high_watermark = high_watermark
@@ -128,9 +130,12 @@ class LeaderReplication:
             if replica != self.broker_id
         }
 
-    def use_in_sync(self, in_sync: Iterable[int]) -> int:
+    def use_in_sync(self, in_sync: Iterable[int], unproven: Iterable[int] = ()) -> int:
         """Adopt the in-sync set that the controller decided on; return the high watermark."""
         self.in_sync = frozenset(in_sync)
+        before, self.unproven = self.unproven, frozenset(unproven)
+        for restarted in self.unproven - before:
+            self.lost(restarted)
         self._requested = None
         return self._advance()
 
@@ -241,7 +246,17 @@ class LeaderReplication:
                 keep = known.durable >= max(self.high_watermark, self.epoch_start)
             if keep:
                 wanted.add(replica)
-        return None if wanted == self.in_sync else tuple(sorted(wanted))
+        is_right = wanted == self.in_sync and self.still_unproven() == self.unproven
+        return None if is_right else tuple(sorted(wanted))
+
+    def still_unproven(self) -> frozenset[int]:
+        """The unproven members that have not caught up yet."""
+        if not self.unproven:
+            return self.unproven
+        needed = max(self.high_watermark, self.epoch_start)
+        return self.unproven - {
+            replica for replica, known in self.followers.items() if known.durable >= needed
+        }
 
     def asked(self, in_sync: Iterable[int]) -> None:
         """The controller was asked for this set; until it answers, both sets count."""

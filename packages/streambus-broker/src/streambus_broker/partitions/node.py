@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller import topic_defaults
 from streambus_broker.controller.common_time import CommonTime
-from streambus_broker.controller.election import min_in_sync_of
+from streambus_broker.controller.election import PROOF_LEVEL, min_in_sync_of
 from streambus_broker.controller.lease import NEVER_S
 from streambus_broker.controller.settings import REPLICATION_FACTOR_MAX, in_force
 from streambus_broker.errors import RefusedError
@@ -25,9 +25,11 @@ from streambus_broker.log.retention import RetentionClock
 from streambus_broker.log.waits import WaitSet
 from streambus_broker.partitions.committing import synced_later, watermark_moved
 from streambus_broker.partitions.disk_guard import DiskGuard
+from streambus_broker.partitions.repaired import RepairedLogs
 from streambus_broker.partitions.replica import NOBODY, Replica
 from streambus_broker.partitions.replica_log import ReplicaLog, drop_marks, stored_partitions
 from streambus_broker.partitions.schema_check import SchemaCheck
+from streambus_broker.partitions.stamps import Stamps
 from streambus_broker.partitions.storage import StorageState
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 from streambus_storage import StorageError, WriteBatch
@@ -81,6 +83,8 @@ class Node:
         durability: Tells when the data tree is synced.
         storage: Whether the data tree takes writes.
         disk: Refuses records on a nearly full disk, or in a vanished directory.
+        stamps: Tells whether the data directory is an older copy.
+        repaired: The logs that may have gaps after a repair.
         advertised: ``(host, port)`` advertised to clients.
         kafka_advertised: ``(host, port)`` advertised to Kafka's clients; port 0 without a Kafka
             listener.
@@ -147,6 +151,8 @@ class Node:
         self.waits = WaitSet()
         self.schema_check = SchemaCheck(state, self.steady_s)
         self.durability = DurabilityQueue(store.tree, self.loop, server.flush_dirty)
+        self.stamps = Stamps(self)
+        self.repaired = RepairedLogs(store.tree)
         self.advertised = ("127.0.0.1", 0)
         self.kafka_advertised = ("", 0)
         self.closing = self.rewind_failed = False
@@ -415,6 +421,7 @@ class Node:
             if leading is not None:
                 replica.stop_leading("it is led in a new epoch")
                 self.fetch_sessions.ended(replica.partition_id)
+            self.repaired.clear(replica.partition_id)
             self.learn_producers(replica)
             leading = replica.lead(
                 me.broker_id,
@@ -428,7 +435,7 @@ class Node:
         if leading is not before_leading or record.partition_epoch != before.partition_epoch:
             # Adopt the in-sync set only with a change of this partition. A change of another one of
             # its topic comes this way, too, and would end a request that is still open.
-            leading.use_in_sync(record.in_sync)
+            leading.use_in_sync(record.in_sync, record.unproven)
         if replica.stored.durable < replica.stored.log.next_offset:
             synced_later(self, replica, self.store.tree.last_sequence)
         watermark_moved(self, replica)
@@ -480,9 +487,14 @@ class Node:
     def remove_unknown(self) -> None:
         """Give back the space of partitions that the metadata does not place here (any more).
 
-        To be called once `knows_latest`.
+        To be called once `knows_latest`. Records under ids that the metadata never gave out stay:
+        the metadata has lost entries. Below level 3 they cannot, because a new topic would get
+        their id.
         """
+        cluster = self.state.cluster
         unknown = [each for each in self.store.partition_ids() if each not in self.replicas]
+        if cluster.level >= PROOF_LEVEL:
+            unknown = list(filter(cluster.gave_out, unknown))
         if unknown:
             self.cluster_logger.info("reclaim", "records of other brokers' partitions removed",
                              partitions=len(unknown))  # fmt: skip
@@ -513,7 +525,7 @@ class Node:
         return (
             me is not None
             and replica.follows != NOBODY
-            and me.broker_id in replica.record.in_sync
+            and me.broker_id in replica.record.proven
             and not self.lapsed()
             and self.fetchers.in_step(replica)
         )

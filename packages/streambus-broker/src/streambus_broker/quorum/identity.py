@@ -13,14 +13,13 @@ from typing import TYPE_CHECKING
 import msgpack
 
 from streambus_broker.errors import StoredStateError
-from streambus_broker.log.keys import KEY, STAMP_KEY
+from streambus_broker.log.keys import ALL_PARTITIONS, KEY, repaired_key
 from streambus_protocol import NamedTuple
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:
     from random import Random
 
-    from streambus_broker.partitions.node import Node
     from streambus_storage import LSMTree
 
 FORMAT_VERSION = 1
@@ -184,11 +183,6 @@ def mark_of(storage_id: bytes) -> tuple[bytes, bytes]:
     return _DATA_KEY, storage_id
 
 
-def next_stamp(node: Node, stored: int = 0) -> int:
-    """A stamp above the noted and the stored one: the time in ms, unless the clock went back."""
-    return max(node.clock_ms(), node.state.stamps.get(node.config.node_id, 0) + 1, stored + 1)
-
-
 def note_scrub(meta: LSMTree, time_ms: int) -> None:
     """Store the time of the last complete scrub, in milliseconds since 1970.
 
@@ -207,8 +201,7 @@ def last_scrub_ms(meta: LSMTree) -> int | None:
 def note_repair(meta: LSMTree, data: LSMTree, damaged: list[str], scrubbed_ms: int) -> None:
     """Distrust the records once after each `storage repair`: it leaves gaps, or a shorter log.
 
-    Without its stamp the directory counts as an older copy, and its broker leaves every in-sync
-    set. A scrub fills the gaps from the other replicas.
+    Its broker leaves every in-sync set, and copies its logs again (`partitions.repaired`).
 
     Args:
         meta: The metadata tree.
@@ -221,7 +214,7 @@ def note_repair(meta: LSMTree, data: LSMTree, damaged: list[str], scrubbed_ms: i
     """
     noted = meta.get(_REPAIR_KEY) if damaged else None
     if set(damaged) - set(msgpack.unpackb(noted) if noted else ()):
-        data.delete(STAMP_KEY, sync=True)
+        data.put(repaired_key(ALL_PARTITIONS), b"", sync=True)
         note_scrub(meta, scrubbed_ms)
         meta.put(_REPAIR_KEY, msgpack.packb(damaged), sync=True)
 

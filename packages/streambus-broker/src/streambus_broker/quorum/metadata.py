@@ -37,6 +37,7 @@ from streambus_broker.quorum.identity import note_cluster_id, noted_cluster_id
 from streambus_broker.quorum.patience import Patience
 from streambus_broker.quorum.raft_log import TreeLogStorage
 from streambus_broker.quorum.raft_transport import RaftTransport
+from streambus_broker.quorum.vote_floor import VoteFloor
 from streambus_broker.security.principal import BROKER
 from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, ErrorCode
 from streambus_raft import Change, ChangeKind, Config, NodeId, RaftServer
@@ -73,6 +74,10 @@ _FOUNDING_BYTES = 1024 * 1024
 """The command that forms the cluster lies within so much of the log's beginning."""
 _ANSWER_S = 10.0
 """A leader that was cut off learns the outcome of its proposals only when it is back, if ever."""
+_SHORT_LOG = (
+    "this broker's metadata log has lost entries: it votes only for a broker that has them;"
+    " start all voters"
+)
 
 
 class MetadataMachine:
@@ -82,6 +87,7 @@ class MetadataMachine:
     task sees a partial state.
 
     Attributes:
+        applying: Called with the index of an entry before it is applied.
         changed: Called with the changes and the topics that were deleted.
         restored: Called on the event loop after a snapshot replaced the state.
         broken: Called with the error if a snapshot cannot be installed.
@@ -91,6 +97,7 @@ class MetadataMachine:
 
     def __init__(self, state: ClusterState, logger: Logger) -> None:
         self.state = state
+        self.applying: Callable[[int], None] = lambda _index: None
         self.changed: Callable[[Any, list[Any]], None] = lambda _changes, _deleted: None
         self.restored: Callable[[], None] = lambda: None
         self.broken: Callable[[Exception], None] = lambda _error: None
@@ -102,6 +109,7 @@ class MetadataMachine:
     def apply(self, index: int, commands: Sequence[bytes]) -> list[Any]:
         """Carry commands out; the answer is (error code, detail, answer, warnings)."""
         self._install()
+        self.applying(index)
         return [self._apply(index, command) for command in commands]
 
     def _apply(self, index: int, data: bytes) -> list[Any]:
@@ -199,6 +207,7 @@ class MetadataQuorum:
         self._tree = tree
         self._is_secured = credentials is not None
         self._clock_ms: Callable[[], int]
+        self.vote_floor: VoteFloor
         self._noted_id = noted_cluster_id(tree)
         self.transport = RaftTransport(
             node_id,
@@ -327,6 +336,8 @@ class MetadataQuorum:
 
     def why_no_quorum(self) -> str:
         """Why a majority of the voters cannot agree, as far as this broker knows."""
+        if self.vote_floor.is_log_short:
+            return _SHORT_LOG
         voters = self.membership.voters
         missing = {
             each: problem
@@ -499,6 +510,13 @@ class MetadataQuorum:
 
     def use_node(self, node: Node) -> None:
         """Hand changes to the node, and its commands to the group."""
+        self.vote_floor = floor = VoteFloor(
+            node.store.tree, self._storage, lambda: set(self.membership.voters) - {self.node_id}
+        )
+        self.machine.applying = self.transport.acknowledging = floor.note
+        self.transport.admits = floor.admits
+        if floor.is_log_short:
+            node.cluster_logger.warning("start", _SHORT_LOG, category="cluster")
         self.machine.changed = node.adopt
         self.machine.restored = node.adopt_all
         self._clock_ms = node.clock_ms

@@ -66,6 +66,8 @@ class RaftTransport:
         was_removed: Whether a node has refused this one's certificate because it was removed.
         awake: Called when messages of another node have come: a moment at which this process is
             awake anyhow.
+        admits: Tells whether an arriving message is delivered.
+        acknowledging: Called with the index up to which this node is about to acknowledge entries.
     """
 
     def __init__(
@@ -85,6 +87,8 @@ class RaftTransport:
         self.reached_at: dict[int, str] = {}
         self.was_removed = False
         self.awake: Callable[[], None] = lambda: None
+        self.admits: Callable[[PeerMessage], bool] = lambda _message: True
+        self.acknowledging: Callable[[int], None] = lambda _index: None
         self._node_id = node_id
         self._cluster_id = cluster_id
         self._told_gone = gone
@@ -177,6 +181,9 @@ class RaftTransport:
     def send(self, to: NodeId, messages: Sequence[PeerMessage]) -> None:
         """See ``Transport``."""
         link = self._links.get(to)
+        for message in messages:
+            if isinstance(message, AppendReply) and not message.rejected:
+                self.acknowledging(message.index)
         encoded = tuple(map(self._encode, messages))
         if link is not None and self._is_foreign(link.cluster_id, messages):
             link.close()
@@ -215,7 +222,7 @@ class RaftTransport:
         link = self._links.get(request.sender)
         if link is not None and any(isinstance(each, _ANSWERS) for each in messages):
             link.heard()
-        receiver.receive(messages)
+        receiver.receive(list(filter(self.admits, messages)))
         self.awake()
 
     def _encode(self, message: PeerMessage) -> bytes:

@@ -191,7 +191,7 @@ class MetadataApi:
                 record.leader,
                 record.leader_epoch,
                 record.replicas,
-                tuple(each for each in record.in_sync if each in living),
+                tuple(each for each in record.proven if each in living),
             )
             for number, record in enumerate(topic.partitions)
         )

@@ -6,7 +6,7 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.settings import LEVEL
-from streambus_broker.liveness.short_logs import tell_ends
+from streambus_broker.liveness.log_comparison import tell_ends
 from streambus_broker.requests.audit import AuditApi
 from streambus_broker.requests.backup import BackupApi
 from streambus_broker.requests.certificates import CertificatesApi

@@ -25,12 +25,13 @@ from streambus_broker.log.keys import (
     encode_start_mark,
     epochs_key,
     partition_prefix,
+    repaired_key,
     start_mark_key,
 )
 from streambus_broker.log.partition import NO_TIMESTAMP
 from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.comparing import comparable_from
-from streambus_broker.quorum.identity import mark_of, next_stamp
+from streambus_broker.quorum.identity import mark_of
 from streambus_protocol import (
     FetchPartition,
     FetchRequest,
@@ -157,7 +158,8 @@ class Mender:
         batch.delete_range(start, stop)
         found = []
         marks = dict([mark_of(node.state.brokers[node.config.node_id].storage_id)])
-        marks[STAMP_KEY] = next_stamp(node).to_bytes(8)
+        marks[STAMP_KEY] = node.stamps.stored.to_bytes(8)
+        marks |= dict.fromkeys(map(repaired_key, node.repaired.ids), b"")
         for replica in node.replicas.values():
             stored, number = replica.stored, replica.partition_id
             log = stored.log

@@ -1,0 +1,38 @@
+"""Legacy: what a registration does to a partition below cluster level 3. Pure.
+
+Logs of those levels are replayed, and brokers of their release apply the same commands during an
+upgrade. So this must compute exactly what that release does. It trusts a returning broker unless
+the broker reports a loss; `election` has the present rule.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller import election
+
+if TYPE_CHECKING:
+    from streambus_broker.controller.election import Electable
+    from streambus_broker.controller.records import PartitionRecord
+
+
+def returned(
+    record: PartitionRecord, broker_id: int, electable: Electable, *, is_short: bool, is_new: bool
+) -> PartitionRecord:
+    """Apply a broker's report to one of its partitions.
+
+    Args:
+        record: The partition; a broker that lost records has left its in-sync set already.
+        broker_id: The broker that registers.
+        electable: The brokers that may lead.
+        is_short: Whether the other in-sync replicas had more records. They may have left the set
+            since, so the last member stays.
+        is_new: Whether it has a new directory. It then moves to the end of a leaderless partition's
+            replicas, because an unclean election of level 1 takes the first live one.
+    """
+    if is_short and len(record.in_sync) > 1:
+        record = election.with_in_sync(record, set(record.in_sync) - {broker_id})
+    if is_new and election.choose_leader(record, electable) == election.NO_LEADER:
+        replicas = (*(each for each in record.replicas if each != broker_id), broker_id)
+        record = record._replace(replicas=replicas, partition_epoch=record.partition_epoch + 1)
+    return record

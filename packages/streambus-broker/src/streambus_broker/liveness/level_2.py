@@ -1,0 +1,63 @@
+"""Legacy: what a broker reports while an upgrade has not yet raised its cluster to level 3.
+
+The state machine of level 2 trusts a returning broker unless the broker reports a loss
+(`controller.level_2`). Without these two reports, a cluster would be less safe during the upgrade
+than before it. Both take silence for health. Delete this module when `LEVEL_MIN` reaches 3.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from streambus_broker.liveness.log_comparison import ask_ends, end_of
+from streambus_broker.partitions.epochs import NO_EPOCH
+
+if TYPE_CHECKING:
+    from streambus_broker.controller.election import LogEnd
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
+    from streambus_broker.quorum.metadata import MetadataQuorum
+
+LEVEL = 2
+_CONNECT_S = 1.0
+_STAMP_S = 10.0
+
+
+async def find_short_logs(node: Node, quorum: MetadataQuorum) -> tuple[int, ...]:
+    """Return the ids of the partitions for which all responding members have more records."""
+    mine = node.config.node_id
+    held = [each for each in node.replicas.values() if mine in each.record.in_sync]
+
+    async def ask(peer: int) -> dict[int, LogEnd]:
+        await quorum.transport.link_within(peer, _CONNECT_S if peer in node.state.living else 0.0)
+        shared = [each.partition_id for each in held if peer in each.record.in_sync]
+        return await ask_ends(node, quorum, peer, shared)
+
+    quorum.follow_addresses()
+    peers = {peer for each in held for peer in each.record.in_sync} - {mine}
+    responses = await asyncio.gather(*map(ask, sorted(peers)))
+    short = []
+    for replica in held:
+        others = [each[replica.partition_id] for each in responses if replica.partition_id in each]
+        if others and all(_is_behind(replica, each) for each in others):
+            short.append(replica.partition_id)
+    return tuple(sorted(short))
+
+
+def _is_behind(replica: Replica, other: LogEnd) -> bool:
+    end, epoch = end_of(replica)
+    if NO_EPOCH in (epoch, other.last_epoch):  # retention may have emptied a log
+        return end < other.end_offset
+    return (epoch, end) < (other.last_epoch, other.end_offset)
+
+
+async def stamp_periodically(node: Node, quorum: MetadataQuorum) -> None:
+    """Note stamps while the broker writes, so that an older copy is recognised; end at level 3."""
+    end_offsets = None
+    while not node.knows_latest or node.state.cluster.level <= LEVEL:
+        now = sum(each.stored.log.next_offset for each in node.replicas.values())
+        is_due = node.state.cluster.level == LEVEL and not quorum.is_alone and now != end_offsets
+        if is_due and await node.stamps.note():
+            end_offsets = now
+        await asyncio.sleep(_STAMP_S if node.knows_latest else _CONNECT_S)

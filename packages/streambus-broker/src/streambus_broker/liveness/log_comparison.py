@@ -1,0 +1,154 @@
+"""The controller compares the logs of a partition that has no live, proven member.
+
+It asks the live members where their logs end, and proposes the responses. The state machine elects
+the greatest log (`controller.election`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.commands import ElectByLogs
+from streambus_broker.controller.election import NO_LEADER, PROOF_LEVEL, LogEnd, choose_leader
+from streambus_broker.controller.state import Placed
+from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
+from streambus_broker.network.peers import PeerError
+from streambus_broker.partitions.epochs import NO_EPOCH
+from streambus_protocol import ErrorCode, ReplicaEndsRequest, ReplicaEndsResponse
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
+    from streambus_broker.quorum.metadata import MetadataQuorum
+
+LOOK_S = 0.1
+_REST_S = 1.0
+_NO_REPLICA = -1
+_ELECTED_AT_ONCE = 2_000
+"""Partitions in one command: about a hundred kilobytes."""
+
+
+class LogComparison:
+    """Elects leaders by their logs while this broker is the controller.
+
+    Args:
+        node: This broker.
+        quorum: The metadata quorum.
+    """
+
+    def __init__(self, node: Node, quorum: MetadataQuorum) -> None:
+        self._node = node
+        self._quorum = quorum
+        self._index = -1
+        self._waiting: list[Placed] = []
+
+    async def look(self) -> float | None:
+        """Compare the logs of all partitions that wait for it; return the seconds to rest."""
+        node, state = self._node, self._node.state
+        if not self._quorum.is_controller:
+            return _REST_S
+        if self._index != state.index:
+            self._index, self._waiting = state.index, self._find_waiting()
+        if not self._waiting:
+            return _REST_S
+        logs = await self._collect(self._waiting)
+        electable, compared = state.electable(), []
+        for topic, number, record in self._waiting:
+            ends = tuple(logs.get(record.partition_id, ()))
+            if choose_leader(record, electable, ends, state.min_in_sync(topic, number)) >= 0:
+                compared.append(
+                    (topic.name, number, record.partition_id, record.partition_epoch, ends)
+                )
+        with contextlib.suppress(RefusedError, UncertainError):  # retried at the next look
+            for first in range(0, len(compared), _ELECTED_AT_ONCE):
+                command = ElectByLogs(tuple(compared[first : first + _ELECTED_AT_ONCE]))
+                count = await self._quorum.propose(command)
+                node.cluster_logger.info("elect", "leaders elected by their logs", partitions=count)
+        return None
+
+    def _find_waiting(self) -> list[Placed]:
+        """The leaderless partitions with enough live members; warn of those with too few."""
+        state = self._node.state
+        living, waiting, absent = state.living, [], set[int]()
+        for topic in state.topics.values():
+            for number, record in enumerate(topic.partitions):
+                if record.leader != NO_LEADER or living.isdisjoint(record.unproven):
+                    continue
+                needed = min(state.min_in_sync(topic, number), len(record.in_sync))
+                if len(living.intersection(record.in_sync)) >= needed:
+                    waiting.append(Placed(topic, number, record))
+                else:
+                    absent |= set(record.in_sync) - living
+        if absent:
+            self._node.cluster_logger.warning(
+                "elect",
+                "partitions have no leader: their live replicas did not stop cleanly, and may have"
+                " lost records; start these brokers, or run `streambus cluster elect-unclean`",
+                category="cluster", brokers=sorted(absent), sparse=True,
+            )  # fmt: skip
+        return waiting
+
+    async def _collect(self, waiting: Sequence[Placed]) -> dict[int, list[LogEnd]]:
+        """Ask all live members at once; return the logs by partition id."""
+        asked: dict[int, list[int]] = {each: [] for each in sorted(self._node.state.living)}
+        for _, _, record in waiting:
+            for member in asked.keys() & record.in_sync:
+                asked[member].append(record.partition_id)
+        responses = await asyncio.gather(
+            *(ask_ends(self._node, self._quorum, *each) for each in asked.items() if each[1])
+        )
+        logs: dict[int, list[LogEnd]] = {}
+        for response in responses:
+            for partition_id, end in response.items():
+                logs.setdefault(partition_id, []).append(end)
+        return logs
+
+
+async def ask_ends(
+    node: Node, quorum: MetadataQuorum, broker_id: int, partition_ids: Sequence[int]
+) -> dict[int, LogEnd]:
+    """Return where a broker's logs end, by partition id; nothing without a response."""
+    request = ReplicaEndsRequest(node.config.node_id, node.state.index, tuple(partition_ids))
+    if broker_id == node.config.node_id:
+        response = await tell_ends(node, quorum, request)
+    elif (link := quorum.transport.link(broker_id)) is None:
+        return {}
+    else:
+        try:
+            response = await link.request(request, ReplicaEndsResponse, 2 * REQUEST_TIMEOUT_S)
+        except PeerError:
+            return {}
+    rows = zip(partition_ids, response.last_epochs, response.end_offsets, strict=False)
+    return {each: LogEnd(broker_id, epoch, end) for each, epoch, end in rows if end != _NO_REPLICA}
+
+
+async def tell_ends(
+    node: Node, quorum: MetadataQuorum, request: ReplicaEndsRequest
+) -> ReplicaEndsResponse:
+    """REPLICA_ENDS. With the asker's metadata applied, no replica follows a deposed leader."""
+    if node.state.index < request.metadata_index and not await quorum.catch_up(REQUEST_TIMEOUT_S):
+        return ReplicaEndsResponse(ErrorCode.NO_QUORUM, quorum.why_no_quorum(), (), ())
+    if node.storage.is_final:
+        return ReplicaEndsResponse(ErrorCode.STORAGE_FAILED, str(node.storage.error), (), ())
+    if node.me is None and node.state.cluster.level >= PROOF_LEVEL:
+        # Its registration may yet report a loss.
+        return ReplicaEndsResponse(ErrorCode.STALE_BROKER_EPOCH, "not registered yet", (), ())
+    ends = [end_of(node.replicas.get(each)) for each in request.partition_ids]
+    offsets, epochs = tuple(end for end, _ in ends), tuple(epoch for _, epoch in ends)
+    return ReplicaEndsResponse(0, None, offsets, epochs)
+
+
+def end_of(replica: Replica | None) -> tuple[int, int]:
+    """The offset after the records that may be committed, and the epoch of the last one."""
+    if replica is None:
+        return _NO_REPLICA, NO_EPOCH
+    end, leading = replica.stored.log.next_offset, replica.leading
+    if leading is not None:
+        # A new leader's high watermark lags behind the records that its predecessor committed.
+        end = max(leading.high_watermark, leading.epoch_start)
+    return end, replica.stored.epochs.epoch_before(end)

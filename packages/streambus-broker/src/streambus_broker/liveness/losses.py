@@ -1,0 +1,78 @@
+"""What a registration says about the broker's data directory: proof of a clean stop, or a loss.
+
+A stopping broker writes its incarnation behind all its records. The tree recovers a prefix of its
+writes, so a directory with the registered incarnation has everything that the broker acknowledged.
+Any other directory is unproven (`controller.election`).
+"""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.election import PROOF_LEVEL
+from streambus_broker.errors import RefusedError
+from streambus_broker.liveness import level_2
+from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
+from streambus_broker.log.keys import CLEAN_STOP_KEY, partition_of
+from streambus_protocol import ErrorCode
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    from streambus_broker.controller.commands import RegisterBroker
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.metadata import MetadataQuorum
+
+
+def note_clean_stop(node: Node) -> None:
+    """Record a clean stop; call it once the broker acknowledges nothing more, and then sync.
+
+    Raises:
+        StorageError: It was not recorded.
+    """
+    if node.knows_latest and not node.storage.is_final:
+        node.store.tree.put(CLEAN_STOP_KEY, node.incarnation)
+
+
+async def with_losses(
+    node: Node, quorum: MetadataQuorum, command: RegisterBroker
+) -> RegisterBroker:
+    """Add to a registration what the data directory proves, and what it is known to have lost.
+
+    Raises:
+        RefusedError: The present metadata cannot be learnt now; a retry may succeed.
+    """
+    is_only_member = quorum.is_alone and not quorum.membership.learners
+    is_intact = not (node.repaired.ids or quorum.vote_floor.is_log_short)
+    if is_intact and (is_only_member or not quorum.machine.history_end):
+        return command  # no other replica exists; or the directory is new
+    if not await quorum.catch_up(REQUEST_TIMEOUT_S):
+        raise RefusedError(ErrorCode.NO_QUORUM, quorum.why_no_quorum())
+    level = node.state.cluster.level
+    if node.knows_latest:
+        return command  # the same process registers again
+    node.repaired.expand(node.replicas)
+    if not is_only_member and level >= level_2.LEVEL and _has_lost_records(node):
+        command = replace(command, is_older_copy=True)
+    elif level == level_2.LEVEL:
+        command = replace(command, short_logs=await level_2.find_short_logs(node, quorum))
+    if level < PROOF_LEVEL:
+        return command
+    tree = node.store.tree
+    with contextlib.suppress(StorageError):  # then it is unproven; appends report the failure
+        last = tree.last()
+        highest_id = 0 if last is None else int.from_bytes(partition_of(last[0]))
+        if highest_id >= node.state.cluster.next_partition_id:
+            command = replace(command, unknown_id_max=highest_id)
+        command = replace(command, stopped_cleanly=tree.get(CLEAN_STOP_KEY) or b"")
+        if not command.is_older_copy:  # else a new stamp would hide the loss from the next start
+            command = replace(command, stamp=await node.stamps.write())
+    return command
+
+
+def _has_lost_records(node: Node) -> bool:
+    """Whether the directory is an older copy, or a repaired log still counts as in sync."""
+    repaired = (node.replicas[each] for each in node.repaired.ids & node.replicas.keys())
+    mine = node.config.node_id
+    return node.stamps.is_older_copy or any(mine in each.record.in_sync for each in repaired)

@@ -1,0 +1,93 @@
+"""Keeps truncated records that come back with an older directory from winning an election.
+
+Elections rank logs by their last leader epoch. A follower may truncate records of an epoch that its
+leader lacks, and then help to commit records of an earlier epoch. An older state of its directory
+would outrank the complete logs (figure 8 of the Raft paper).
+
+So after such a truncation, and at each start, the broker writes a rising stamp behind its records,
+syncs it, and notes it in the metadata. Only then does the replica fetch again. A directory with a
+lower stamp than the noted one has lost records, and its broker leaves every in-sync set.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.commands import NoteStamp
+from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.log.keys import STAMP_KEY
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    from streambus_broker.partitions.node import Node
+
+LOOK_S = 0.1
+_REST_S = 10.0
+
+
+class Stamps:
+    """Stamps this broker's data directory, and compares it with the metadata.
+
+    Args:
+        node: This broker.
+
+    Attributes:
+        stored: The last stamp that was written.
+        held: The ids of the partitions that do not fetch until a stamp is noted.
+
+    Raises:
+        StorageError: The stored stamp cannot be read.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self.stored = int.from_bytes(node.store.tree.get(STAMP_KEY) or b"")
+        self.held: set[int] = set()
+        self._node = node
+        self._truncations = 0
+
+    @property
+    def is_older_copy(self) -> bool:
+        """Whether the metadata, which must be up to date, has a later stamp than the directory."""
+        return self.stored < self._noted
+
+    @property
+    def _noted(self) -> int:
+        return self._node.state.stamps.get(self._node.config.node_id, 0)
+
+    async def write(self) -> int:
+        """Write and sync a new stamp: the time in ms, unless the clock went back.
+
+        Raises:
+            StorageError: It is not durable.
+        """
+        node = self._node
+        stamp = max(node.clock_ms(), self._noted + 1, self.stored + 1)
+        sequence = node.store.tree.put(STAMP_KEY, stamp.to_bytes(8))
+        self.stored = stamp
+        await node.durability.durable(sequence)
+        return stamp
+
+    async def note(self) -> bool:
+        """Write a new stamp, and note it in the metadata; return whether that succeeded."""
+        me = self._node.me
+        if me is not None:
+            with contextlib.suppress(StorageError, RefusedError, UncertainError):
+                await self._node.propose(NoteStamp(me.broker_id, me.epoch, await self.write()))
+                return True
+        return False
+
+    def hold(self, *partition_ids: int) -> None:
+        """Keep partitions from beginning to fetch until a new stamp is noted."""
+        self.held.update(partition_ids)
+        self._truncations += 1
+        self._node.stir()
+
+    async def look(self) -> float | None:
+        """Note a stamp if partitions wait for one; return the seconds to rest, if any."""
+        node, truncations = self._node, self._truncations
+        if self.held and await self.note() and truncations == self._truncations:
+            released, self.held = self.held, set()
+            for partition_id in sorted(released & node.replicas.keys()):
+                node.fetchers.follow(node.replicas[partition_id])
+        return None if self.held else _REST_S

@@ -1,0 +1,96 @@
+"""Keeps a voter whose metadata log has lost entries from electing a leader that lacks them.
+
+The data tree records the last entry that this broker has acknowledged or applied. That mark is
+written before any record that depends on the entry. If the metadata log ends before the mark at a
+start, the broker votes as if it still had that entry: only for a candidate with a log at least as
+up to date. That excludes the broker itself until it has caught up.
+
+If every voter has shown its log and none reaches the mark, the best of these logs may win: nothing
+better exists. An equal loss in both trees goes unnoticed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import struct
+from typing import TYPE_CHECKING
+
+from streambus_broker.log.keys import METADATA_END_KEY
+from streambus_raft import VoteReply, VoteRequest
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+
+    from streambus_broker.quorum.raft_log import TreeLogStorage
+    from streambus_raft import PeerMessage
+    from streambus_storage import LSMTree
+
+_POSITION = struct.Struct(">QQ")
+"""(term, index) of an entry; such pairs compare as Raft compares logs."""
+
+
+class VoteFloor:
+    """The least log for which this broker votes.
+
+    Args:
+        data: The data tree.
+        log: The metadata log.
+        other_voters: Returns the ids of the other voters.
+
+    Raises:
+        StorageError: The data tree cannot be read.
+    """
+
+    def __init__(
+        self, data: LSMTree, log: TreeLogStorage, other_voters: Callable[[], Collection[int]]
+    ) -> None:
+        self._data = data
+        self._log = log
+        self._other_voters = other_voters
+        stored = data.get(METADATA_END_KEY)
+        self._mark: tuple[int, int] = (0, 0) if stored is None else _POSITION.unpack(stored)
+        self._floor = self._mark if self._end() < self._mark else None
+        self._shown: dict[int, tuple[int, int]] = {}
+
+    @property
+    def is_log_short(self) -> bool:
+        """Whether the log had lost entries at the start, and the broker has not registered yet."""
+        return self._floor is not None
+
+    def note(self, index: int) -> None:
+        """Raise the mark to an entry that is being acknowledged or applied."""
+        log = self._log
+        index = min(index, log.last_index())
+        if index >= log.first_index() - 1 and (log.term(index), index) > self._mark:
+            self._write((log.term(index), index))
+
+    def caught_up(self) -> None:
+        """Vote freely again: a registration of this process is committed and applied."""
+        if self._floor is not None:
+            self._floor = None
+            self._write(self._end())
+
+    def admits(self, message: PeerMessage) -> bool:
+        """Whether Raft may see a message: not if it could elect a log below the floor."""
+        if self._floor is None or self._end() >= self._floor:
+            return True
+        candidate: tuple[int, int]
+        if isinstance(message, VoteRequest):
+            candidate = self._shown[message.sender] = (message.last_term, message.last_index)
+        elif isinstance(message, VoteReply) and message.granted:
+            candidate = self._end()
+        else:
+            return True
+        if self._shown.keys() >= set(self._other_voters()):
+            return candidate >= min(self._floor, max((self._end(), *self._shown.values())))
+        return candidate >= self._floor
+
+    def _end(self) -> tuple[int, int]:
+        last = self._log.last_index()
+        return self._log.term(last), last
+
+    def _write(self, position: tuple[int, int]) -> None:
+        with contextlib.suppress(StorageError):  # the next entry tries again
+            self._data.put(METADATA_END_KEY, _POSITION.pack(*position))
+            self._mark = position
