@@ -6,7 +6,7 @@ import json
 
 from streambus_broker import __version__
 from streambus_broker.kubernetes.documents import documents
-from streambus_broker.kubernetes.values import CHOICES
+from streambus_broker.kubernetes.values import CHOICES, TOO_FEW_REPLICAS, type_of
 from streambus_broker.kubernetes.writing import write
 from tests.repository.conftest import ROOT
 
@@ -20,6 +20,14 @@ version: {__version__}
 appVersion: "{__version__}"
 kubeVersion: ">=1.29.0-0"
 """
+# JSON Schema cannot compare two values. Without `replicas`, Kubernetes starts one pod.
+CHECKS = """\
+{{- $replicas := ternary 1 (int .Values.replicas) (kindIs "invalid" .Values.replicas) }}
+{{- $voters := int .Values.voters }}
+{{- if and (gt $replicas 0) (lt $replicas $voters) }}
+{{- fail (printf MESSAGE $replicas $voters) }}
+{{- end }}
+""".replace("MESSAGE", json.dumps(TOO_FEW_REPLICAS))
 
 
 def values() -> str:
@@ -28,6 +36,26 @@ def values() -> str:
     for name, choice in CHOICES.items():
         lines += ["", f"# {choice.meaning}", f"{name}: {json.dumps(choice.default)}"]
     return "\n".join(lines) + "\n"
+
+
+def schema() -> str:
+    """The JSON Schema by which Helm refuses unknown names and wrong types."""
+    properties = {
+        name: {"description": choice.meaning, **type_of(name).schema()}
+        for name, choice in CHOICES.items()
+    }
+    properties["global"] = {"description": "Helm passes it to every subchart. Not used."}
+    properties["enabled"] = {"description": "For the `condition` of a parent chart. Not used."}
+    document = {
+        "$schema": "http://json-schema.org/draft-07/schema#",
+        "$comment": HEAD.strip("# \n"),
+        "type": "object",
+        "additionalProperties": False,
+        # Helm removes a value that is set to null before it validates.
+        "required": [name for name in CHOICES if not type_of(name).accepts(None)],
+        "properties": properties,
+    }
+    return json.dumps(document, indent=2) + "\n"
 
 
 def defaults_of_chart() -> dict[str, object]:
@@ -42,7 +70,8 @@ def files() -> dict[str, str]:
     return {
         "Chart.yaml": CHART,
         "values.yaml": values(),
-        "templates/cluster.yaml": HEAD + write(documents()),
+        "values.schema.json": schema(),
+        "templates/cluster.yaml": HEAD + CHECKS + write(documents()),
     }
 
 

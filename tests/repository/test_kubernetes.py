@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import subprocess
 from typing import TYPE_CHECKING, Any
 
+import jsonschema
 import pytest
 
 from streambus_broker.errors import BrokerError
 from streambus_broker.kubernetes.command import manifests
-from streambus_broker.kubernetes.values import CHOICES
+from streambus_broker.kubernetes.values import CHOICES, InvalidValueError, defaults, type_of
 from tests.client.test_command_line import streambus
 from tests.repository import chart_files
 
@@ -28,7 +30,19 @@ CHOSEN: dict[str, dict[str, Any]] = {
         "nodeSelector": {"disk": "ssd"}, "podAnnotations": {"a": "b"},
         "clients": [{"namespaceSelector": {}}], "image": "registry.example/streambus:1",
     },
+    "stopped": {"replicas": 0, "voters": "3", "securitySecret": False, "serviceMonitor": "true"},
 }  # fmt: skip
+REFUSED = [
+    ({"replicas": 1}, r"replicas \(1\) must be at least voters \(3\)"),
+    ({"replicas": None}, r"replicas \(1\) must be at least voters \(3\)"),
+    ({"replicas": 4, "voters": "5"}, r"replicas \(4\) must be at least voters \(5\)"),
+    ({"replicas": "three"}, "replicas"),
+    ({"voters": 0}, "voters"),
+    ({"voters": None}, "voters"),
+    ({"securitySecret": {"name": "x"}}, "securitySecret"),
+    ({"serviceMonitor": "false"}, "serviceMonitor"),
+    ({"settings": {"rack": "a"}}, "settings"),
+]
 
 
 def test_the_chart_is_written_from_the_description() -> None:
@@ -45,13 +59,8 @@ def test_the_chart_is_written_from_the_description() -> None:
 @pytest.mark.parametrize("chosen", CHOSEN)
 def test_helm_gives_the_same_manifests(chosen: str, tmp_path: Path) -> None:
     yaml = pytest.importorskip("yaml")
-    helm = shutil.which("helm")
-    if helm is None:
-        pytest.skip("helm is not installed")
+    done = helm_template(CHOSEN[chosen], tmp_path)
     values = tmp_path / "values.json"
-    values.write_text(json.dumps(CHOSEN[chosen]))
-    command = [helm, "template", "bus", str(chart_files.FOLDER), "-n", "shop", "-f", str(values)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     printed = streambus("kubernetes", "manifest", "bus", "-n", "shop", "-f", str(values))
     assert printed.returncode == 0, printed.stderr
@@ -79,3 +88,42 @@ def test_a_value_that_does_not_exist_is_refused() -> None:
     done = streambus("kubernetes", "manifest", "--set", "replica=3")
     assert done.returncode == 2
     assert set(chart_files.defaults_of_chart()) == set(CHOICES)
+
+
+def helm_template(values, tmp_path):
+    helm = shutil.which("helm")
+    if helm is None:
+        pytest.skip("helm is not installed")
+    path = tmp_path / "values.json"
+    path.write_text(json.dumps(values))
+    command = [helm, "template", "bus", str(chart_files.FOLDER), "-n", "shop", "-f", str(path)]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize(("values", "problem"), REFUSED)
+def test_the_command_refuses_invalid_values(values, problem):
+    with pytest.raises(InvalidValueError, match=problem):
+        manifests(values, "bus", "shop")
+
+
+@pytest.mark.parametrize(("values", "problem"), [*REFUSED, ({"securitysecret": "x"}, "tysecret")])
+def test_helm_refuses_invalid_values(values, problem, tmp_path):
+    done = helm_template(values, tmp_path)
+    assert done.returncode == 1
+    assert re.search(problem, done.stderr)
+
+
+def test_helm_accepts_the_values_of_a_parent_chart(tmp_path):
+    done = helm_template({"global": {"region": "a"}, "enabled": True}, tmp_path)
+    assert done.returncode == 0, done.stderr
+
+
+def test_the_schema_and_the_command_accept_the_same_types():
+    validator = jsonschema.Draft7Validator(json.loads(chart_files.schema()))
+    assert validator.is_valid(defaults())
+    assert not validator.is_valid(defaults() | {"securitysecret": "x"})
+    samples = (None, True, False, -1, 0, 1, 3.0, 1.5, "", "3", "true", "false", [], [{}], {})
+    for name in CHOICES:
+        for value in samples:
+            expected = validator.is_valid(defaults() | {name: value})
+            assert type_of(name).accepts(value) == expected, (name, value)

@@ -1,4 +1,9 @@
 # Written by `python -m tests.repository.chart_files`; do not edit by hand.
+{{- $replicas := ternary 1 (int .Values.replicas) (kindIs "invalid" .Values.replicas) }}
+{{- $voters := int .Values.voters }}
+{{- if and (gt $replicas 0) (lt $replicas $voters) }}
+{{- fail (printf "replicas (%d) must be at least voters (%d), or 0 to stop the cluster; for a new cluster of one broker, set voters=1 too" $replicas $voters) }}
+{{- end }}
 ---
 apiVersion: "v1"
 kind: "ConfigMap"

@@ -33,6 +33,7 @@ def manifests(given: dict[str, Any], name: str, namespace: str) -> list[dict[str
 
     Raises:
         UnknownValueError: There is no such value.
+        InvalidValueError: A value has the wrong type, or contradicts another value.
     """
     values = chosen(given)
     return [

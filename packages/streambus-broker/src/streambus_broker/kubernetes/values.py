@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from streambus_broker._version import __version__
@@ -11,6 +12,46 @@ from streambus_protocol import NamedTuple
 
 class UnknownValueError(BrokerError):
     """A value's name is unknown; the message lists the known names."""
+
+
+class InvalidValueError(BrokerError):
+    """A value has the wrong type, or contradicts another value."""
+
+
+class ValueType(NamedTuple):
+    """What a value may be. Kubernetes validates the contents of maps and lists.
+
+    Attributes:
+        description: The type in words, for error messages.
+        types: The allowed types of JSON Schema.
+        minimum: The lowest allowed number.
+        pattern: The regular expression that a string must match.
+        constants: Values of other types that are allowed too.
+    """
+
+    description: str
+    types: tuple[str, ...]
+    minimum: int = 0
+    pattern: str = ""
+    constants: tuple[Any, ...] = ()
+
+    def accepts(self, value: Any) -> bool:
+        """Tell whether a value is valid according to `schema`."""
+        found = _json_type(value)
+        if found not in self.types:
+            return any(found == _json_type(each) and value == each for each in self.constants)
+        if found in ("integer", "number"):
+            return bool(value >= self.minimum)
+        return found != "string" or re.search(self.pattern, value) is not None
+
+    def schema(self) -> dict[str, Any]:
+        """Return the JSON Schema of this type."""
+        schema: dict[str, Any] = {"type": list(self.types)}
+        if "integer" in self.types:
+            schema["minimum"] = self.minimum
+        if self.pattern:
+            schema["pattern"] = self.pattern
+        return {"anyOf": [schema, {"enum": list(self.constants)}]} if self.constants else schema
 
 
 class Choice(NamedTuple):
@@ -52,6 +93,51 @@ CHOICES: dict[str, Choice] = {
     ),
 }  # fmt: skip
 
+_STRING = ValueType("a string", ("string", "null"))
+_SECRET = ValueType("the name of a secret", ("string", "null"), constants=(False,))
+_TYPE_OF_DEFAULT = {
+    "string": _STRING,
+    "null": _STRING,
+    "object": ValueType("a map", ("object", "null")),
+    "array": ValueType("a list", ("array", "null")),
+    "integer": ValueType("an integer of at least 0", ("integer", "null")),
+    # Every string but the empty one is true in a template, so "false" must be refused.
+    "boolean": ValueType(
+        "true or false",
+        ("boolean", "null"),
+        constants=(0, 1, "", "1", "true", "True", "TRUE", "yes", "on"),
+    ),
+}
+_TYPE_OF_NAME = {
+    "image": ValueType("the name of an image", ("string",), pattern="."),
+    "voters": ValueType(
+        "an integer of at least 1", ("integer", "string"), minimum=1, pattern="^[1-9][0-9]{0,8}$"
+    ),
+    "storage": ValueType("a size such as 20Gi", ("string", "integer", "number"), 1, "."),
+    "securitySecret": _SECRET,
+    "filesSecret": _SECRET,
+}
+TOO_FEW_REPLICAS = (
+    "replicas (%d) must be at least voters (%d), or 0 to stop the cluster;"
+    " for a new cluster of one broker, set voters=1 too"
+)
+"""The error message of both the command and the chart."""
+
+
+def type_of(name: str) -> ValueType:
+    """Return the type of a value."""
+    return _TYPE_OF_NAME.get(name) or _TYPE_OF_DEFAULT[_json_type(CHOICES[name].default)]
+
+
+def _json_type(value: Any) -> str:
+    if isinstance(value, float):
+        return "integer" if value.is_integer() else "number"
+    names: dict[type, str] = {
+        type(None): "null", bool: "boolean", int: "integer", str: "string", list: "array",
+        dict: "object",
+    }  # fmt: skip
+    return names.get(type(value), "other")
+
 
 def defaults() -> dict[str, Any]:
     """The default of every value."""
@@ -63,12 +149,20 @@ def chosen(given: dict[str, Any]) -> dict[str, Any]:
 
     Raises:
         UnknownValueError: One of them does not exist.
+        InvalidValueError: One has the wrong type, or there are fewer replicas than voters.
     """
-    for name in given:
+    for name, value in given.items():
         if name not in CHOICES:
             known = ", ".join(CHOICES)
             raise UnknownValueError(f"there is no value {name!r}; there are {known}")
-    return _merged(defaults(), given)
+        if not type_of(name).accepts(value):
+            raise InvalidValueError(f"{name} must be {type_of(name).description}: {value!r:.100}")
+    values = _merged(defaults(), given)
+    values["voters"] = int(values["voters"])
+    replicas = 1 if values["replicas"] is None else values["replicas"]  # Kubernetes' default
+    if 0 < replicas < values["voters"]:
+        raise InvalidValueError(TOO_FEW_REPLICAS % (replicas, values["voters"]))
+    return values
 
 
 def _merged(below: dict[str, Any], above: dict[str, Any]) -> dict[str, Any]:
