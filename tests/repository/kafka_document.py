@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from streambus_broker.kafka.sasl import SASL_HANDSHAKE
-from streambus_broker.kafka.settings import SHARED
+from streambus_broker.kafka.settings import FIXED, SHARED, WITHOUT_EFFECT
 from streambus_broker.kafka.table import API_VERSIONS, SERVED, answer_versions
 from streambus_protocol import kafka
 from tests.repository.conftest import ROOT
@@ -69,9 +69,26 @@ _SETTINGS = """
 ## Settings of topics
 
 These have their Kafka names and values: {settings}.
+`max.message.bytes` can be at most 15 MiB.
 
-Settings that shape Kafka's files (`segment.bytes`, `flush.messages` and their like) are taken and
-have no effect. Any other setting is refused by its name.
+These tune Kafka's files or its tiered storage. They are accepted, have no effect, and are not
+stored: {without_effect}.
+
+These control features that StreamBus lacks. Only the value that turns the feature off is accepted,
+and it is not stored:
+
+| Setting | Accepted value | Why no other |
+|---|---|---|
+{fixed}
+
+Kafka 4's default for `message.timestamp.after.max.ms`, one hour, is a limit too, and is refused.
+
+Any other setting or value is refused with `INVALID_CONFIG`, and the topic is not created or
+changed. Deleting a setting that is not set succeeds.
+
+MirrorMaker 2 cannot create or update the copy of a topic that has a refused value. Add the setting
+to its `config.properties.exclude`, and leave `auto_create_topics` off: otherwise the copy is
+created with the default retention and cleanup policy.
 
 ## What is tested
 
@@ -159,8 +176,15 @@ def render() -> str:
         f" {_NOTES.get(kafka.APIS[key].name, '')} |"
         for key, versions in sorted(rows)
     ]
-    settings = ", ".join(f"`{name}`" for name in SHARED)
-    return _INTRODUCTION + "\n".join(lines) + "\n" + _SETTINGS.format(settings=settings)
+    settings = _SETTINGS.format(
+        settings=", ".join(f"`{name}`" for name in SHARED),
+        without_effect=", ".join(f"`{name}`" for name in sorted(WITHOUT_EFFECT)),
+        fixed="\n".join(
+            f"| `{name}` | {f'`{value}`' if value else 'empty'} | {reason} |"
+            for name, (value, reason) in FIXED.items()
+        ),
+    )
+    return _INTRODUCTION + "\n".join(lines) + "\n" + settings
 
 
 if __name__ == "__main__":

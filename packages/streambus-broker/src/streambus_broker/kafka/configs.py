@@ -35,7 +35,7 @@ TOPIC, BROKER = 2, 4
 _SOURCES = {"topic": 1, "broker": 4, "default": 5}
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
 _LIST = "cleanup.policy"
-"""The only setting that is a list."""
+"""The only stored setting that is a list."""
 _AS_NOW = -1
 _UNSUPPORTED = "only topics and brokers have settings here"
 
@@ -164,16 +164,21 @@ class ChangeConfigsTranslation(Translation):
         """A setting's new value; None resets it.
 
         Raises:
-            RefusedError: The request appends to, or subtracts from, a setting that is not a list.
+            RefusedError: The value is missing, or the operation does not apply to the setting.
         """
-        if change.config_operation in (_SET, _DELETE):
-            return None if change.config_operation == _DELETE else change.value
+        if change.config_operation == _DELETE:
+            return None
+        if change.value is None:
+            detail = f"{change.name!r} needs a value; delete the setting to restore its default"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+        if change.config_operation == _SET:
+            return str(change.value)
         if change.name != _LIST or change.config_operation not in (_APPEND, _SUBTRACT):
-            detail = f"{change.name!r} is set or deleted as a whole: it is no list"
+            detail = f"{change.name!r} can only be set or deleted as a whole"
             raise RefusedError(ErrorCode.INVALID_CONFIG, detail)
         record = self.node.state.topics.get(topic)
         now = "delete" if record is None else self.node.topic_settings(record).cleanup_policy
-        named = [item.strip() for item in (change.value or "").split(",")]
+        named = [item.strip() for item in change.value.split(",")]
         items = [item for item in now.split(",") if item not in named]
         return ",".join(sorted(items + (named if change.config_operation == _APPEND else [])))
 

@@ -1,14 +1,17 @@
 """Topic settings under Kafka's names. Pure.
 
-Settings of Kafka that shape files which StreamBus does not have are taken and have no effect, so
-that programs which always send them work. A setting that would change what consumers see is refused
-unless StreamBus has it, too.
+Kafka's settings fall into three groups. `SHARED` ones are translated. `FIXED` ones control a
+feature that StreamBus lacks, so only the value that turns the feature off is accepted. Those
+`WITHOUT_EFFECT` change nothing that producers or consumers see, so any value is accepted. Only
+shared settings are stored; deleting any other one therefore succeeds and changes nothing.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.table import INT64_MAX, settings_of
+from streambus_broker.config.topics import TopicSettings
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, NamedTuple
 
@@ -37,7 +40,7 @@ SHARED = {
     "compression.type": _Setting("compression", ConfigType.STRING, {"uncompressed": "none"}),
     "delete.retention.ms": _Setting("delete_retention_ms", ConfigType.LONG, {}),
     "max.compaction.lag.ms": _Setting(
-        "max_compaction_lag_ms", ConfigType.LONG, {str(2**63 - 1): "-1"}
+        "max_compaction_lag_ms", ConfigType.LONG, {str(INT64_MAX): "-1"}
     ),
     "max.message.bytes": _Setting("max_message_bytes", ConfigType.INT, {}),
     "message.timestamp.type": _Setting(
@@ -51,16 +54,47 @@ SHARED = {
     "retention.ms": _Setting("retention_ms", ConfigType.LONG, {}),
 }
 _KAFKA_NAMES = {setting.name: name for name, setting in SHARED.items()}
-_WITHOUT_EFFECT = frozenset(
+
+
+class _Fixed(NamedTuple):
+    """A setting with one supported value, and the reason why others are refused."""
+
+    value: str
+    reason: str
+
+
+_NO_TIMESTAMP_LIMIT = _Fixed(
+    str(INT64_MAX),
+    "StreamBus does not reject records by their timestamps (with"
+    " message.timestamp.type=LogAppendTime, retention does not depend on the producer's clock)",
+)
+_NO_THROTTLED_REPLICAS = _Fixed(
+    "", "replication_throttle_bytes_per_s applies to all replicas that are out of sync"
+)
+FIXED = {
+    "errors.deadletterqueue.group.enable": _Fixed("false", "StreamBus has no share groups"),
+    "follower.replication.throttled.replicas": _NO_THROTTLED_REPLICAS,
+    "leader.replication.throttled.replicas": _NO_THROTTLED_REPLICAS,
+    "message.timestamp.after.max.ms": _NO_TIMESTAMP_LIMIT,
+    "message.timestamp.before.max.ms": _NO_TIMESTAMP_LIMIT,
+    "message.timestamp.difference.max.ms": _NO_TIMESTAMP_LIMIT,
+    "remote.storage.enable": _Fixed("false", "StreamBus has no tiered storage"),
+    "unclean.leader.election.enable": _Fixed(
+        "false", "an unclean leader election happens only when an operator requests it"
+    ),
+}
+WITHOUT_EFFECT = frozenset(
     {
+        # These tune how Kafka writes and cleans its files.
         *("compression.gzip.level", "compression.lz4.level", "compression.zstd.level"),
         *("file.delete.delay.ms", "flush.messages", "flush.ms"),
-        *("index.interval.bytes", "message.downconversion.enable"),
-        *("message.format.version", "message.timestamp.after.max.ms"),
-        *("message.timestamp.before.max.ms", "message.timestamp.difference.max.ms"),
+        *("index.interval.bytes", "message.downconversion.enable", "message.format.version"),
         *("min.cleanable.dirty.ratio", "preallocate", "segment.bytes"),
         *("segment.index.bytes", "segment.jitter.ms", "segment.ms"),
-        "unclean.leader.election.enable",
+        # Kafka ignores these too while remote.storage.enable is false.
+        *("local.retention.bytes", "local.retention.ms"),
+        *("remote.copy.lag.bytes", "remote.copy.lag.ms"),
+        *("remote.log.copy.disable", "remote.log.delete.on.disable"),
     }
 )
 
@@ -77,19 +111,40 @@ def to_native(configs: Iterable[tuple[str, str | None]]) -> dict[str, str | None
     """Translate what a Kafka client sets; None resets a setting.
 
     Raises:
-        RefusedError: A setting is unknown here.
+        RefusedError: A setting or its value is not supported.
     """
     found: dict[str, str | None] = {}
     for name, value in configs:
         setting = SHARED.get(name)
         if setting is not None:
-            found[setting.name] = value if value is None else setting.values.get(value, value)
-        elif name not in _WITHOUT_EFFECT:
-            known = ", ".join(SHARED)
-            raise RefusedError(
-                ErrorCode.INVALID_CONFIG, f"setting {name!r} is not supported; these are: {known}"
-            )
+            found[setting.name] = None if value is None else _native_value(setting, value)
+        elif problem := _problem(name, value):
+            raise RefusedError(ErrorCode.INVALID_CONFIG, problem)
     return found
+
+
+def _native_value(setting: _Setting, value: str) -> str:
+    """Translate a value. As in Kafka, spaces around it and around a list's items are ignored."""
+    if setting.type == ConfigType.LIST:
+        return ",".join(sorted({item.strip() for item in value.split(",")}))
+    return setting.values.get(value.strip(), value.strip())
+
+
+def _problem(name: str, value: str | None) -> str | None:
+    """Why a setting that is not shared cannot be set or deleted; None if it can."""
+    # Any name can be deleted, since MirrorMaker deletes each one that its source knows and has
+    # not set. StreamBus's own names are the exception: they may be set, and would stay so.
+    if name in WITHOUT_EFFECT or (value is None and name not in settings_of(TopicSettings)):
+        return None
+    fixed = FIXED.get(name)
+    if fixed is None or value is None:
+        return f"setting {name!r} is not supported; these are: {', '.join(SHARED)}"
+    if value.strip().lower() == fixed.value:
+        return None
+    return (
+        f"{name}={value!r:.40} is not supported: {fixed.reason};"
+        f" leave it unset or set it to {fixed.value!r}"
+    )
 
 
 def to_kafka(name: str, value: str) -> KafkaSetting | None:
