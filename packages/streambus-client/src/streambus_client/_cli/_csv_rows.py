@@ -7,17 +7,18 @@ rewritten: a record holds its bytes, without the line end (LF, CRLF or CR). Blan
 
 from __future__ import annotations
 
+import contextlib
 import csv
 import re
 
 from streambus_client._cli._lines import LINE_BYTES_MAX, Lines, LineSplitter
 
-_DELIMITERS = b";\t|"
-_AS_COMMAS = bytes.maketrans(_DELIMITERS, b"," * len(_DELIMITERS))
+_DELIMITERS = frozenset(b",;\t|")
+_QUOTED_TEXT = re.compile(rb'(?<![^,;\t| ])"(?:[^"]|"")*+(?:"|$)')
 _LONE_CR = re.compile(rb"\r(?!\n)")
 _MARKED_CR = b"\r\r\n"
 """A lone CR, rewritten so that splitting at LF finds it. No other line then ends with two CRs."""
-_EXCEL_HINT = re.compile(rb"sep=.")
+_EXCEL_HINT = re.compile(rb"sep=(.)")
 _QUOTED = re.compile(rb'"(?:[^"]|"")*+"')
 
 
@@ -36,8 +37,9 @@ class QuoteError(ValueError):
 class RowSplitter:
     """Splits chunks of a CSV file into rows.
 
-    A quote opens a field only at the start of a row or after a delimiter: a comma, a semicolon, a
-    tab, a vertical bar, or the key separator.
+    A quote opens a field only at the start of a row, after the key, or after the file's delimiter.
+    A ``sep=`` line names that delimiter. Otherwise it is the one of comma, semicolon, tab and
+    vertical bar that the rows share. A row is refused if its end depends on a choice among several.
 
     After an invalid row, the rows before it are returned, and the next call raises.
 
@@ -52,6 +54,8 @@ class RowSplitter:
         self._held = b""  # a CR at the end of a chunk: its LF may follow
         self._row = bytearray()  # the lines so far of a row with an open quote
         self._first = 1
+        self._delimiters = _DELIMITERS  # those that are still possible
+        self._is_declared = False
         self._error: QuoteError | None = None
 
     def feed(self, chunk: bytes) -> Lines:
@@ -91,8 +95,9 @@ class RowSplitter:
             if lines.too_long and self._row:
                 raise QuoteError(self._first)
             for number, line in zip(lines.numbers, lines.texts, strict=True):
-                row = self._take(number, line)
-                if row and not (number == 1 and _EXCEL_HINT.fullmatch(row)):
+                if number == 1 and (hint := _EXCEL_HINT.fullmatch(line.rstrip(b"\r"))):
+                    self._delimiters, self._is_declared = frozenset(hint[1]), True
+                elif row := self._take(number, line):
                     numbers.append(self._first)
                     rows.append(row)
         except QuoteError as error:
@@ -103,6 +108,7 @@ class RowSplitter:
         """Add a line; return the row that it completes, or nothing."""
         if not self._row:
             self._first = number
+            self._narrow(line)
         if self._ends_in_quotes(number, line):
             self._row += line + b"\n"
             if len(self._row) > LINE_BYTES_MAX:
@@ -113,26 +119,53 @@ class RowSplitter:
             self._row.clear()
         return line.rstrip(b"\r")
 
+    def _narrow(self, line: bytes) -> None:
+        """Keep the delimiters that a row's first line has too; a title above it may have none."""
+        if not self._is_declared:
+            outside = _QUOTED_TEXT.sub(b"", line) if b'"' in line else line
+            shared = [each for each in self._delimiters if each in outside]
+            found = shared or [each for each in _DELIMITERS if each in outside]
+            self._delimiters = frozenset(found) or self._delimiters
+
     def _ends_in_quotes(self, number: int, line: bytes) -> bool:
-        in_quotes = bool(self._row)
+        in_quotes, key_end = bool(self._row), self._key_separator
         if b'"' not in line:
             return in_quotes
-        if self._key_separator is not None and b'"' not in self._key_separator:
-            line = line.replace(self._key_separator, b",")
-        # Latin-1 maps bytes to characters one to one, so any ASCII-based encoding works.
-        text = '"' * in_quotes + line.translate(_AS_COMMAS, b" \r").decode("latin-1")
-        # The reader takes the second line only if a quoted field is still open. It is strict for a
-        # row of several lines, where a stray quote would join rows.
-        reader = csv.reader((text, '"'), strict=in_quotes)
-        try:
-            next(reader)
-        except csv.Error:
-            problem = (
-                f"a quote is opened, and line {number} has text after the closing quote;"
-                ' write a quote within a quoted field as ""'
-            )
-            raise QuoteError(self._first, problem) from None
-        return reader.line_num > 1
+        verdicts = set()
+        for delimiter in self._delimiters:
+            mark = bytes([delimiter])
+            fields = line if key_end is None or b'"' in key_end else line.replace(key_end, mark, 1)
+            with contextlib.suppress(csv.Error):
+                verdicts.add(_is_open(fields, mark, in_quotes=in_quotes))
+        if len(verdicts) == 1:
+            return verdicts.pop()
+        names = " or ".join(repr(chr(each)) for each in sorted(self._delimiters))
+        problem = (
+            f"the row's end depends on the delimiter, which may be {names}; name it in a first"
+            " line such as sep=;"
+            if verdicts
+            else f"a quote is opened, and line {number} has text after the closing quote;"
+            ' write a quote within a quoted field as ""'
+        )
+        raise QuoteError(self._first, problem)
+
+
+def _is_open(line: bytes, delimiter: bytes, *, in_quotes: bool) -> bool:
+    """Whether a line ends within a quoted field.
+
+    Raises:
+        csv.Error: A field of several lines has text after its closing quote.
+    """
+    # Latin-1 maps bytes to characters one to one, so any ASCII-based encoding works.
+    commas = bytes.maketrans(b"," + delimiter, b"_,")
+    text = '"' * in_quotes + line.translate(commas, b" \r".replace(delimiter, b"")).decode(
+        "latin-1"
+    )
+    # The reader takes the second line only if a quoted field is still open. It is strict for a row
+    # of several lines, where a stray quote would join rows.
+    reader = csv.reader((text, '"'), strict=in_quotes)
+    next(reader)
+    return reader.line_num > 1
 
 
 def split_row(row: bytes, separator: bytes) -> tuple[bytes, bytes, bytes]:
