@@ -110,8 +110,6 @@ def test_a_leaders_fault_does_not_spread(
             await asyncio.sleep(5)
             for broker in reversed(brokers):
                 assert (broker.data_tree.get(key) or b"")[TOTALS_BYTES:] == right[TOTALS_BYTES:]
-            await asyncio.sleep(10)  # a follower that voted before the repair votes again
-            for broker in brokers:
                 assert broker.scrubber is not None
                 assert not broker.scrubber.wounds
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 
 from tests.cluster.calm import CalmCluster
+from tests.cluster.losses import restore_tree
 from tests.support.clients import Writing
 
 
@@ -52,12 +53,12 @@ def test_a_broker_whose_metadata_log_has_lost_its_end_is_rebuilt() -> None:
 
     async def script() -> None:
         await cluster.ready()
+        host = next(each for each in cluster.hosts.all if each is not cluster.controller())
+        earlier = host.disk.process_kill()
         await cluster.clients.create_topic(replication_factor=3)
         await asyncio.sleep(0.5)
-        host = next(each for each in cluster.hosts.all if each is not cluster.controller())
         cluster.hosts.kill(host, power_loss=True, mode="drop")
-        path = "/broker/meta/000001.wal"
-        host.disk.flip_bit(path, host.disk.files()[path] - 1)
+        restore_tree(host.disk, earlier, "/broker/meta/")  # without the topic's acknowledged entry
         host.damaged = True
         said: list[str] = []
         cluster.hosts.heard = lambda _, operation, event: said.append(f"{operation}: {event}")
