@@ -235,6 +235,12 @@ def test_byte_order_mark_is_explained() -> None:
     finding = convert(section, TABLES["topic"]).findings[0]
     assert finding.fate is Fate.UNKNOWN
     assert "byte order mark" in finding.reason
+    assert recognise("f", section).kind == "topic"
+
+
+def test_byte_order_mark_before_a_comment_changes_nothing() -> None:
+    clean = b"# settings\r\nretention.ms=1\r\n"
+    assert parse("f", b"\xef\xbb\xbf" + clean) == parse("f", clean)
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field, replace
 
-from streambus_migrate.config.properties import Entry, Section
+from streambus_migrate.config.properties import BYTE_ORDER_MARK, Entry, Section
 from streambus_migrate.config.rules import Fate, Rule, Table
 from streambus_migrate.config.security_keys import is_secret
 from streambus_migrate.config.values import InvalidValueError, NoCounterpartError, Value
@@ -26,7 +26,6 @@ VALUE_CHARACTERS_MAX = 200
 _KEY_SHAPE = re.compile(
     r"[a-z_-]{1,24}|[a-z0-9_-]{1,40}(?:\.[a-zA-Z0-9_-]{1,40}){1,12}", re.ASCII
 )  # narrow, because a line of a pasted key or token is parsed as a key
-_BYTE_ORDER_MARKS = ("\u00ef\u00bb\u00bf", "\ufeff")
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,7 +159,7 @@ def _written(value: Value) -> str:
 
 def _unknown(entry: Entry) -> Finding:
     """Report a key that no table knows, without repeating text that may be part of a secret."""
-    if entry.key.startswith(_BYTE_ORDER_MARKS):
+    if entry.key.startswith((BYTE_ORDER_MARK, "\ufeff")):
         reason = "the file begins with a byte order mark, which Kafka takes for part of this key"
     elif not entry.value and not _KEY_SHAPE.fullmatch(entry.key):
         reason = "no '=' and no key: a line that lost the backslash before it?"

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from streambus_migrate.config.consumer_keys import CONSUMER
 from streambus_migrate.config.producer_keys import PRODUCER
+from streambus_migrate.config.properties import BYTE_ORDER_MARK
 from streambus_migrate.config.server_keys import SERVER
 from streambus_migrate.config.topic_keys import TOPIC
 from streambus_migrate.errors import UnknownKindError
@@ -25,7 +26,7 @@ def recognise(path: str, section: Section) -> Table:
     """
     if section.kind is not None:
         return TABLES[section.kind]
-    keys = {entry.key for entry in section.entries}
+    keys = {entry.key.removeprefix(BYTE_ORDER_MARK) for entry in section.entries}
     known = {kind: sum(key in table.rules for key in keys) for kind, table in TABLES.items()}
     most = max(known.values())
     best = [kind for kind, count in known.items() if count == most and count]

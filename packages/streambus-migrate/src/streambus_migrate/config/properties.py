@@ -25,6 +25,7 @@ from streambus_client.inputs import paths
 from streambus_client.inputs.text import to_utf8
 from streambus_migrate.errors import NotPropertiesError, UnreadableFileError
 
+BYTE_ORDER_MARK = BOM_UTF8.decode("latin-1")
 FILE_BYTES_MAX = 256 * 1024  # Kafka's own longest sample has 8 KiB
 JOINING_BYTES_MAX = 32 * 1024 * 1024
 """Bytes looked at while continued lines are joined: the parser looks at all that came before, once
@@ -116,6 +117,8 @@ def parse(path: str, content: bytes) -> list[Section]:
     if b"\0" in content:
         problem = "is not a properties file: it holds NUL bytes (UTF-16?); save it as ISO-8859-1"
         raise NotPropertiesError(path, problem)
+    if re.match(rb"\s*[#!]|[ \t]*[\r\n]", content.removeprefix(BOM_UTF8)):
+        content = content.removeprefix(BOM_UTF8)  # before a comment or blank line it hides no key
     lines = content.decode("latin-1").splitlines()
     if any(_DESCRIBE_HEADING.match(line) or _DESCRIBE_ENTRY.match(line) for line in lines):
         return _parse_description(lines)
