@@ -39,6 +39,10 @@ def test_written_rows_come_back_unchanged(table, delimiter, ending, step):
     [
         (b'1,24" tv\n2,x\n3,27" tv\n', [(1, b'1,24" tv'), (2, b"2,x"), (3, b'3,27" tv')]),
         (b'1, "a\r\nb" ,c\r\n2,end', [(1, b'1, "a\r\nb" ,c'), (3, b"2,end")]),
+        (b'id,n\n1,a|"b\n2,c"\n', [(1, b"id,n"), (2, b'1,a|"b'), (3, b'2,c"')]),
+        (b'a, b\nx;y\n1,5;"c\nd"\n', [(1, b"a, b"), (2, b"x;y"), (3, b'1,5;"c\nd"')]),
+        (b'"a,b";"c\nd"\n', [(1, b'"a,b";"c\nd"')]),
+        (b'sep=;\n1,5;"c\nd"\n', [(2, b'1,5;"c\nd"')]),
         (b'1,"a" b\n', [(1, b'1,"a" b')]),
         (b"sep=;\r\na;\xe4\r\n\r\n\r\nb;2\r\n", [(2, b"a;\xe4"), (5, b"b;2")]),
     ],
@@ -46,6 +50,11 @@ def test_written_rows_come_back_unchanged(table, delimiter, ending, step):
 @pytest.mark.parametrize("step", [1, 100])
 def test_rows_have_the_number_of_their_first_line(data, rows, step):
     assert rows_of(data, step=step) == rows
+
+
+def test_a_row_whose_end_depends_on_the_delimiter_is_refused():
+    with pytest.raises(QuoteError, match="may be ',' or ';'"):
+        rows_of(b'1,a;"b\n2,c"\n')
 
 
 def test_a_quote_opens_a_field_after_the_key_separator():

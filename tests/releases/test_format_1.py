@@ -144,6 +144,14 @@ def test_a_single_broker_is_not_merged_into_a_cluster(single, settings):
     assert files_of(single) == before
 
 
+def test_a_single_broker_keeps_its_node_id(single):
+    before = files_of(single)
+    config = BrokerConfig(data_dir=str(single), listen="127.0.0.1:0", http="off", node_id=3)
+    with pytest.raises(StoredStateError, match="belongs to node 1, this is node 3"):
+        EmbeddedBroker(config).start()
+    assert files_of(single) == before
+
+
 @pytest.mark.parametrize("meta", ["missing", "empty", "later format"])
 def test_records_that_cannot_be_identified_are_refused_unchanged(single, meta):
     (single / "meta").rename(single.parent / "aside")

@@ -52,7 +52,7 @@ def read_single(meta: LSMTree, config: BrokerConfig) -> ClusterState:
 
     Raises:
         StoredStateError: The metadata is of another format or invalid, or the settings name other
-            brokers.
+            brokers or another node id.
         StorageError: The tree cannot be read.
     """
     path, only = config.data_dir, (config.node_id,)
@@ -71,6 +71,10 @@ def read_single(meta: LSMTree, config: BrokerConfig) -> ClusterState:
             "belongs to a single broker, and cannot become part of another cluster",
             "start it without --voters and --join, and let the other brokers join it",
         )
+    owners = {each.leader for topic in topics for each in topic.partitions}
+    if owners and config.node_id not in owners:
+        problem = f"belongs to node {min(owners)}, this is node {config.node_id}"
+        raise StoredStateError(path, problem, f"start it with --node-id {min(owners)}")
     if any(topic.name == COORDINATION_TOPIC for topic in topics):
         raise StoredStateError(
             path,
