@@ -60,12 +60,12 @@ def client(world: World) -> Iterator[KafkaClient]:
         yield connected
 
 
-def log_in(client: KafkaClient, mechanism: str, password: str = PASSWORD) -> Any:
+def log_in(client: KafkaClient, mechanism: str, password: str = PASSWORD, user: str = "ann") -> Any:
     """Log in; the last answer, which may be a refusal."""
     assert client.ask(SaslHandshakeRequest(mechanism), 1).error_code == 0
     if mechanism == PLAIN:
-        return client.ask(SaslAuthenticateRequest(write_plain("ann", password)), 2)
-    scram = ScramClient(mechanism, "ann", password, "c" * 24)
+        return client.ask(SaslAuthenticateRequest(write_plain(user, password)), 2)
+    scram = ScramClient(mechanism, user, password, "c" * 24)
     challenge = client.ask(SaslAuthenticateRequest(scram.first()), 2)
     answer = client.ask(SaslAuthenticateRequest(scram.final(challenge.auth_bytes)), 2)
     if not answer.error_code:
@@ -151,9 +151,11 @@ def test_kafkas_tools_see_and_change_users(world: World, client: KafkaClient) ->
         "nobody": KafkaErrorCode.RESOURCE_NOT_FOUND,
     }
     world.admin.alter_grants("kim", add=["read t"])
-    with world.raw() as native:  # one password for every mechanism, and for no other one
+    with world.raw() as native:
         assert native.call(AuthenticateRequest(PLAIN, write_plain("kim", "one"))).session_ms > 0
-        assert alter(upsertion("kim", "two", 1)) == [0]
+        assert alter(upsertion("kim", "two", 1), deleted=(ScramCredentialDeletion("kim", 2),)) == [
+            0
+        ]
         assert native.is_closed()
     assert described("kim") == {"kim": ((1, 4096),)}
     gone = (ScramCredentialDeletion("kim", 1),)
@@ -164,6 +166,51 @@ def test_kafkas_tools_see_and_change_users(world: World, client: KafkaClient) ->
     assert alter(upsertion("a b", "one")) == [invalid]
     (kim,) = (each for each in world.admin.list_users() if each.name == "kim")
     assert kim == ("kim", False, ("read t",))
+
+
+@pytest.mark.parametrize("level", [2, 3])
+def test_each_scram_mechanism_has_its_own_credential_and_sessions(tmp_path, level):
+    with ExitStack() as held:
+        world = World(tmp_path, held, kafka_listen="127.0.0.1:0")
+        state = world.running.broker.node.state
+        state.cluster = state.cluster._replace(level=level)
+
+        def session(mechanism, password, user="kim"):
+            tls = Security(world.authority).context()
+            client = held.enter_context(KafkaClient(world.running.kafka_address, tls))
+            return None if log_in(client, mechanism, password, user).error_code else client
+
+        def alter(*upserted, deleted=()):
+            request = AlterUserScramCredentialsRequest(deleted, upserted)
+            assert [each.error_code for each in admin.ask(request, 0).results] == [0]
+
+        def is_open(client):
+            return bool(client.ask(MetadataRequest(()), 9).cluster_id)
+
+        admin = session(PLAIN, PASSWORD, "ann")
+        alter(upsertion("kim", "one", 1))
+        first, plain = session(SCRAM_SHA_256, "one"), session(PLAIN, "one")
+        alter(upsertion("kim", "two", 2))
+        assert is_open(first)
+        assert is_open(plain)
+        assert session(SCRAM_SHA_256, "one")
+        assert session(PLAIN, "two")
+
+        second = session(SCRAM_SHA_512, "two")
+        alter(upsertion("kim", "three", 2))
+        assert second.socket.recv(1) == b""
+        assert is_open(first)
+
+        second = session(SCRAM_SHA_512, "three")
+        alter(deleted=(ScramCredentialDeletion("kim", 1),))
+        assert first.socket.recv(1) == plain.socket.recv(1) == b""
+        assert is_open(second)
+        assert session(SCRAM_SHA_256, "one") is None
+
+        world.admin.change_password("kim", PASSWORD)
+        assert second.socket.recv(1) == b""
+        assert session(SCRAM_SHA_256, PASSWORD)
+        assert session(SCRAM_SHA_512, PASSWORD)
 
 
 def test_only_administrators_of_users_change_them(world: World, client: KafkaClient) -> None:

@@ -17,6 +17,7 @@ import anyio
 import pytest
 
 from streambus_broker.controller.commands import (
+    AlterCredentials,
     AlterGrants,
     RemoveUser,
     SetPassword,
@@ -44,7 +45,7 @@ from streambus_protocol import (
     HealthRequest,
     MetadataRequest,
 )
-from streambus_protocol.sasl import PLAIN, SCRAM_SHA_256, make_keys, write_plain
+from streambus_protocol.sasl import PLAIN, SCRAM_SHA_256, SCRAM_SHA_512, make_keys, write_plain
 from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
@@ -388,6 +389,18 @@ def test_no_password_is_in_a_log_or_a_representation(world: World, tmp_path: Pat
 
 def keys_of(password: str) -> tuple[Any, ...]:
     return ((SCRAM_SHA_256, *make_keys(SCRAM_SHA_256, password, b"s" * 16, 4096)),)
+
+
+def test_changes_of_two_mechanisms_merge_in_the_log_and_keep_their_order_in_a_snapshot():
+    sha_512 = ((SCRAM_SHA_512, *make_keys(SCRAM_SHA_512, "b", b"s" * 16, 4096)),)
+    state, restored = ClusterState(), ClusterState()
+    for index, keys in enumerate((keys_of("a"), sha_512)):
+        command = AlterCredentials("ann", keys, (), b"secret")
+        state.adopt(state.judge(index, decode_command(encode_command(command))))
+    restored.load(state.encode())
+    assert list(restored.users.passwords["ann"]) == [SCRAM_SHA_512, SCRAM_SHA_256]
+    state.adopt(state.judge(2, SetPassword("ann", False, keys_of("c"), b"")))
+    assert list(state.users.passwords["ann"]) == [SCRAM_SHA_256]
 
 
 def test_users_survive_a_snapshot_and_the_log() -> None:

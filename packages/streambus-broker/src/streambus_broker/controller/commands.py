@@ -343,6 +343,23 @@ class SetPassword:
     secret: bytes = field(repr=False)
 
 
+@_kind(45, level=3)
+class AlterCredentials:
+    """Set and delete SCRAM credentials of a user, and keep those of the other mechanisms.
+
+    Attributes:
+        user: The name; an unknown user is added.
+        keys: The credentials to set, as in `SetPassword`.
+        deleted: The mechanisms whose credentials are deleted.
+        secret: As in `SetPassword`.
+    """
+
+    user: str
+    keys: tuple[tuple[str, bytes, int, bytes, bytes], ...] = field(repr=False)
+    deleted: tuple[str, ...]
+    secret: bytes = field(repr=False)
+
+
 @_kind(41)
 class RemoveUser:
     """Remove a user with password and grants."""
@@ -526,6 +543,7 @@ Command = (
     | NoteAudit
     | NoteStamp
     | SetPassword
+    | AlterCredentials
     | RemoveUser
     | AddJoinToken
     | UseJoinToken

@@ -529,6 +529,7 @@ _JUDGES: dict[type, Callable[..., Changes]] = {
     c.RevokeCertificates: ClusterState._revoke,
     c.NoteAudit: ClusterState._note_audit,
     c.SetPassword: users.set_password,
+    c.AlterCredentials: users.alter_credentials,
     c.RemoveUser: users.remove,
     c.AddJoinToken: join_tokens.add,
     c.UseJoinToken: join_tokens.use,

@@ -3,6 +3,7 @@
 Rules:
 
 - The metadata holds a password's SCRAM keys, never the password.
+- Each SCRAM mechanism has its own credential. The one that was set last checks plaintext passwords.
 - An unknown name gets fake keys, the same at every broker and on every attempt. So a login does not
   reveal which users exist.
 - A removed user loses the grants and the ACLs that allow, too. Another user of that name begins
@@ -15,12 +16,15 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.acls import WILDCARD
 from streambus_broker.controller.changes import Changes
+from streambus_broker.controller.commands import SetPassword
 from streambus_broker.errors import RefusedError
 from streambus_broker.security.principal import is_name
 from streambus_protocol import ErrorCode, NamedTuple
 from streambus_protocol.sasl import (
     ITERATIONS_MAX,
     ITERATIONS_MIN,
+    PLAIN,
+    PLUS,
     SALT_BYTES_MAX,
     SCRAM_SHA_256,
     SCRAM_SHA_512,
@@ -31,7 +35,7 @@ from streambus_protocol.sasl import (
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from streambus_broker.controller.commands import RemoveUser, SetPassword
+    from streambus_broker.controller.commands import AlterCredentials, RemoveUser
     from streambus_broker.controller.state import ClusterState
 
 _KEY_BYTES = {SCRAM_SHA_256: 32, SCRAM_SHA_512: 64}
@@ -57,6 +61,20 @@ class Users(NamedTuple):
     def mechanism_of(self, user: str) -> str:
         """The SCRAM mechanism whose keys check a user's plaintext password."""
         return next(iter(self.passwords.get(user, ())), SCRAM_SHA_256)
+
+    def session_keys(self, mechanism: str, user: str) -> Mapping[str, ScramKeys] | None:
+        """Return the credentials on which a session depends; None for a user without any.
+
+        A password login depends on the credential that checked it. A token login depends on all,
+        so that it ends when the user is removed.
+        """
+        known = self.passwords.get(user)
+        used = self.mechanism_of(user) if mechanism == PLAIN else mechanism.removesuffix(PLUS)
+        return {used: known[used]} if known and used in known else known
+
+    def still_has(self, user: str, keys: Mapping[str, ScramKeys]) -> bool:
+        """Tell whether none of these credentials of a user was changed or deleted."""
+        return keys.items() <= self.passwords.get(user, {}).items()
 
     def row(self) -> list[object]:
         """The stored form, as a list for msgpack."""
@@ -103,6 +121,27 @@ def set_password(state: ClusterState, command: SetPassword) -> Changes:
     if not keys:
         del passwords[user]
     return Changes(users=Users(secret, passwords))
+
+
+def alter_credentials(state: ClusterState, command: AlterCredentials) -> Changes:
+    """Change some credentials of a user; raises as `as_set_password` and `set_password`."""
+    return set_password(state, as_set_password(state.users, command))
+
+
+def as_set_password(users: Users, command: AlterCredentials) -> SetPassword:
+    """Merge a change with a user's current credentials; the new ones come first.
+
+    Raises:
+        RefusedError: The command only deletes, and one of its credentials does not exist.
+    """
+    current = users.passwords.get(command.user, {})
+    missing = [each for each in command.deleted if each not in current]
+    if missing and not command.keys:
+        detail = f"{command.user:.300} has no password for {missing[0]}"
+        raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+    changed = {*command.deleted, *(each[0] for each in command.keys)}
+    kept = tuple((name, *keys) for name, keys in current.items() if name not in changed)
+    return SetPassword(command.user, not current, (*command.keys, *kept), command.secret)
 
 
 def remove(state: ClusterState, command: RemoveUser) -> Changes:

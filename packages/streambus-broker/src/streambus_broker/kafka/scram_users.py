@@ -1,7 +1,7 @@
 """Users with passwords, as Kafka's tools show and change them (KIP-554).
 
-A user has one password here. A credential for one mechanism replaces those for the others, so that
-no old password stays good beside a new one. Grants stay where a password goes.
+Setting or deleting the credential of one mechanism leaves that of the other. Deleting a credential
+leaves the user's grants.
 """
 
 from __future__ import annotations
@@ -9,7 +9,9 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller.commands import SetPassword
+from streambus_broker.controller.command_kinds import LEVEL_OF
+from streambus_broker.controller.commands import AlterCredentials
+from streambus_broker.controller.users import as_set_password
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.kafka.group_requests import GroupRequest
 from streambus_broker.kafka.translation import kafka_code
@@ -115,8 +117,6 @@ class AlterScramUsers(GroupRequest):
             RefusedError: A mechanism is unknown, or the metadata says no.
             UncertainError: Whether it has changed is not known.
         """
-        kept = dict(self.node.state.users.passwords.get(name, {}))
-        is_new = not kept
         given, deleted = self._given[name], self._deleted[name]
         if not {*deleted, *(each.mechanism for each in given)} <= set(_MECHANISMS):
             detail = "a password is kept for SCRAM-SHA-256 or SCRAM-SHA-512"
@@ -124,20 +124,24 @@ class AlterScramUsers(GroupRequest):
         if deleted.intersection(each.mechanism for each in given):
             detail = f"{name:.300} cannot get and lose a password for the same mechanism at once"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-        if given:
-            kept = {
-                _MECHANISMS[each.mechanism]: keys_of_salted(
-                    _MECHANISMS[each.mechanism], each.salted_password, each.salt, each.iterations
-                )
-                for each in given
-            }
-        for number in deleted:
-            if kept.pop(_MECHANISMS[number], None) is None and not given:
-                detail = f"{name:.300} has no password for {_MECHANISMS[number]}"
-                raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-        keys = tuple((mechanism, *each) for mechanism, each in kept.items())
-        secret = self.node.random.randbytes(_SECRET_BYTES)
-        await self.node.propose(SetPassword(name, is_new, keys, secret))
+        credentials = {
+            _MECHANISMS[each.mechanism]: keys_of_salted(
+                _MECHANISMS[each.mechanism], each.salted_password, each.salt, each.iterations
+            )
+            for each in given
+        }
+        command = AlterCredentials(
+            name,
+            tuple((mechanism, *keys) for mechanism, keys in credentials.items()),
+            tuple(_MECHANISMS[number] for number in sorted(deleted)),
+            self.node.random.randbytes(_SECRET_BYTES),
+        )
+        state = self.node.state
+        # This also refuses the deletion of a missing credential without a write to the log.
+        merged = as_set_password(state.users, command)
+        # Only the state machine merges concurrent changes of a user's two mechanisms correctly.
+        is_supported = state.cluster.level >= LEVEL_OF[AlterCredentials]
+        await self.node.propose(command if is_supported else merged)
 
     def failed(self, code: KafkaErrorCode) -> Any:
         """Give every user the same error."""

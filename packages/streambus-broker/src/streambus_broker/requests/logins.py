@@ -2,8 +2,8 @@
 
 Rules:
 
-- A session is bound to the keys that its login was checked against. With another password, or when
-  the user is removed, it ends at once.
+- A session is bound to the keys that its login was checked against. When they change, or when
+  the user is removed, it ends at once. A change of another mechanism's keys does not end it.
 - It ends by the broker's clock, whatever the client does. A new login of the same user prolongs it.
 - Nothing that a client sent is logged, but the name of a user who exists.
 """
@@ -24,14 +24,11 @@ from streambus_protocol import ErrorCode, NamedTuple
 from streambus_protocol.sasl import OAUTHBEARER, PLAIN, SaslError, write_bearer, write_plain
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from streambus_broker.controller.users import Users
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.node import Node
     from streambus_broker.security.login import Login
     from streambus_broker.telemetry.logs import Logger
-    from streambus_protocol.sasl import ScramKeys
 
 _PASSWORDS_AT_ONCE, _TOKENS_AT_ONCE = 2, 4
 """Concurrent login checks in threads. Tokens that wait for an issuer's keys block no passwords."""
@@ -190,8 +187,8 @@ class Logins:
         principal = Principal(server.credentials.own.domain, USER, passed.user)
         if connection.principal not in (None, principal):
             raise SaslError(f"the connection is that of {connection.principal}, and stays it")
-        keys = under_way.users.passwords.get(passed.user)
-        if keys != node.state.users.passwords.get(passed.user):
+        keys = under_way.users.session_keys(under_way.mechanism, passed.user)
+        if keys is not None and not node.state.users.still_has(passed.user, keys):
             raise SaslError("the password has changed meanwhile")
         lasts_ms = node.config.session_ms_max
         if passed.ends_ms is not None:
@@ -212,11 +209,11 @@ class Logins:
 
     def users_changed(self) -> None:
         """End the sessions of users who were removed, or whose password has changed."""
-        passwords: Mapping[str, Mapping[str, ScramKeys]] = self._node.state.users.passwords
+        users = self._node.state.users
         for connection in list(self._server.connections):
             caller = connection.principal
             if connection.keys is None or caller is None:
                 continue  # there was no password
-            if passwords.get(caller.name) != connection.keys:
+            if not users.still_has(caller.name, connection.keys):
                 detail = f"{caller.name} was removed, or has another password"
                 self._server.close_for(connection, "session_over", detail)
