@@ -51,12 +51,12 @@ RECORDS = delete_records.DeleteRecordsTopic("mine", (delete_records.DeleteRecord
 CHANGES: dict[str, tuple[Any, str | None]] = {
     "kafka_create_acls": (
         create_acls.CreateAclsRequest((create_acls.AclCreation(*RULE),)),
-        "'mia': ['read mine']",
+        "'acls': ['allow User:mia Read on Topic mine']",
     ),
     "kafka_describe_acls": (DescribeAclsRequest(*RULE), None),
     "kafka_delete_acls": (
         delete_acls.DeleteAclsRequest((delete_acls.DeleteAclsFilter(*RULE[:5], 1, 1),)),
-        "'mia': []",
+        "'acls': []",
     ),
     "kafka_alter_user_scram_credentials": (
         AlterUserScramCredentialsRequest((), (upsertion("mia", "one"),)),
