@@ -21,6 +21,8 @@ class PlayedRegistry:
         self.deleted: set[tuple[str, int]] = set()
         self.modes: dict[str, str] = {}
         self.rules: dict[str, str] = {"": "BACKWARD"}
+        self.configs: dict[str, dict[str, Any]] = {}
+        self.also_kept: tuple[str, ...] = ()
 
     def add(self, subject: str, version: int, number: int, schema: str, **more: Any) -> None:
         """Register a schema."""
@@ -44,7 +46,8 @@ class PlayedRegistry:
                         return 422
                 if self.modes.get(subject) != "IMPORT":
                     return 422
-                more = {key: body[key] for key in ("schemaType", "references") if body.get(key)}
+                kept = ("schemaType", "references", "ruleSet", "metadata", *self.also_kept)
+                more = {key: body[key] for key in kept if body.get(key)}
                 self.add(subject, body["version"], body["id"], body["schema"], **more)
                 return {"id": body["id"]}
             case "DELETE", ["subjects", subject, "versions", version]:
@@ -53,11 +56,18 @@ class PlayedRegistry:
             case "PUT", ["mode", subject]:
                 self.modes[subject] = body["mode"]
                 return body
+            case "GET", ["mode", subject]:
+                return {"mode": self.modes[subject]} if subject in self.modes else None
+            case "DELETE", ["mode", subject]:
+                return {"mode": self.modes.pop(subject)}
             case "GET", ["config", *subject]:
                 rule = self.rules.get("".join(subject))
-                return rule and {"compatibilityLevel": rule}
+                return rule and {"compatibilityLevel": rule} | self.configs.get(
+                    "".join(subject), {}
+                )
             case "PUT", ["config", *subject]:
                 self.rules["".join(subject)] = body["compatibility"]
+                self.configs["".join(subject)] = {k: body[k] for k in self.also_kept if k in body}
                 return body
         return 405
 

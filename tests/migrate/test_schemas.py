@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.migrate.cluster import run
 from tests.migrate.registry import PlayedRegistry, playing
 
@@ -26,7 +28,7 @@ def test_schemas_keep_ids_versions_references_and_deletions() -> None:
     assert target.versions == source.versions
     assert target.deleted == source.deleted
     assert target.rules == source.rules
-    assert set(target.modes.values()) == {"READWRITE"}
+    assert target.modes == {}
 
 
 def test_an_id_with_another_meaning_stops_everything() -> None:
@@ -36,6 +38,48 @@ def test_an_id_with_another_meaning_stops_everything() -> None:
         said = run("schemas", "--from", one, "--to", other, code=1)
     assert "has another schema with id 3: nothing was written" in said
     assert list(target.versions) == ["other"]
+
+
+@pytest.mark.parametrize("subject", ["a", "other"])
+def test_a_schema_that_differs_only_in_its_rules_stops_everything(subject: str) -> None:
+    source, target = filled(), PlayedRegistry()
+    source.add("a", 1, 1, '"int"', ruleSet={"domainRules": [{"name": "mask"}]})
+    target.add(subject, 1, 1, '"int"')
+    with playing(source) as one, playing(target) as other:
+        said = run("schemas", "--from", one, "--to", other, code=1)
+    assert "nothing was written (differences: ruleSet)" in said
+    assert list(target.versions) == [subject]
+
+
+def test_unknown_fields_are_copied_or_reported() -> None:
+    source, keeping, dropping = PlayedRegistry(), PlayedRegistry(), PlayedRegistry()
+    source.add("a", 1, 1, '"int"', future={"x": 1}, ts=5, guid="g", metadata=None)
+    source.configs[""] = {"compatibilityGroup": "major", "normalize": False}
+    keeping.also_kept = ("future", "compatibilityGroup")
+    with playing(source) as one, playing(keeping) as good, playing(dropping) as bad:
+        run("schemas", "--from", one, "--to", good)
+        assert "differences: future" in run("schemas", "--from", one, "--to", bad, code=1)
+        del source.versions["a"][1]["future"]
+        assert "lacks compatibilityGroup" in run("schemas", "--from", one, "--to", bad, code=1)
+    assert keeping.versions["a"][1]["future"] == {"x": 1}
+    assert keeping.configs[""] == {"compatibilityGroup": "major"}
+
+
+def test_rate_limited_requests_are_retried_and_modes_restored() -> None:
+    class Limited(PlayedRegistry):
+        calls = 0
+
+        def answer(self, method, path, query, body):
+            self.calls += 1
+            return 429 if self.calls in (1, 3) else super().answer(method, path, query, body)
+
+    source, target = Limited(), Limited()
+    source.add("a", 1, 1, '"int"')
+    target.modes["a"] = "READONLY"
+    with playing(source) as one, playing(target) as other:
+        run("schemas", "--from", one, "--to", other)
+    assert target.versions == source.versions
+    assert target.modes == {"a": "READONLY"}
 
 
 def test_a_registry_that_is_not_there_is_named() -> None:

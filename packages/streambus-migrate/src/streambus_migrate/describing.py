@@ -17,8 +17,8 @@ def schemas(
 ) -> None:
     """Copy schemas between registries with Confluent's REST API.
 
-    Ids, versions, references, deleted versions and rules of compatibility stay, so that stored
-    records can be read. It may be repeated. Nothing is written if an id means another schema there.
+    Ids, versions, references, rules, metadata, deleted versions and configuration are copied and
+    compared. It may be repeated. Nothing is written if an id means another schema there.
     """
     from streambus_migrate.schemas.copying import copy_schemas
     from streambus_migrate.schemas.registry import Registry

@@ -6,14 +6,21 @@ everything before anything is written.
 
 from __future__ import annotations
 
+import json
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_migrate.errors import RegistryError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
     from streambus_migrate.schemas.registry import Registry
+
+_NAMED = frozenset({"subject", "version", "id", "schemaType", "schema", "references", "deleted"})
+"""Fields of a version that `SchemaVersion` has attributes for."""
+_ASSIGNED = frozenset({"guid", "ts"})
+"""Fields that each registry assigns itself: they are neither copied nor compared."""
 
 
 class SchemaVersion(NamedTuple):
@@ -27,6 +34,7 @@ class SchemaVersion(NamedTuple):
         schema: The text.
         references: ``(name, subject, version)`` of others that it uses.
         deleted: Whether it is hidden from lists of versions, but still found by its id.
+        more: All other fields, such as ``ruleSet`` and ``metadata``, as a canonical JSON object.
     """
 
     subject: str
@@ -36,31 +44,49 @@ class SchemaVersion(NamedTuple):
     schema: str
     references: tuple[tuple[str, str, int], ...]
     deleted: bool
+    more: str = "{}"
 
 
 def read_versions(registry: Registry) -> list[SchemaVersion]:
     """Read every version of every subject, deleted ones included.
 
     Raises:
-        RegistryError: The registry does not answer.
+        RegistryError: The registry does not respond, or is not a schema registry.
     """
     found = []
-    for subject in registry.find("subjects", deleted="true") or ():
-        living = set(registry.find("subjects", subject, "versions") or ())
-        for version in registry.find("subjects", subject, "versions", deleted="true") or ():
-            one = registry.find("subjects", subject, "versions", version, deleted="true")
-            references = tuple(
-                (each["name"], each["subject"], each["version"])
-                for each in one.get("references") or ()
-            )
-            kind = one.get("schemaType") or "AVRO"
-            found.append(
-                SchemaVersion(
-                    subject, version, one["id"], kind, one["schema"], references,
-                    version not in living,
-                )
-            )  # fmt: skip
+    for subject in registry.get_list("subjects", deleted="true"):
+        path = ("subjects", subject, "versions")
+        living = set(registry.get_list(*path) if registry.find(*path) else ())
+        for version in registry.get_list(*path, deleted="true"):
+            one = registry.get(*path, version, deleted="true")
+            try:
+                found.append(_parse(subject, version, one, deleted=version not in living))
+            except (AttributeError, KeyError, TypeError) as error:
+                problem = f"sent a malformed response for version {version} of {subject}"
+                raise RegistryError(registry.name, problem) from error
     return found
+
+
+def _parse(subject: str, version: int, one: Mapping[str, Any], *, deleted: bool) -> SchemaVersion:
+    references = tuple(
+        (each["name"], each["subject"], each["version"]) for each in one.get("references") or ()
+    )
+    more = {
+        key: value
+        for key, value in one.items()
+        if key not in _NAMED | _ASSIGNED and value not in (None, {}, [])
+    }
+    kind, encoded = one.get("schemaType") or "AVRO", json.dumps(more, sort_keys=True)
+    return SchemaVersion(
+        subject, version, one["id"], kind, one["schema"], references, deleted, encoded
+    )
+
+
+def _differing(one: SchemaVersion, other: SchemaVersion, *, ignored: Iterable[str] = ()) -> str:
+    """Name the fields in which two versions differ; empty if there are none."""
+    first, second = (_body(each) | {"deleted": each.deleted} for each in (one, other))
+    keys = (first.keys() | second.keys()).difference(ignored)
+    return ", ".join(sorted(key for key in keys if first.get(key) != second.get(key)))
 
 
 def in_order(versions: Iterable[SchemaVersion]) -> list[SchemaVersion]:
@@ -91,15 +117,16 @@ def missing_versions(
         RegistryError: A version or an id means another schema there; ``name`` is the target's.
     """
     places = {(one.subject, one.version): one for one in ours}
-    texts = {one.id: one.schema for one in ours}
+    ids = {one.id: one for one in places.values()}
     missing = []
     for one in theirs:
         there = places.get((one.subject, one.version))
-        if there is not None and there[:6] != one[:6]:
+        if fields := _differing(one, there or one, ignored=("deleted",)):
             problem = f"has another schema as version {one.version} of {one.subject}"
-            raise RegistryError(name, f"{problem}: nothing was written")
-        if texts.get(one.id, one.schema) != one.schema:
-            raise RegistryError(name, f"has another schema with id {one.id}: nothing was written")
+            raise RegistryError(name, f"{problem}: nothing was written (differences: {fields})")
+        if fields := _differing(one, ids.get(one.id, one), ignored=("deleted", "version")):
+            problem = f"has another schema with id {one.id}"
+            raise RegistryError(name, f"{problem}: nothing was written (differences: {fields})")
         if there is None:
             missing.append(one)
     return missing
@@ -117,26 +144,51 @@ def copy_schemas(source: Registry, target: Registry) -> tuple[int, int]:
     theirs = read_versions(source)
     ours = read_versions(target)
     missing = in_order(missing_versions(theirs, ours, target.name))
-    subjects = list(dict.fromkeys(one.subject for one in missing))
-    try:
-        for subject in subjects:
+    hidden = {(one.subject, one.version) for one in ours if one.deleted}
+    to_delete = [
+        one
+        for one in reversed(in_order(theirs))
+        if one.deleted and (one.subject, one.version) not in hidden
+    ]
+    with ExitStack() as modes:
+        for subject in dict.fromkeys(one.subject for one in (*missing, *to_delete)):
+            before = target.find("mode", subject)
             target.change("PUT", "mode", subject, body={"mode": "IMPORT"}, force="true")
+            modes.callback(_restore_mode, target, subject, before)
         for one in missing:
             target.change("POST", "subjects", one.subject, "versions", body=_body(one))
-    finally:
-        for subject in subjects:
-            target.change("PUT", "mode", subject, body={"mode": "READWRITE"}, force="true")
-    known = {(one.subject, one.version): one.deleted for one in ours}
-    for one in reversed(in_order(theirs)):
-        if one.deleted and not known.get((one.subject, one.version), False):
+        for one in to_delete:
             target.change("DELETE", "subjects", one.subject, "versions", one.version)
-    _copy_compatibility(source, target, {one.subject for one in theirs})
-    left = set(theirs) - set(read_versions(target))
-    if left:
-        first = min(left)
-        problem = f"has version {first.version} of {first.subject} otherwise than it was sent"
-        raise RegistryError(target.name, problem)
+    problems = _copy_configs(source, target, {one.subject for one in theirs})
+    _verify(theirs, target)
+    if problems:
+        problem = f"has all {len(theirs)} versions, but not all configuration"
+        raise RegistryError(target.name, f"{problem}: {'; '.join(problems)}")
     return len(missing), len(theirs)
+
+
+def _restore_mode(target: Registry, subject: str, before: Any) -> None:
+    """Give a subject the mode that it had; ``IMPORT`` was left by an interrupted run."""
+    if before in (None, {"mode": "IMPORT"}):
+        target.reset_mode(subject)
+    else:
+        target.change("PUT", "mode", subject, body=before, force="true")
+
+
+def _verify(theirs: Iterable[SchemaVersion], target: Registry) -> None:
+    """Read the target again, and compare every field of every version.
+
+    Raises:
+        RegistryError: A version is missing or differs.
+    """
+    copies = {(one.subject, one.version): one for one in read_versions(target)}
+    for one in theirs:
+        copy, which = copies.get((one.subject, one.version)), f"{one.version} of {one.subject}"
+        if copy is None:
+            raise RegistryError(target.name, f"did not store version {which}")
+        if fields := _differing(one, copy):
+            problem = f"has version {which} otherwise than it was sent (differences: {fields})"
+            raise RegistryError(target.name, problem)
 
 
 def _body(one: SchemaVersion) -> dict[str, Any]:
@@ -144,14 +196,45 @@ def _body(one: SchemaVersion) -> dict[str, Any]:
         {"name": name, "subject": subject, "version": version}
         for name, subject, version in one.references
     ]
-    body = {"schema": one.schema, "id": one.id, "version": one.version, "references": references}
+    body: dict[str, Any] = json.loads(one.more)
+    body |= {"schema": one.schema, "id": one.id, "version": one.version, "references": references}
     return body | ({"schemaType": one.kind} if one.kind != "AVRO" else {})
 
 
-def _copy_compatibility(source: Registry, target: Registry, subjects: Iterable[str]) -> None:
-    """Copy the compatibility rules of the registry and of each subject."""
+def _copy_configs(source: Registry, target: Registry, subjects: Iterable[str]) -> list[str]:
+    """Copy the configuration of the registry and of each subject; describe what was not stored.
+
+    Raises:
+        RegistryError: A registry does not respond, or refuses a compatibility level.
+    """
+    problems = []
     for path in (("config",), *(("config", subject) for subject in sorted(subjects))):
-        found = source.find(*path)
-        if found is not None and found != target.find(*path):
-            body = {"compatibility": found["compatibilityLevel"]}
+        wanted = source.find(*path)
+        lacking = _lacking(wanted, target.find(*path)) if wanted else {}
+        if not lacking:
+            continue
+        # The level goes first and alone, so that it is copied even if other fields are refused.
+        others = {key: value for key, value in wanted.items() if key != "compatibilityLevel"}
+        level = wanted.get("compatibilityLevel")
+        body = {"compatibility": level} if level else {}
+        if "compatibilityLevel" in lacking:
             target.change("PUT", *path, body=body)
+        reason = ""
+        if lacking.keys() & others.keys():
+            try:
+                target.change("PUT", *path, body=body | others)
+            except RegistryError as error:
+                if error.exit_code != 1:
+                    raise
+                reason = f" ({error.problem})"
+        if lacking := _lacking(wanted, target.find(*path)):
+            problems.append(f"/{'/'.join(path)} lacks {', '.join(sorted(lacking))}{reason}")
+    return problems
+
+
+def _lacking(wanted: Mapping[str, Any], found: Mapping[str, Any] | None) -> dict[str, Any]:
+    """The fields of ``wanted`` that differ in ``found``; false and empty values equal absence."""
+    found = found or {}
+    return {
+        key: value for key, value in wanted.items() if (value or None) != (found.get(key) or None)
+    }

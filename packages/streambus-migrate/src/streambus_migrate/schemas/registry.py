@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import http.client
 import json
+import time
 from typing import Any
 from urllib.parse import quote, unquote, urlsplit
 
@@ -12,7 +13,11 @@ from streambus_migrate.errors import RegistryError
 
 _ACCEPT = "application/vnd.schemaregistry.v1+json, application/json"
 _ANSWER_S = 30.0
-_NOT_FOUND = 404
+_RATE_LIMITED_S = 120.0
+"""How long one request waits in total for a registry that responds with 429."""
+_BACKOFF_S, _BACKOFF_MAX_S = 0.25, 10.0
+_PAGE_MIN = 1_000
+"""A list this long may have been truncated at the registry's default limit."""
 
 
 class Registry:
@@ -49,7 +54,43 @@ class Registry:
         Raises:
             RegistryError: The registry does not answer, or refuses.
         """
-        return self._ask("GET", path, query, None, missing=True)
+        return self._ask("GET", path, query, None, tolerated=(http.client.NOT_FOUND,))
+
+    def get(self, *path: object, **query: str) -> Any:
+        """Read something that must exist.
+
+        Raises:
+            RegistryError: The registry does not respond, refuses, or does not have it.
+        """
+        return self._ask("GET", path, query, None)
+
+    def get_list(self, *path: object, **query: str) -> list[Any]:
+        """Read all pages of a list of subjects or version numbers that must exist.
+
+        Raises:
+            RegistryError: As `get`, or the response is not such a list.
+        """
+        found: dict[str | int, None] = {}
+        while True:
+            count = len(found)
+            page = self.get(*path, **query, **({"offset": str(count)} if count else {}))
+            if not isinstance(page, list) or not all(isinstance(e, str | int) for e in page):
+                raise RegistryError(self.name, "does not answer as a schema registry")
+            found |= dict.fromkeys(page)
+            if len(page) < _PAGE_MIN or len(found) == count:
+                return list(found)
+
+    def reset_mode(self, subject: str) -> None:
+        """Remove a subject's own mode, so that the registry's mode applies to it.
+
+        Raises:
+            RegistryError: The registry does not respond, or refuses.
+        """
+        tolerated = (http.client.NOT_FOUND, http.client.METHOD_NOT_ALLOWED)
+        deleted = self._ask("DELETE", ("mode", subject), {}, None, tolerated=tolerated)
+        if deleted is None and self.find("mode", subject) == {"mode": "IMPORT"}:
+            # Older registries cannot delete a mode.
+            self.change("PUT", "mode", subject, body={"mode": "READWRITE"}, force="true")
 
     def change(self, method: str, *path: object, body: Any = None, **query: str) -> Any:
         """Change something.
@@ -57,7 +98,7 @@ class Registry:
         Raises:
             RegistryError: The registry does not answer, or refuses.
         """
-        return self._ask(method, path, query, body, missing=False)
+        return self._ask(method, path, query, body)
 
     def _ask(
         self,
@@ -66,28 +107,48 @@ class Registry:
         query: dict[str, str],
         body: Any,
         *,
-        missing: bool,
+        tolerated: tuple[int, ...] = (),
     ) -> Any:
         target = self._base + "".join(f"/{quote(str(part), safe='')}" for part in path)
         if query:
             target += "?" + "&".join(f"{key}={value}" for key, value in query.items())
         content = None if body is None else json.dumps(body)
-        try:
-            self._connection.request(method, target, content, self._headers)
-            answer = self._connection.getresponse()
-            text = answer.read()
-        except (OSError, http.client.HTTPException) as error:
-            self._connection.close()
-            raise RegistryError(self.name, f"does not answer: {error}", exit_code=3) from error
-        if missing and answer.status == _NOT_FOUND:
+        status, text = self._send(method, target, content)
+        if status in tolerated:
             return None
+        failed = status >= http.client.MULTIPLE_CHOICES
         try:
             found = json.loads(text or b"null")
         except ValueError as error:
-            raise RegistryError(self.name, "does not answer as a schema registry") from error
-        if answer.status >= http.client.BAD_REQUEST:
+            if not failed:
+                raise RegistryError(self.name, "does not answer as a schema registry") from error
+            found = None
+        if failed:
             said = found.get("message", "") if isinstance(found, dict) else ""
-            code = 4 if answer.status in {401, 403} else 1
-            problem = f"refuses {method} {target}: {answer.status} {said}"
-            raise RegistryError(self.name, problem, exit_code=code)
+            problem = f"refuses {method} {target}: {status} {said}".rstrip()
+            if status == http.client.NOT_FOUND and path == ("subjects",):
+                problem += "; check the path in its URL"
+            raise RegistryError(self.name, problem, exit_code=4 if status in {401, 403} else 1)
         return found
+
+    def _send(self, method: str, target: str, content: str | None) -> tuple[int, bytes]:
+        """Send a request, and retry it while it is rate limited; return status and body."""
+        waited_s, backoff_s = 0.0, _BACKOFF_S
+        while True:
+            try:
+                self._connection.request(method, target, content, self._headers)
+                response = self._connection.getresponse()
+                text = response.read()
+            except (OSError, http.client.HTTPException) as error:
+                self._connection.close()
+                raise RegistryError(self.name, f"does not answer: {error}", exit_code=3) from error
+            if response.status != http.client.TOO_MANY_REQUESTS:
+                return response.status, text
+            retry_after = response.getheader("Retry-After", "").strip()
+            wait_s = max(backoff_s, float(retry_after) if retry_after.isdecimal() else 0.0)
+            waited_s += wait_s
+            if waited_s > _RATE_LIMITED_S:
+                return response.status, text
+            self._connection.close()  # the server may close an idle connection
+            time.sleep(wait_s)
+            backoff_s = min(2 * backoff_s, _BACKOFF_MAX_S)
