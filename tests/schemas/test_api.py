@@ -165,11 +165,12 @@ def test_compatibility_is_told_with_reasons(rest: Rest) -> None:
     assert rest.call("POST", "/compatibility/subjects/new/versions", good).body["is_compatible"]
 
 
-def test_fields_that_nobody_knows_are_kept(rest: Rest) -> None:
+def test_metadata_is_kept_and_unknown_fields_are_ignored(rest: Rest) -> None:
     more: dict[str, Any] = {"metadata": {"properties": {"owner": "me"}}, "ruleSet": {}, "x": 1}
     number = rest.added("kept", record("a"), **more)
     assert rest.get(f"/schemas/ids/{number}")["metadata"] == more["metadata"]
-    assert rest.added("kept", record("a")) != number  # another meaning for clients
+    assert rest.added("kept", record("a")) == number  # inherits the metadata
+    assert rest.added("kept", record("a"), metadata={}) != number  # another meaning for clients
 
 
 def test_a_version_is_found_by_its_metadata(rest: Rest) -> None:

@@ -63,3 +63,26 @@ def test_schemas_that_only_older_registries_took_come_too(tmp_path: Path) -> Non
         uses = [{"name": "db-1.shop.Value", "subject": "legacy", "version": 1}]
         assert rest.added("user", ["null", "db-1.shop.Value"], references=uses) == 41
         assert rest.added("legacy", mended) == 42
+
+
+def test_rules_and_metadata_are_copied_and_lost_configuration_is_reported(tmp_path: Path) -> None:
+    contract = {"ruleSet": {"domainRules": [{"name": "mask"}]}, "metadata": {"sensitive": ["a"]}}
+    source = PlayedRegistry()
+    source.add("cards", 1, 10, json.dumps(record("a")), **contract)
+    source.add("cards", 2, 11, json.dumps(record("a", "b?")))
+    with (
+        playing(source) as address,
+        EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker,
+    ):
+        rest = Rest(broker.http_address or "")
+        wrong = run("schemas", "--from", f"{rest.url}/schemas/x", "--to", rest.url, code=1)
+        assert "check the path" in wrong
+        run("schemas", "--from", address, "--to", rest.url)
+        assert rest.get("/schemas/ids/10") == {"schema": json.dumps(record("a")), **contract}
+        assert list(rest.get("/schemas/ids/11")) == ["schema"], "an import inherits nothing"
+        assert rest.call("GET", "/mode/cards").code == 40409
+        source.rules["cards"] = "FULL"
+        source.configs["cards"] = {"overrideRuleSet": contract["ruleSet"]}
+        said = run("schemas", "--from", address, "--to", rest.url, code=1)
+        assert "/config/cards lacks overrideRuleSet" in said
+        assert rest.get("/config/cards") == {"compatibilityLevel": "FULL"}

@@ -26,6 +26,7 @@ OTHERS_MAX = 1_000
 OTHERS_BYTES_MAX = 8 * 1024 * 1024
 LATEST = -1
 _KEPT = ("metadata", "ruleSet")
+_UNSUPPORTED = ("schemaTagsToAdd", "schemaTagsToRemove", "propagateSchemaTags")
 
 INVALID_SCHEMA = 42201
 INVALID_VERSION = 42202
@@ -45,6 +46,7 @@ class Sent(NamedTuple):
         more: As `SchemaRecord.more`.
         schema_id: The id that an import gives it; 0 for none.
         version: The version to register; 0 for the next one.
+        omitted: The kept fields that were absent or null; a new version inherits these.
     """
 
     kind: str
@@ -53,6 +55,7 @@ class Sent(NamedTuple):
     more: str = ""
     schema_id: int = 0
     version: int = 0
+    omitted: tuple[str, ...] = ()
 
 
 def read_sent(body: Mapping[str, Any]) -> Sent:
@@ -76,12 +79,26 @@ def read_sent(body: Mapping[str, Any]) -> Sent:
         raise SchemaError(INVALID_SCHEMA, detail) from error
     if not 0 <= max(schema_id, version) < 2**31:
         raise SchemaError(INVALID_VERSION, "id and version are numbers from 1 to 2,147,483,647")
-    kept = {key: body[key] for key in _KEPT if body.get(key)}
+    if refused := [key for key in _UNSUPPORTED if body.get(key)]:
+        detail = f"{', '.join(refused)}: not supported; put tags in the schema or in metadata.tags"
+        raise SchemaError(INVALID_SCHEMA, detail)
+    omitted = tuple(key for key in _KEPT if body.get(key) is None)
+    # Clients send what a lookup gave them: -1 is as good as nothing.
+    schema_id, version = max(schema_id, 0), max(version, 0)
+    return Sent(kind, text, references, encode_kept(body), schema_id, version, omitted)
+
+
+def encode_kept(fields: Mapping[str, Any]) -> str:
+    """Encode the metadata and rule set among ``fields`` as `SchemaRecord.more`.
+
+    Raises:
+        SchemaError: They are too large.
+    """
+    kept = {key: fields[key] for key in _KEPT if fields.get(key)}
     more = json.dumps(kept, sort_keys=True) if kept else ""
     if len(more) > TEXT_BYTES_MAX:
         raise SchemaError(42209, f"metadata and ruleSet have more than {TEXT_BYTES_MAX:,} bytes")
-    # Clients send what a lookup gave them: -1 is as good as nothing.
-    return Sent(kind, text, references, more, max(schema_id, 0), max(version, 0))
+    return more
 
 
 def _reference(sent: Mapping[str, Any]) -> Reference:

@@ -1,7 +1,7 @@
 """The calls of Confluent's REST API, without HTTP: method and path in, status and JSON out.
 
 Source: docs.confluent.io, "Schema Registry API Reference", and what clients of Python, Go and Java
-send. Fields that are unknown here are no mistake.
+send. Unknown fields of a schema are ignored, as there; those of a configuration are refused.
 """
 
 from __future__ import annotations
@@ -264,8 +264,7 @@ class _Call:
         self._rights.check("describe", subject)
         schemas, hidden = self._registry.schemas, self._flag("deleted")
         contents.find_subject(schemas, subject, deleted=hidden)
-        digest = (await self._registry.read(self._sent())).digest
-        found = changing.known(schemas, subject, digest, deleted=hidden)
+        found = await self._registry.look_up(subject, self._sent(), deleted=hidden)
         if found is None:
             raise SchemaError(contents.NO_SCHEMA, "Schema not found")
         return self._shown(subject, found)
@@ -353,7 +352,10 @@ class _Call:
         return Author(self._ask.caller, self._ask.address, what, about, self._ask.pay, self._doubt)
 
     def _said(self, key: str) -> str:
-        found = self._body().get(key)
+        body = self._body()
+        if key == "compatibility":
+            _check_config(body)
+        found = body.get(key)
         if not isinstance(found, str) or not found:
             code = 42203 if key == "compatibility" else 42204
             raise SchemaError(code, f"{key} is missing: give it as a text")
@@ -437,6 +439,20 @@ def _finite(text: str) -> float:
 
 
 _decode_json = json.JSONDecoder(parse_float=_finite, parse_constant=_finite).decode
+
+
+def _check_config(body: dict[str, Any]) -> None:
+    """Refuse a configuration that sets a field which is not stored.
+
+    False and empty values set nothing. Clients echo ``compatibilityLevel`` from a response.
+
+    Raises:
+        SchemaError: It sets such a field.
+    """
+    known = ("compatibility", "compatibilityLevel")
+    if refused := sorted(key for key, value in body.items() if value and key not in known):
+        detail = f"{', '.join(refused):.300}: not supported; only compatibility can be configured"
+        raise SchemaError(42203, detail)
 
 
 def _no_rule(kind: str, subject: str) -> SchemaError:

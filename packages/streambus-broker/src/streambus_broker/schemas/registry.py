@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from streambus_broker.errors import RefusedError, SchemaError, UncertainError
 from streambus_broker.quorum.current import check_current
-from streambus_broker.schemas import changing, contents
+from streambus_broker.schemas import changing, contents, inheriting
 from streambus_broker.schemas.judge import Judge
 from streambus_protocol import ErrorCode, NamedTuple
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from streambus_broker.controller.commands import ChangeSchemas
-    from streambus_broker.controller.schemas import SchemaRecord, Schemas
+    from streambus_broker.controller.schemas import SchemaRecord, Schemas, VersionRecord
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.schemas.contents import Sent, Source
@@ -171,6 +171,19 @@ class Registry:
             self._known_bytes += len(sent.text) + sum(map(len, known))
         normal, text, objection = known
         return Understood(sent, contents.digest_of(schemas, sent, normal), text, objection)
+
+    async def look_up(self, subject: str, sent: Sent, *, deleted: bool) -> VersionRecord | None:
+        """Find a schema in a subject: as it was sent, or else with the fields that it inherits.
+
+        Raises:
+            SchemaError: The schema is invalid.
+        """
+        for form in (sent, *inheriting.stored_forms(self.schemas, subject, sent)):
+            digest = (await self.read(form)).digest
+            found = changing.known(self.schemas, subject, digest, deleted=deleted)
+            if found is not None:
+                return found
+        return None
 
     def source(self, record: SchemaRecord) -> Source:
         """A registered schema with everything that it uses."""
@@ -347,10 +360,10 @@ class Registry:
             schemas = self.schemas
             before = schemas.subjects.get(subject)
             rules = changing.rule_of(schemas, subject), changing.mode_of(schemas, subject)
-            new = await self.read(sent)
-            found = _same(schemas, subject, sent, new.digest)
+            found = _id_if_same(sent, await self.look_up(subject, sent, deleted=False))
             if found is not None:
                 return found
+            new = await self.read(inheriting.inherit(schemas, subject, sent))
             changing.check_writable(schemas, subject, sent)
             if not sent.schema_id:
                 new.check_new()
@@ -361,7 +374,7 @@ class Registry:
                 now: Schemas, new: Understood = new, judged: object = (before, *rules)
             ) -> tuple[ChangeSchemas | None, int]:
                 read, digest, text, _ = new
-                there = _same(now, subject, read, digest)
+                there = _id_if_same(read, changing.known(now, subject, digest))
                 if there is not None:
                     return None, there
                 rules = changing.rule_of(now, subject), changing.mode_of(now, subject)
@@ -407,9 +420,8 @@ def _once_a_revision(decide: Decide[_T]) -> Decide[_T]:
     return once
 
 
-def _same(schemas: Schemas, subject: str, sent: Sent, digest: bytes) -> int | None:
+def _id_if_same(sent: Sent, found: VersionRecord | None) -> int | None:
     """The id of the version that a client wants to add, where it is there already."""
-    found = changing.known(schemas, subject, digest)
     if found is None or sent.schema_id not in (0, found.schema_id):
         return None
     return found.schema_id if sent.version in (0, found.number) else None

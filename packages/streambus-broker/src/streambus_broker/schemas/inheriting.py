@@ -1,0 +1,68 @@
+"""Inheritance of metadata and rules from a subject's latest version. Pure.
+
+As in Confluent's registry, ``metadata`` and ``ruleSet`` are inherited separately, each if the
+request omits it. An empty object removes one. An import inherits nothing. An inherited
+``confluent:version`` property is set to the number of the new version.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.schemas.contents import encode_kept
+
+if TYPE_CHECKING:
+    from streambus_broker.controller.schemas import Schemas
+    from streambus_broker.schemas.contents import Sent
+
+_VERSION = "confluent:version"
+
+
+def inherit(schemas: Schemas, subject: str, sent: Sent, number: int = 0) -> Sent:
+    """Complete a schema with the fields that it inherits.
+
+    Args:
+        schemas: All schemas.
+        subject: The subject's name.
+        sent: The schema in the request.
+        number: The version that it is to be; 0 for the one that a registration would create.
+
+    Raises:
+        SchemaError: Its own and the inherited fields together are too large.
+    """
+    record = schemas.subjects.get(subject)
+    living = record.living if record else ()
+    if record is None or not living or sent.schema_id:
+        return sent
+    latest = json.loads(schemas.records[living[-1].schema_id].more or "{}")
+    inherited = {key: latest[key] for key in sent.omitted if key in latest}
+    if not inherited:
+        return sent
+    if _VERSION in (properties := _properties(inherited)):
+        properties[_VERSION] = str(number or sent.version or record.next_version)
+    return sent._replace(more=encode_kept(json.loads(sent.more or "{}") | inherited))
+
+
+def stored_forms(schemas: Schemas, subject: str, sent: Sent) -> list[Sent]:
+    """The forms in which an earlier, equal request may have been stored with inherited fields.
+
+    Cost: one encoding for each version, if ``confluent:version`` is inherited.
+
+    Raises:
+        SchemaError: As `inherit`.
+    """
+    completed = inherit(schemas, subject, sent)
+    if completed == sent:
+        return []
+    if "metadata" not in sent.omitted or _VERSION not in _properties(json.loads(completed.more)):
+        return [completed]
+    versions = reversed(schemas.subjects[subject].versions)
+    return [inherit(schemas, subject, sent, each.number) for each in versions]
+
+
+def _properties(fields: dict[str, Any]) -> dict[str, Any]:
+    match fields:
+        case {"metadata": {"properties": dict() as properties}}:
+            return properties
+    return {}
