@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -136,3 +136,51 @@ def test_a_producer_that_takes_over_fences_the_one_before_it(broker: EmbeddedBro
         old.commit_transaction(PATIENCE_S)
     assert refused.value.args[0].fatal()
     assert values(broker, "out") == [b"new"]
+
+
+@pytest.mark.parametrize(
+    ("later", "expected"),
+    [
+        ("commit", 7),
+        ("same commit", 1),
+        ("reset", 7),
+        ("delete", None),
+        ("transaction", 7),
+        ("aborted", 3),
+    ],
+)
+def test_the_later_write_of_an_offset_wins(broker, later, expected):
+    with Producer(broker.address) as source:
+        source.submit_many("in", [b"x"] * 10, partition=0)
+    reader = kafka.Consumer({"bootstrap.servers": broker.kafka_address, "group.id": "g"})
+
+    def at(offset, partition=0):
+        return kafka.TopicPartition("in", partition, offset)
+
+    def holding(name, *offsets):
+        writer = producer(broker, name)
+        writer.begin_transaction()
+        writer.send_offsets_to_transaction(
+            list(offsets), reader.consumer_group_metadata(), PATIENCE_S
+        )
+        return writer
+
+    with closing(reader), Admin(broker.address) as admin:
+        reader.commit(offsets=[at(1)], asynchronous=False)
+        earlier = holding("earlier", at(3), at(0, 1))
+        if later.endswith("commit"):
+            reader.commit(offsets=[at(expected)], asynchronous=False)
+        elif later == "reset":
+            admin.reset_group("g", {("in", 0): 7})
+        elif later == "delete":
+            admin.delete_group("g")
+        elif later == "transaction":
+            holding("later", at(7)).commit_transaction(PATIENCE_S)
+        else:
+            holding("later", at(7)).abort_transaction(PATIENCE_S)
+        earlier.commit_transaction(PATIENCE_S)
+        if expected is None:
+            assert admin.list_groups() == []
+        else:
+            found = reader.committed([at(0), at(0, 1)], PATIENCE_S)
+            assert [each.offset for each in found] == [expected, 0]

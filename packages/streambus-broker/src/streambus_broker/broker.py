@@ -23,6 +23,8 @@ from streambus_broker.controller.commands import DeleteTopic
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.coordinators.ends import ASK_S, Ends
 from streambus_broker.coordinators.enlisting import Enlisting
+from streambus_broker.coordinators.hanging import CHECK_S as HANGING_S
+from streambus_broker.coordinators.hanging import HangingTransactions
 from streambus_broker.coordinators.markers import Markers
 from streambus_broker.coordinators.office import EXPIRE_S, Coordinators
 from streambus_broker.coordinators.office import LOOK_S as COORDINATE_S
@@ -363,6 +365,8 @@ class Broker(BrokerAliases):
         jobs.keep("watch_office", self.registration.watch_office)
         jobs.every(CHECK_S, "in_sync_sets", in_sync.look)
         jobs.every(COORDINATE_S, "coordinate", self.coordinators.look)
+        hanging = HangingTransactions(node, self.coordinators, quorum.transport)
+        jobs.every(HANGING_S, "hanging_transactions", hanging.look)
         jobs.every(EXPIRE_S, "expire_groups", self.coordinators.expire)
         jobs.every(ASK_S, "group_lag", self.ends.ask)
         jobs.every(LOOK_S, "watch_storage", storage.look)

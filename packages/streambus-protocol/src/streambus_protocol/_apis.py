@@ -82,6 +82,7 @@ class ApiKey(IntEnum):
     REPLICA_ENDS = 104
     ENLIST = 110
     WRITE_MARKERS = 111
+    CHECK_TRANSACTIONS = 112
     BACKUP_ENDS = 120
     BACKUP_SAVE = 121
     BACKUP_CHECK = 122
@@ -199,6 +200,13 @@ APIS: dict[int, Api] = {
         Api(ApiKey.REPLICA_ENDS, 0, 0, cm.ReplicaEndsRequest, cm.ReplicaEndsResponse),
         Api(ApiKey.ENLIST, 0, 2, tm.EnlistRequest, tm.EnlistResponse),
         Api(ApiKey.WRITE_MARKERS, 0, 1, tm.WriteMarkersRequest, tm.WriteMarkersResponse),
+        Api(
+            ApiKey.CHECK_TRANSACTIONS,
+            0,
+            0,
+            tm.CheckTransactionsRequest,
+            tm.CheckTransactionsResponse,
+        ),
         Api(ApiKey.BACKUP_ENDS, 0, 0, bm.BackupEndsRequest, bm.BackupEndsResponse),
         Api(ApiKey.BACKUP_SAVE, 0, 0, bm.BackupSaveRequest, bm.BackupSaveResponse),
         Api(ApiKey.BACKUP_CHECK, 0, 0, bm.BackupCheckRequest, bm.BackupCheckResponse),

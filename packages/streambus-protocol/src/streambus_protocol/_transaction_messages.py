@@ -177,3 +177,29 @@ class WriteMarkersResponse(NamedTuple):
     """Whether each marker is committed in its partition, in the request's order."""
 
     partitions: tuple[PartitionAnswer, ...]
+
+
+class OpenTransaction(NamedTuple):
+    """A transaction that is open in a partition. ``epoch``: the producer epoch of its records."""
+
+    transaction_id: Int64
+    epoch: Int16
+    partition_id: Int64
+    topic: str
+    partition: Int32
+
+
+class CheckTransactionsRequest(NamedTuple):
+    """A partition's leader asks one coordinator about transactions that stay open."""
+
+    broker_id: Int32
+    transactions: tuple[OpenTransaction, ...]
+
+
+class CheckTransactionsResponse(NamedTuple):
+    """For each transaction ``open`` if the coordinator will send a marker.
+
+    Otherwise ``committed`` or ``aborted``: the leader has to write this marker itself.
+    """
+
+    states: tuple[str, ...]

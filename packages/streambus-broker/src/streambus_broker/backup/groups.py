@@ -1,8 +1,11 @@
-"""Keeps restored groups within restored partitions. Pure.
+"""Corrects the restored coordination log: group offsets, transactions and producers. Pure.
 
 The coordination log and the other partitions are saved as they were at one moment, give or take
 network delay. So a group may have committed a record that is not among those restored. Its offset
 is then set back to the partition's end.
+
+A producer that still runs may have written records after the moment. Its commit would count only
+for the remaining ones. So open transactions are aborted, and all transactional ids are fenced.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import ClaimValue, Entry, Key, Kind, encode_entry
+from streambus_broker.coordinators.named_producers import fence_all
 from streambus_broker.coordinators.shard import Shard
 from streambus_protocol import decode_columns, encode_batch, iterate_batches
 
@@ -17,6 +21,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from streambus_broker.backup.plan import Part
+
+_ENTRIES_MAX = 500
+"""So many entries fit into one batch, even with the longest names."""
 
 
 class GroupEnds:
@@ -52,10 +59,10 @@ class GroupEnds:
                 shard.play(offset, key, value)
 
     def corrections(self) -> Iterator[tuple[int, bytes, int]]:
-        """Give a batch for each part of the coordination log that needs one.
+        """Give the batches for each part of the coordination log, in their order.
 
         Yields:
-            The partition's id, the batch behind its end, and how many records that has.
+            The partition's id, a batch behind its end, and how many records that has.
         """
         for partition_id, shard in self.shards.items():
             entries = [
@@ -64,11 +71,13 @@ class GroupEnds:
                 for part, claim in group.claims.items()
                 if self._is_beyond(claim, part)
             ]
-            if entries:
-                keys, values = zip(*map(encode_entry, entries), strict=True)
-                end = self._parts[partition_id].end.end_offset
+            entries += fence_all(shard.transactions, self._time_ms)
+            for first in range(0, len(entries), _ENTRIES_MAX):
+                some = entries[first : first + _ENTRIES_MAX]
+                keys, values = zip(*map(encode_entry, some), strict=True)
+                end = self._parts[partition_id].end.end_offset + first
                 batch = encode_batch(values, keys, base_timestamp_ms=self._time_ms, base_offset=end)
-                yield partition_id, batch, len(entries)
+                yield partition_id, batch, len(some)
 
     def _is_beyond(self, claim: ClaimValue, partition_id: int) -> bool:
         part = self._parts.get(partition_id)

@@ -23,6 +23,7 @@ from streambus_protocol import (
     check_batch,
     detach_batch,
     iterate_batches,
+    read_batch_header,
     stamp_batch,
 )
 from streambus_protocol.errors import ProtocolError
@@ -146,12 +147,16 @@ class PartitionRestore:
 
     async def add(self, batches: bytes, count: int) -> None:
         """Append batches behind the saved ones, in their last epoch, with so many records."""
-        epoch, _, end = self._end
+        epoch, start = self._end[0], read_batch_header(batches).base_offset
+        if start + count <= self._position:
+            return  # an interrupted run has added them
         stamped = b"".join(
             stamp_batch(bytes(batch), header.base_offset, epoch)
             for header, batch in iterate_batches(batches)
         )
-        await self._importer.append(self._where, stamped, start=end, end=end + count, verbatim=True)
+        await self._importer.append(
+            self._where, stamped, start=start, end=start + count, verbatim=True
+        )
 
 
 def _detached(batches: Iterable[Batch]) -> Iterator[Batch]:

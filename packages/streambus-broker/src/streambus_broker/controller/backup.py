@@ -1,13 +1,18 @@
 """The backup setting of a cluster, and the restore of saved metadata into an empty one. Pure.
 
 Partitions keep their ids after a restore, because the coordination log speaks of them by id. So a
-cluster that has had partitions of its own cannot be restored into. Leader epochs, and ids of
-producers and schemas, begin above all that the saved cluster can have given out before it was lost.
+cluster that has had topics of its own cannot be restored into. Leader epochs, and ids of producers
+and schemas, begin above all that the saved cluster can have given out before it was lost.
+
+Running clients make a new cluster create its coordination log at once. If that is the first topic,
+it gets partition ids that no other cluster uses, and a restore replaces it.
 """
 
 from __future__ import annotations
 
 import datetime as dt
+import math
+import zlib
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -17,7 +22,7 @@ from streambus_broker.controller.changes import Changes
 from streambus_broker.controller.records import PartitionRecord, TopicRecord
 from streambus_broker.controller.users import Users
 from streambus_broker.errors import RefusedError
-from streambus_protocol import ErrorCode, NamedTuple
+from streambus_protocol import COORDINATION_PARTITIONS, COORDINATION_TOPIC, ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from streambus_broker.controller import commands as c
@@ -30,6 +35,9 @@ PRODUCERS_AHEAD = 1_000_000
 SCHEMAS_AHEAD = 100_000
 """Schema ids that it can have given out since then; serializers that still run have cached them."""
 
+_SPARE_LEVEL = 3
+_RANGE_IDS, _RANGES = math.lcm(*range(1, 17)) << 12, 1 << 20
+"""Ranges of partition ids. Placement rotates with the id, and begins alike in each range."""
 _SOURCE = "backup "
 _WRITERS_MAX = 8
 """Recent writer ids that are kept for a place: their manifests may still be on their way."""
@@ -107,6 +115,30 @@ def marked(state: ClusterState, time_ms: int) -> bytes:
     return marked.encode()
 
 
+def spare_partition_id(state: ClusterState) -> int:
+    """The first partition id for a coordination log that is the first topic; else 0."""
+    if state.cluster.level < _SPARE_LEVEL or state.cluster.next_partition_id > 1:
+        return 0
+    return _own_range(state) * _RANGE_IDS + 1
+
+
+def _own_range(state: ClusterState) -> int:
+    return 1 + zlib.crc32(state.cluster.cluster_id.encode()) % _RANGES
+
+
+def _has_had_topics(state: ClusterState, saved: ClusterState) -> bool:
+    """Whether the cluster has used partition ids, apart from spare ones that the backup lacks."""
+    if state.cluster.next_partition_id == 1:
+        return False
+    own = _own_range(state)
+    saved_ids = (each.partition_id for topic in saved.topics.values() for each in topic.partitions)
+    return (
+        list(state.topics) != [COORDINATION_TOPIC]
+        or state.cluster.next_partition_id != own * _RANGE_IDS + 1 + COORDINATION_PARTITIONS
+        or any(each // _RANGE_IDS == own for each in saved_ids)
+    )
+
+
 def restore(state: ClusterState, command: c.Restore) -> Changes:
     """Take over saved metadata; topics take restored records alone, until they are opened.
 
@@ -124,7 +156,7 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
     if _is_begun(state, saved):
         return Changes()  # begun before, and interrupted
     has_schemas = state.schemas.records not in ({}, saved.schemas.records)
-    if state.cluster.next_partition_id > 1 or has_schemas:
+    if _has_had_topics(state, saved) or has_schemas:
         raise RefusedError(
             ErrorCode.INVALID_REQUEST,
             f"this cluster has had {'schemas' if has_schemas else 'topics'}: a whole backup is"
@@ -144,9 +176,8 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
     topics = tuple(_restored(topic, epoch, loads) for topic in saved.topics.values())
     # Everything else of the saved state comes along, whatever later releases add to it.
     saved.topics = {topic.name: topic for topic in topics}
-    saved.cluster = state.cluster._replace(
-        next_partition_id=saved.cluster.next_partition_id, epochs_from=epoch
-    )
+    next_id = max(saved.cluster.next_partition_id, state.cluster.next_partition_id)
+    saved.cluster = state.cluster._replace(next_partition_id=next_id, epochs_from=epoch)
     saved.index, saved.brokers, saved.removed = state.index, state.brokers, state.removed
     saved.audited, saved.join_tokens, saved.backup = state.audited, state.join_tokens, state.backup
     saved.stamps = state.stamps
@@ -166,6 +197,7 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
     )
     return Changes(
         topics,
+        deleted=tuple(state.topics),
         settings=saved.settings,
         grants=saved.grants,
         acls=saved.acls,

@@ -442,6 +442,8 @@ class CreateTopic:
         replication_factor: Replicas of each partition.
         overrides: Settings that differ from the brokers' defaults, already typed.
         partitions_max: How many partitions all topics together may have.
+        first_partition_id: The id of its first partition if it is the cluster's first topic; 0 for
+            the next free id.
     """
 
     name: str
@@ -450,6 +452,7 @@ class CreateTopic:
     replication_factor: int
     overrides: Mapping[str, int | bool | str]
     partitions_max: int
+    first_partition_id: int = field(default=0, metadata={"level": 3})
 
 
 @_kind(21)

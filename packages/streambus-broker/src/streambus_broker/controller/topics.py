@@ -35,6 +35,9 @@ def create(state: ClusterState, command: c.CreateTopic) -> Changes:
             another topic has the name.
     """
     check_topic_name(command.name)
+    if command.first_partition_id > 1 and state.cluster.next_partition_id == 1:
+        cluster = state.cluster._replace(next_partition_id=command.first_partition_id)
+        state = replace(state, cluster=cluster)
     known = state.topics.get(command.name)
     if known is not None and known.topic_id == command.topic_id:
         return Changes()  # the answer to the first command was lost

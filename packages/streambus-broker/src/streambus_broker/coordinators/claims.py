@@ -98,6 +98,11 @@ def commit(
     return Committed(entries, results)
 
 
+def partitions_of(entries: Sequence[Entry]) -> list[int]:
+    """The ids of the partitions whose claims these entries change."""
+    return [part for (_, _, part), _ in entries if isinstance(part, int)]
+
+
 def _problem(offset: ClaimOffset, end: int | None) -> str | None:
     if offset.offset < 0:
         return f"offset {offset.offset} is below 0"

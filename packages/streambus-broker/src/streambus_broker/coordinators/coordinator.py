@@ -24,6 +24,7 @@ from streambus_broker.coordinators.entries import Kind, encode_entry
 from streambus_broker.coordinators.groups import NO_NEWS
 from streambus_broker.coordinators.lines import Line, Lines, shared_end
 from streambus_broker.coordinators.shard import Group
+from streambus_broker.coordinators.transactions import overwrite
 from streambus_broker.coordinators.transactor import Transactor
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import Later
@@ -226,7 +227,7 @@ class Coordinator:
         entries, results = claims.commit(
             group, request.member_id, request.claims, now_ms, self._end_of
         )
-        self._write(entries)
+        self._write(self.overwriting(request.group, entries, claims.partitions_of(entries)))
         self._answer(Later(call), CommitOffsetsResponse(0, None, tuple(results)))
 
     def _end_of(self, claim: ClaimValue, leader_epoch: int) -> int | None:
@@ -246,7 +247,7 @@ class Coordinator:
         self._refuse_mixing(name)
         entries = claims.reset(self.shard.groups.get(name), name, offsets, now_ms)
         if not dry_run:
-            self._write(entries)
+            self._write(self.overwriting(name, entries, [each.partition_id for each in offsets]))
 
     def delete(self, name: str, *, dry_run: bool) -> None:
         """Forget a group.
@@ -260,7 +261,26 @@ class Coordinator:
         self._refuse_mixing(name)
         entries = claims.delete(group)
         if not dry_run:
-            self._write(entries)
+            self._write(self.overwriting(name, entries, None))
+
+    def keep(self, name: str, offsets: Sequence[claims.Kept]) -> None:
+        """Store offsets that a Kafka client commits or deletes outside a transaction.
+
+        Raises:
+            RefusedError: As for `heartbeat`.
+        """
+        entries = claims.keep(self.shard.groups.get(name), name, offsets, self._node.own_time_ms())
+        self._write(self.overwriting(name, entries, [each.partition_id for each in offsets]))
+
+    def overwriting(
+        self, name: str, entries: list[Entry], partition_ids: Sequence[int] | None
+    ) -> list[Entry]:
+        """Complete a write of offsets: it replaces those that open transactions hold."""
+        dropped = overwrite(self.shard.transactions, name, partition_ids)
+        group = self.shard.groups.get(name)
+        if dropped and group is not None and group.members:
+            self._attendance_of(name).settled = False  # assignments may have waited for them
+        return entries + dropped
 
     def store(self, entries: Sequence[Entry]) -> None:
         """Store a decision that was made elsewhere.

@@ -226,10 +226,13 @@ class PendingValue(NamedTuple):
     Attributes:
         offsets: Each with the fields of `claims.Kept`.
         epoch: The producer's epoch in this transaction.
+        written: For each offset, the end of the coordination log when it was written; this orders
+            the writes of different transactions. Empty in entries of earlier releases.
     """
 
     offsets: tuple[tuple[int, str, int, int, int, str], ...]
     epoch: int = 0
+    written: tuple[int, ...] = ()
 
 
 Value: TypeAlias = (

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators import transactions
 from streambus_broker.coordinators.entries import Entry, Key, Kind, ProducerValue, State
+from streambus_broker.coordinators.transactions import EPOCHS_END
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
 
@@ -31,8 +32,6 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.entries import Participant
     from streambus_broker.coordinators.transactions import Transactions
 
-EPOCHS_END = 2**15 - 1
-"""No producer gets this epoch: it is kept for fencing the one before it."""
 NAME_LENGTH_MAX = 1_000
 """Characters of a new name, which the coordinator keeps in memory for a week."""
 
@@ -110,6 +109,24 @@ def end(
         entries.append(_entry(name, producer.bumped(now_ms, committed=commit), spare_id))
     elif not producer.repeats_epoch:
         entries.append(_entry(name, producer._replace(repeats_epoch=True), spare_id))
+    return entries
+
+
+def fence_all(known: Transactions, now_ms: int) -> list[Entry]:
+    """Abort every open transaction, and fence every name; for a log that has lost its end.
+
+    A running producer may hold any later epoch. So each name gets the epoch that no producer has,
+    and its next initialization a new id.
+    """
+    entries = []
+    for transaction_id in known.unsettled:
+        value = known.by_id[transaction_id]
+        if value.state is State.OPEN:
+            ended = value._replace(state=State.ABORTED, ended_ms=now_ms, imposed=not value.reused)
+            entries.append(Entry(transactions.key_of(transaction_id), ended))
+    for name, each in known.producers.items():
+        fenced = ProducerValue(each.transaction_id, EPOCHS_END, each.timeout_ms, each.used_ms)
+        entries.append(Entry(Key(Kind.PRODUCER, name, ""), fenced))
     return entries
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.table import MIB
+from streambus_broker.controller.backup import spare_partition_id
 from streambus_broker.controller.commands import CreateTopic
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_PARTITIONS, COORDINATION_TOPIC, ErrorCode
@@ -44,4 +45,5 @@ def creation(node: Node) -> CreateTopic:
         node.default_replication_factor(),
         _SETTINGS,
         node.config.partitions_max,
+        first_partition_id=spare_partition_id(node.state),
     )

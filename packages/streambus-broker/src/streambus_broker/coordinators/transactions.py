@@ -8,12 +8,14 @@ Rules:
        has committed it, and then for `KEEP_MS`: the producer may ask again.
     4. A producer's transactions follow each other. A later transaction ends the earlier ones, and a
        late request never reopens them.
+    5. The later write of a group's offset wins, even if the earlier one is committed later.
 
 All functions judge and give the entries that would make it so; the state stays as it is.
 """
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.claims import Kept
@@ -31,7 +33,7 @@ from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, transaction_producer
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
+    from collections.abc import Collection, Mapping, Sequence
 
 PARTITIONS_MAX = 1_000
 """Partitions that one transaction may write to."""
@@ -46,6 +48,8 @@ Once it is forgotten, a batch would open the transaction again, and a commit wou
 later records alone. So clients commit no transaction of nearly that age."""
 KEEP_NAME_MS = 7 * 24 * KEEP_MS
 """How long a name is kept that no producer uses."""
+EPOCHS_END = 2**15 - 1
+"""No producer gets this epoch: it is kept for fencing all before it."""
 OF_TRANSACTIONS = frozenset({Kind.TRANSACTION, Kind.PRODUCER, Kind.PENDING})
 """The kinds of entries that belong to transactions."""
 
@@ -279,6 +283,46 @@ def forget(known: Transactions, now_ms: int) -> list[Entry]:
     return entries
 
 
+def recover(
+    known: Transactions, transaction_id: int, epoch: int, partition: Participant, now_ms: int
+) -> tuple[State, list[Entry]]:
+    """Decide about a transaction that has long been open in a partition.
+
+    An unclean election can remove a marker from the partition, or a participant from this log.
+
+    Returns:
+        The outcome that the partition has to write itself, or OPEN if it will get a marker; and
+        the entries to store first. An outcome that is no longer known for certain is an abort.
+    """
+    value = known.by_id.get(transaction_id)
+    name = known.names.get(transaction_id)
+    if value is not None and value.epoch >= epoch:
+        if any(each.partition_id == partition.partition_id for each in value.partitions):
+            return State.OPEN, []
+        if value.epoch == epoch and value.state is State.OPEN:
+            joined = value._replace(partitions=(*value.partitions, partition))
+            return State.OPEN, [Entry(key_of(transaction_id), joined)]
+        # Before transactions v2, the value may be that of a later transaction in the same epoch.
+        is_unique = not value.reused or (
+            name is not None
+            and known.producers[name].previous == (transaction_id, epoch)
+            and known.producers[name].committed
+        )
+        if value.epoch == epoch and value.state is State.COMMITTED and is_unique:
+            return State.COMMITTED, []
+    elif name is not None and known.producers[name].epoch <= epoch:
+        # This log has lost the transaction. Its producer must not commit the rest.
+        fenced = known.producers[name]._replace(epoch=EPOCHS_END, previous=None)
+        is_open = value is not None and value.state is State.OPEN
+        ended = end(known, transaction_id, now_ms, commit=False, wrote=True) if is_open else []
+        return State.ABORTED, [*ended, Entry(Key(Kind.PRODUCER, name, ""), fenced)]
+    elif value is None and name is None and transaction_id > known.latest_of(transaction_id):
+        aborted = TransactionValue(State.ABORTED, epoch, now_ms, now_ms, "", (), imposed=True)
+        ended = _supersede(known, transaction_id, now_ms)
+        return State.ABORTED, [*ended, Entry(key_of(transaction_id), aborted)]
+    return State.ABORTED, []
+
+
 # --- producers with names -------------------------------------------------------------------------
 
 
@@ -298,14 +342,60 @@ def check_producer(known: Transactions, transaction_id: int, epoch: int, name: s
 
 
 def hold(
-    known: Transactions, group: str, transaction_id: int, epoch: int, offsets: Sequence[Kept]
+    known: Transactions,
+    group: str,
+    transaction_id: int,
+    epoch: int,
+    offsets: Sequence[Kept],
+    log_end: int = 0,
 ) -> list[Entry]:
     """Keep offsets of a group until a transaction ends; later ones replace earlier ones."""
-    before = known.pending.get((group, transaction_id), PendingValue(()))
-    held = {each[0]: each for each in before.offsets}
-    held |= {each.partition_id: each for each in offsets}
-    value = PendingValue(tuple(held.values()), epoch)
-    return [Entry(Key(Kind.PENDING, group, transaction_id), value)]
+    held = _held(known.pending.get((group, transaction_id), PendingValue(())))
+    held |= {each.partition_id: (each, log_end) for each in offsets}
+    return [_pending(group, transaction_id, epoch, held)]
+
+
+def overwrite(
+    known: Transactions, group: str, partition_ids: Collection[int] | None
+) -> list[Entry]:
+    """Drop the held offsets that a write outside transactions replaces; None stands for all."""
+    if not known.pending:
+        return []
+    replaced = known.unstable(group) if partition_ids is None else partition_ids
+    return _drop_earlier(known, group, dict.fromkeys(replaced, math.inf))
+
+
+def overwrite_by(known: Transactions, group: str, transaction_id: int) -> list[Entry]:
+    """Drop the held offsets that were written before those of a committed transaction."""
+    held = _held(known.pending[group, transaction_id])
+    return _drop_earlier(known, group, {key: written for key, (_, written) in held.items()})
+
+
+def _drop_earlier(known: Transactions, group: str, written: Mapping[int, float]) -> list[Entry]:
+    entries = []
+    for (name, transaction_id), value in known.pending.items():
+        if name == group:
+            held = _held(value)
+            left = {key: each for key, each in held.items() if each[1] >= written.get(key, -1)}
+            if len(left) < len(held):
+                entries.append(_pending(group, transaction_id, value.epoch, left))
+    return entries
+
+
+def _held(value: PendingValue) -> dict[int, tuple[Kept, int]]:
+    """Each held offset with its position in the order of writes, by partition id."""
+    written = value.written or (-1,) * len(value.offsets)
+    return {each[0]: (Kept(*each), at) for each, at in zip(value.offsets, written, strict=True)}
+
+
+def _pending(
+    group: str, transaction_id: int, epoch: int, held: Mapping[int, tuple[Kept, int]]
+) -> Entry:
+    offsets, written = (
+        tuple(each[0] for each in held.values()),
+        tuple(each[1] for each in held.values()),
+    )
+    return Entry(Key(Kind.PENDING, group, transaction_id), PendingValue(offsets, epoch, written))
 
 
 def held_for(known: Transactions, transaction_id: int, epoch: int) -> dict[str, list[Kept]]:

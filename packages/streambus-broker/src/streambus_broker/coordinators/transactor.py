@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.entries import Entry
     from streambus_broker.coordinators.markers import Markers
     from streambus_broker.partitions.node import Node
-    from streambus_protocol import EndTransactionRequest, TransactionMarker
+    from streambus_protocol import EndTransactionRequest, OpenTransaction, TransactionMarker
 
 _TELL_S = 10.0
 _TURN_S = 0.002
@@ -151,7 +151,8 @@ class Transactor:
             for result in offsets.results:
                 if result.error:
                     raise RefusedError(ErrorCode(result.error), result.detail or "")
-            entries += offsets.entries
+            moved = claims.partitions_of(offsets.entries)
+            entries += self._coordinator.overwriting(name, offsets.entries, moved)
         if entries and commit and self._node.state.cluster.level >= reserving.LEVEL:
             now_s = self._node.loop.time()
             entries += self._reservations.reserve(self.known, request.transaction_id, now_s, now_ms)
@@ -168,6 +169,19 @@ class Transactor:
             raise RefusedError(ErrorCode.TRANSACTION_ENDED, detail)
         now_ms = self._node.own_time_ms()
         self._store(transactions.abort(self.known, transaction_id, now_ms))
+
+    def recover(self, asked: OpenTransaction) -> State:
+        """Carry out `transactions.recover`; the result counts once the state is committed.
+
+        Raises:
+            RefusedError: The decision could not be stored.
+        """
+        partition = Participant(asked.partition_id, asked.topic, asked.partition)
+        state, entries = transactions.recover(
+            self.known, asked.transaction_id, asked.epoch, partition, self._node.own_time_ms()
+        )
+        self._store(entries)
+        return state
 
     # --- clients of Kafka ----------------------------------------------------------------------
 
@@ -269,7 +283,8 @@ class Transactor:
         Raises:
             RefusedError: They could not be stored.
         """
-        entries = transactions.hold(self.known, group, transaction_id, epoch, offsets)
+        log_end = self._coordinator.shard.next_offset
+        entries = transactions.hold(self.known, group, transaction_id, epoch, offsets, log_end)
         self._coordinator.store(entries)
 
     def release(self, marker: TransactionMarker) -> None:
@@ -284,8 +299,9 @@ class Transactor:
             group = self._coordinator.shard.groups.get(name)
             if group and group.members and not all(group.is_read(each[0]) for each in offsets):
                 self._coordinator.attendance(name).settled = False  # `place` has waited for this
-            if marker.commit:
+            if marker.commit and offsets:
                 entries += claims.keep(group, name, offsets, now_ms)
+                entries += transactions.overwrite_by(self.known, name, marker.transaction_id)
             entries.append(transactions.release(name, marker.transaction_id))
         self._coordinator.store(entries)
 

@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.authorizer import is_allowed
-from streambus_broker.coordinators.claims import Kept, keep
+from streambus_broker.coordinators.claims import Kept
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group_requests import GroupRequest, NamedGroups
 from streambus_broker.kafka.groups import group_code
@@ -203,7 +203,7 @@ class DeleteOffsets(GroupRequest):
             for partition_id, claim in known.claims.items()
             if (claim.topic, claim.partition) in wanted and claim.topic not in read
         ]
-        group.coordinator.store(keep(known, name, offsets, self.node.own_time_ms()))
+        group.coordinator.keep(name, offsets)
         refusal = KafkaErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
         await group.coordinator.committed()
         return offset_delete.OffsetDeleteResponse(

@@ -11,7 +11,7 @@ from weakref import WeakKeyDictionary
 
 from streambus_broker.controller.commands import TakeProducerIds
 from streambus_broker.coordinators.attendance import Patience
-from streambus_broker.coordinators.claims import Kept, keep, keep_round
+from streambus_broker.coordinators.claims import Kept, keep_round
 from streambus_broker.coordinators.groups import check_name
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.holdings import Holding
@@ -261,8 +261,7 @@ class KafkaGroups:
             RefusedError: They could not be stored; nothing changed.
         """
         coordinator, name, _ = group
-        known = coordinator.shard.groups.get(name)
-        coordinator.store(keep(known, name, offsets, self._node.own_time_ms()))
+        coordinator.keep(name, offsets)
         coordinator.when_committed(done)
 
     def placed(self, topic: str, partition: int) -> int:

@@ -163,6 +163,7 @@ def make_table(
         *_cluster_rows(node, quorum, control),
         Row(key.ENLIST, transactions.enlist, broker, operate, _broker),
         Row(key.WRITE_MARKERS, transactions.markers, broker, operate, _broker),
+        Row(key.CHECK_TRANSACTIONS, transactions.check, broker, operate, _broker),
         Row(key.BACKUP_ENDS, _answering(saving.ends), broker, operate, _broker),
         Row(key.BACKUP_PAUSE, _answering(saving.pause), broker, operate, _broker),
         Row(key.BACKUP_SAVE, _answering(saving.save), broker, operate, _broker),

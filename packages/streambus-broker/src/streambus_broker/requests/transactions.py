@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.coordinators.hanging import decide
 from streambus_broker.coordinators.roles import check_coordinator
 from streambus_broker.errors import RefusedError
 from streambus_broker.partitions.marking import write_markers
@@ -15,6 +16,8 @@ from streambus_broker.security.principal import user_of
 from streambus_protocol import (
     AbortTransactionRequest,
     AbortTransactionResponse,
+    CheckTransactionsRequest,
+    CheckTransactionsResponse,
     DescribeTransactionsRequest,
     DescribeTransactionsResponse,
     EndTransactionRequest,
@@ -103,6 +106,13 @@ class TransactionsApi:
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         answers = await self._enlisting.decide(numbers.pop(), request.partitions, request.broker_id)
         return EnlistResponse(tuple(answers))
+
+    async def check(
+        self, call: Call, request: CheckTransactionsRequest
+    ) -> CheckTransactionsResponse:
+        """Another broker asks about transactions that stay open in its partitions."""
+        del call
+        return CheckTransactionsResponse(await decide(self._coordinators, request.transactions))
 
     async def markers(self, call: Call, request: WriteMarkersRequest) -> WriteMarkersResponse:
         """A coordinator says how transactions have ended.
