@@ -46,6 +46,8 @@ async def decide(coordinators: Coordinators, asked: Sequence[OpenTransaction]) -
     Raises:
         RefusedError: The coordinator is on another broker, or its decision is not committed.
     """
+    if not asked:
+        return ()
     numbers = {transaction_coordinator(each.transaction_id) for each in asked}
     if len(numbers) != 1:
         raise RefusedError(ErrorCode.INVALID_REQUEST, "name the transactions of one coordinator")
