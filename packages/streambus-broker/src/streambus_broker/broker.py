@@ -326,7 +326,7 @@ class Broker(BrokerAliases):
         self.conductor = Conductor(
             node, quorum, self.coordinators.commits, self._doors.object_store
         )
-        self.links = LinksApi(node, quorum, self.coordinators, self._doors)
+        self.links = LinksApi(node, quorum, self.coordinators, self.schemas, self._doors)
         table = make_table(
             self.handlers,
             node,

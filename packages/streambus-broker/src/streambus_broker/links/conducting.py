@@ -5,7 +5,7 @@ A promotion without loss takes these steps, and any controller can continue with
 1. Wait until every copy is healthy and nearly complete. Producers are not disturbed before that.
 2. Close the source's topics to producers.
 3. Wait until each copy has committed all that its closed source has.
-4. Copy the groups' offsets once more, and seal the link.
+4. Copy the schemas and the groups' offsets once more, and seal the link.
 5. Note where each log ends, and open the topics. A promotion at once takes only this step.
 """
 
@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.links.local import Local, Survey
     from streambus_broker.links.planning import Link, Plan
+    from streambus_broker.links.schemas import SchemaCopier
     from streambus_broker.links.source import Listing
     from streambus_broker.partitions.node import Node
     from streambus_client import AsyncLinkClient
@@ -102,9 +103,11 @@ class Round:
     Args:
         local: This cluster, of which this broker is the controller.
         link: The link.
+        schemas: Copies the link's schemas.
     """
 
-    def __init__(self, local: Local, link: Link) -> None:
+    def __init__(self, local: Local, link: Link, schemas: SchemaCopier) -> None:
+        self._schemas = schemas
         self._local = local
         self._node = local.node
         self._link = link
@@ -135,6 +138,7 @@ class Round:
     async def promote(self) -> None:
         """Open each topic of a sealed link whose partitions have committed all that they hold."""
         node, link = self._node, self._link
+        await self._schemas.reserve_ids(link.record)
         survey, opening, waiting = await self._local.survey(link.name), [], []
         for topic, _ in link.copies(node.state):
             found = [survey.partitions.get(each.partition_id) for each in topic.partitions]
@@ -146,6 +150,8 @@ class Round:
         await finish_all(opening)
         if waiting:
             raise _waits(f"topic {waiting[0]!r} lacks a leader or in-sync replicas here")
+        if problem := self._schemas.problem:
+            node.cluster_logger.error("link", problem, category="cluster", link=link.name)
         await self._set(link.record._replace(state=PROMOTED))
 
     async def _open(self, topic: TopicRecord, ends: tuple[LogEnd, ...]) -> None:
@@ -187,10 +193,19 @@ class Round:
                     raise _waits(f"{topic.name}[{number}] has not caught up yet")
                 copied[topic.name, number] = found.high_watermark
         if writable := [each for each in sources if each.settings["importing"] != "true"]:
+            await self._copy_schemas(client)
             await self._close(client, writable)
             return False  # the next list shows partitions that were added meanwhile
         ends = await listing.ends(client, ((listing.topics[name], n) for name, n in copied))
-        return all(end.closed and end.high_watermark == copied[key] for key, end in ends.items())
+        if not all(end.closed and end.high_watermark == copied[key] for key, end in ends.items()):
+            return False
+        await self._copy_schemas(client)
+        return True
+
+    async def _copy_schemas(self, client: AsyncLinkClient) -> None:
+        await self._schemas.copy(client, self._link.record)
+        if self._schemas.problem:
+            raise _waits(self._schemas.problem)
 
     async def _close(self, client: AsyncLinkClient, topics: Sequence[SourceTopic]) -> None:
         """Make the source refuse producers, and tell them where the topics have moved."""

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from streambus_broker.doors import Doors
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
+    from streambus_broker.schemas.registry import Registry
     from streambus_protocol import LinkProgress
 
 _ResponseT = TypeVar("_ResponseT", bound=tuple[Any, ...])
@@ -40,12 +41,14 @@ class Local(NamedTuple):
     Attributes:
         node: This broker.
         quorum: The metadata quorum.
+        registry: The schema registry.
         doors: The outside world.
         serve: Answers a request between brokers on this broker.
     """
 
     node: Node
     quorum: MetadataQuorum
+    registry: Registry
     doors: Doors
     serve: Callable[[Any], Awaitable[Any]]
 

@@ -19,6 +19,7 @@ from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.links.conducting import finish_all, plan_for, why_not_whole
 from streambus_broker.links.lag import UNKNOWN
 from streambus_broker.links.planning import Link, check_patterns, matches
+from streambus_broker.links.schemas import PROBLEM
 from streambus_broker.links.source import Listing, open_source
 from streambus_client import ClientError
 from streambus_protocol import (
@@ -45,11 +46,18 @@ _TOPIC_PATTERN = re.compile(r"[A-Za-z0-9._*-]{1,249}")
 _NEW = LinkRecord("", ("*",), ("*",), "")
 _SOURCE_S = 2.5
 """Shorter than a client's first attempt, or it would blame the controller for a silent source."""
+_SCHEMAS = "(schemas)"
+"""Stands for the schemas in a list of topics; no topic can have this name."""
 _AT_ONCE = "`--now` promotes the copies as they are"
 
 
-async def alter_link(node: Node, request: AlterLinkRequest) -> None:
+async def alter_link(node: Node, request: AlterLinkRequest, schema_problem: str | None) -> None:
     """Carry out an operator's request.
+
+    Args:
+        node: This broker.
+        request: The request.
+        schema_problem: Why the link cannot copy a schema, as last seen; None if it can.
 
     Raises:
         RefusedError: It is refused; nothing was changed.
@@ -72,6 +80,8 @@ async def alter_link(node: Node, request: AlterLinkRequest) -> None:
     elif action == "promote_now":
         record = known._replace(state=SEALED) if known.copies else known
     elif action == "promote":
+        if schema_problem and known.state == FOLLOWING:
+            raise _invalid(f"{schema_problem}; {_AT_ONCE}")
         record = await _draining(node, Link(name, known)) if known.state == FOLLOWING else known
     elif action not in ("alter", "cancel"):
         raise _invalid(f"action {action!r:.40} is unknown")
@@ -218,9 +228,15 @@ def describe_link(
             copies[topic] = _not_copied(topic, "local", None)
     for topic, why in conflicts.items():
         copies[topic] = _not_copied(topic, "conflict", why)
+    problems = []
+    for problem in survey.problems:
+        if problem.startswith(PROBLEM):  # as with a name conflict, waiting does not help
+            copies[_SCHEMAS] = _not_copied(_SCHEMAS, "conflict", problem.removeprefix(PROBLEM))
+        else:
+            problems.append(problem)
     return LinkDescription(
         name, record.state, record.source, record.topics, record.groups, record.profile,
-        next(iter(survey.problems), None), survey.group_count,
+        next(iter(problems), None), survey.group_count,
         tuple(copies[each] for each in sorted(copies)),
     )  # fmt: skip
 

@@ -7,6 +7,7 @@ task is cancelled and another one begins from the logs.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any
@@ -17,6 +18,7 @@ from streambus_broker.links.conducting import Round, moved_elsewhere, plan_for
 from streambus_broker.links.planning import MISSING, Link
 from streambus_broker.links.pulling import RETRY_S, LedCopy, Puller
 from streambus_broker.links.rewinding import Rewinding
+from streambus_broker.links.schemas import SchemaCopier
 from streambus_broker.links.source import FAILURES, TIMEOUT_S, Listing, open_source, profile_stamp
 from streambus_protocol import ApiKey, LinkTopicsRequest, LinkTopicsResponse, ProtocolError
 from streambus_storage import StorageError
@@ -60,6 +62,7 @@ class RunningLink:
         self._local = local
         self._node = local.node
         self._name = name
+        self._schemas = SchemaCopier(local.registry)
         self._begin = begin
         self._link: Link | None = None
         self._listing: Listing | None = None
@@ -99,6 +102,7 @@ class RunningLink:
             wanted[link, address, *copies] = Puller(node, link, address, copies).run
         if link.record.copies:
             wanted[link] = partial(self._watch, link)
+            wanted[link, SchemaCopier] = partial(self._copy_schemas, link)
         elif link.record.state == SEALED:
             wanted[link] = partial(self._promote, link)
         return wanted
@@ -130,6 +134,12 @@ class RunningLink:
             await asyncio.sleep(RETRY_S)
 
     @property
+    def schema_problem(self) -> str | None:
+        """Why a following link cannot copy a schema; only the controller knows."""
+        follows = self._link is not None and self._link.record.copies
+        return self._schemas.problem if follows and self._local.quorum.is_controller else None
+
+    @property
     def obstacle(self) -> str | None:
         """The first reason why the link, or one of its topics, is not copied here."""
         copies = ((name, each.copy) for name, each in self._node.state.topics.items())
@@ -140,7 +150,7 @@ class RunningLink:
         )
         taken = (f"topic {name!r}: {why}" for name, why in self.conflicts.items())
         failing = (each.problem for each in self.led.values() if each.problem)
-        return self.problem or next(chain(stopped, taken, failing), None)
+        return self.problem or next(chain(stopped, taken, failing), self.schema_problem)
 
     def _note(self, problem: str | None) -> None:
         if problem is not None and self.problem is None:
@@ -166,7 +176,8 @@ class RunningLink:
                 group_count = -1
                 if self._local.quorum.is_controller:
                     try:
-                        group_count = await Round(self._local, link).follow(client, listing)
+                        current = Round(self._local, link, self._schemas)
+                        group_count = await current.follow(client, listing)
                         pause_s = _QUICK_ROUND_S if link.record.state == DRAINING else ROUND_S
                     except FAILURES as error:
                         problem = str(error)
@@ -174,9 +185,25 @@ class RunningLink:
                 self._note(problem)
                 await asyncio.sleep(pause_s)
 
+    async def _copy_schemas(self, link: Link) -> None:
+        """Copy the schemas, beside the rounds: a large registry takes long."""
+        node = self._node
+        if not self._local.quorum.is_controller:
+            await asyncio.sleep(ROUND_S)
+            return
+        stamp = profile_stamp(node, link.record)
+        with contextlib.suppress(*FAILURES):  # `_watch` reports a source that cannot be used
+            await self._schemas.reserve_ids(link.record)
+            async with open_source(node, link.record) as client:
+                while self._local.quorum.is_controller and stamp == profile_stamp(
+                    node, link.record
+                ):
+                    await self._schemas.copy(client, link.record)
+                    await asyncio.sleep(self._schemas.pause_s)
+
     async def _promote(self, link: Link) -> None:
         if self._local.quorum.is_controller:
-            await Round(self._local, link).promote()
+            await Round(self._local, link, self._schemas).promote()
         self._note(None)
 
     async def _rewind(self, link: Link) -> None:

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
+    from streambus_broker.schemas.registry import Registry
     from streambus_protocol import LinkOffset, LinkOffsetsRequest
 
 
@@ -49,6 +50,7 @@ class LinkService:
         node: This broker.
         quorum: The metadata quorum.
         coordinators: Those of this broker.
+        registry: The schema registry.
         doors: The outside world.
         jobs: Runs the links' tasks.
 
@@ -61,6 +63,7 @@ class LinkService:
         node: Node,
         quorum: MetadataQuorum,
         coordinators: Coordinators,
+        registry: Registry,
         doors: Doors,
         jobs: Jobs,
     ) -> None:
@@ -68,7 +71,7 @@ class LinkService:
         self._node = node
         self._coordinators = coordinators
         self._jobs = jobs
-        self._local = Local(node, quorum, doors, self._serve_broker)
+        self._local = Local(node, quorum, registry, doors, self._serve_broker)
         self._serving = Serving(node, quorum, coordinators)
 
     def arrange(self) -> None:
@@ -100,7 +103,8 @@ class LinkService:
     async def _alter(self, request: AlterLinkRequest) -> LinkResponse:
         try:
             await catch_up(self._local.quorum)
-            await alter_link(self._node, request)
+            running = self.running.get(request.name)
+            await alter_link(self._node, request, running.schema_problem if running else None)
         except RefusedError as error:
             return LinkResponse(error.code, error.detail)
         return LinkResponse(0, None)
@@ -140,7 +144,8 @@ class LinkService:
             found = tuple(each.progress(node.steady_s()) for each in running.led.values())
         except StorageError as error:
             raise RefusedError(*node.storage.failed("link", error)) from error
-        return LinkProgressResponse(running.problem, found, running.group_count)
+        problem = running.problem or running.schema_problem
+        return LinkProgressResponse(problem, found, running.group_count)
 
     def _topic(self, name: str, state: str) -> TopicRecord | None:
         """The topic of this name, if it is a copy in this state."""

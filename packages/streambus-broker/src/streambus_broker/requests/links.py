@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
+    from streambus_broker.schemas.registry import Registry
     from streambus_protocol import DescribeLinksRequest
 
 _LOOK_S, _REST_S = 0.05, 3600.0
@@ -29,6 +30,7 @@ class LinksApi:
         node: This broker.
         quorum: The metadata quorum.
         coordinators: Those of this broker.
+        registry: The schema registry.
         doors: The outside world.
 
     Attributes:
@@ -36,12 +38,18 @@ class LinksApi:
     """
 
     def __init__(
-        self, node: Node, quorum: MetadataQuorum, coordinators: Coordinators, doors: Doors
+        self,
+        node: Node,
+        quorum: MetadataQuorum,
+        coordinators: Coordinators,
+        registry: Registry,
+        doors: Doors,
     ) -> None:
         self.service: LinkService | None = None
         self._node = node
         self._quorum = quorum
         self._coordinators = coordinators
+        self._registry = registry
         self._doors = doors
         self._jobs: Jobs | None = None
 
@@ -78,7 +86,7 @@ class LinksApi:
             raise RefusedError(ErrorCode.NO_QUORUM, "the broker is starting")
         module = await self._doors.aside(import_module, "streambus_broker.links.service")
         service: LinkService = self.service or module.LinkService(
-            self._node, self._quorum, self._coordinators, self._doors, self._jobs
+            self._node, self._quorum, self._coordinators, self._registry, self._doors, self._jobs
         )
         self.service = service
         return service

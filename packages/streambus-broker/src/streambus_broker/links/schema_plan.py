@@ -1,0 +1,93 @@
+"""Which schemas a link copies, and which ids the copying cluster keeps for itself. Pure.
+
+Rules:
+    1. A schema has the same id in both clusters, because records carry ids.
+    2. The copying cluster gives its own schemas ids far from those of the source. A record whose
+       schema has not arrived is then unreadable, but never decoded with another schema.
+    3. A version keeps its number, unless the subject uses that number for another schema.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.schemas import ID_MAX
+from streambus_broker.links.planning import matches
+from streambus_broker.schemas.rights import topic_of
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping, Sequence
+
+    from streambus_broker.controller.schemas import Schemas, VersionRecord
+    from streambus_broker.schemas.contents import Sent
+
+    Versions = Mapping[tuple[str, int], Sent]
+    """Schemas of the source, by subject and version."""
+
+RANGE_IDS = 1_000_000
+"""Clusters give out ids in different ranges of this size."""
+
+
+def next_own_id(schemas: Schemas, source_ids: Collection[int], *, is_greater: bool) -> int:
+    """The next id for this cluster's own schemas.
+
+    Args:
+        schemas: This cluster's registry.
+        source_ids: The ids that the source is known to use.
+        is_greater: Whether this cluster's id sorts after the source's; two clusters that copy
+            each other then differ, as one takes odd ranges and the other even ones.
+    """
+    next_id = schemas.next_id
+    new = [each for each in source_ids if each not in schemas.records]
+    if next_id >= RANGE_IDS and all(abs(each - next_id) >= RANGE_IDS // 2 for each in new):
+        return next_id
+    highest = max(next_id, *source_ids, *schemas.records, 0)
+    number = highest // RANGE_IDS + 2
+    first = (number + (number + is_greater) % 2) * RANGE_IDS
+    return first if first + RANGE_IDS <= ID_MAX else next_id
+
+
+def to_copy(versions: Versions, topics: Sequence[str]) -> list[tuple[str, int]]:
+    """Choose the versions to copy, each after those that it refers to.
+
+    These are the subjects of the link's topics, and all that are not named after a topic.
+    """
+    waiting = [
+        (key, False)
+        for key in sorted(versions, reverse=True)
+        if (topic := topic_of(key[0])) is None or matches(topic, topics)
+    ]
+    entered, ordered = set(), []
+    while waiting:
+        key, is_ready = waiting.pop()
+        if is_ready:
+            ordered.append(key)
+        elif key in versions and key not in entered:
+            entered.add(key)
+            waiting.append((key, True))
+            waiting += [((each.subject, each.version), False) for each in versions[key].references]
+    return ordered
+
+
+def counterpart(schemas: Schemas, subject: str, sent: Sent) -> VersionRecord | None:
+    """This cluster's version that stands for a version of the source; None if it is missing."""
+    known = schemas.subjects.get(subject)
+    by_number = {each.number: each for each in known.versions} if known else {}
+    same = by_number.get(sent.version)
+    if same is None or same.schema_id == sent.schema_id:
+        return same
+    return next((each for each in by_number.values() if each.schema_id == sent.schema_id), None)
+
+
+def localized(schemas: Schemas, subject: str, sent: Sent, versions: Versions) -> Sent | None:
+    """A source's version with this cluster's version numbers; None if a reference is missing."""
+    references = []
+    for each in sent.references:
+        target = versions.get((each.subject, each.version))
+        here = None if target is None else counterpart(schemas, each.subject, target)
+        if here is None:
+            return None
+        references.append(each._replace(version=here.number))
+    known = schemas.subjects.get(subject)
+    is_taken = known is not None and any(each.number == sent.version for each in known.versions)
+    return sent._replace(references=tuple(references), version=0 if is_taken else sent.version)

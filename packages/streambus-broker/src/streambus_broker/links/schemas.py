@@ -1,0 +1,163 @@
+"""Copies the schemas of a link's source with their ids; `schema_plan` decides which and how.
+
+It reads the source's registry as any client does. So it works with every release that has links,
+and sees the subjects that the link's user may read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
+
+from streambus_broker.controller.commands import ChangeSchemas
+from streambus_broker.errors import RefusedError, SchemaError
+from streambus_broker.links.schema_plan import counterpart, localized, next_own_id, to_copy
+from streambus_broker.links.source import TIMEOUT_S
+from streambus_broker.schemas import changing
+from streambus_broker.schemas.contents import read_sent
+from streambus_protocol import ErrorCode, SchemasRequest, SchemasResponse
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from streambus_broker.controller.link_records import LinkRecord
+    from streambus_broker.links.schema_plan import Versions
+    from streambus_broker.schemas.contents import Sent
+    from streambus_broker.schemas.registry import Registry
+    from streambus_client import AsyncLinkClient
+
+PROBLEM = "schemas: "
+"""The beginning of every problem with schemas."""
+_PAGE = 250
+_PAUSE_S_MIN, _PAUSE_S_MAX = 1.0, 60.0
+_BYTES_PER_S = 256 * 1024
+"""A large registry is listed less often, so that its listing takes about this bandwidth."""
+_OK, _NOT_FOUND = 200, 404
+
+
+class SchemaCopier:
+    """Copies the schemas of one link; used on the controller.
+
+    Methods raise one of `source.FAILURES` where a later call has to try again.
+
+    Args:
+        registry: This cluster's registry.
+
+    Attributes:
+        problem: Why records of the source cannot be decoded here; None if all schemas are copied.
+    """
+
+    def __init__(self, registry: Registry) -> None:
+        self.problem: str | None = None
+        self._registry = registry
+        self._node = registry.node
+        self._copying = asyncio.Lock()
+        self._read_bytes = 0
+
+    @property
+    def pause_s(self) -> float:
+        """How long to wait before the next `copy`."""
+        return min(max(_PAUSE_S_MIN, self._read_bytes / _BYTES_PER_S), _PAUSE_S_MAX)
+
+    async def reserve_ids(self, link: LinkRecord, source_ids: Collection[int] = ()) -> None:
+        """Move this cluster's own ids away from the source's."""
+        is_greater = self._node.state.cluster.cluster_id > link.cluster_id
+        while True:
+            schemas = self._registry.schemas
+            next_id = next_own_id(schemas, source_ids, is_greater=is_greater)
+            if next_id == schemas.next_id:
+                return
+            await self._node.propose(ChangeSchemas(schemas.revision, next_id=next_id))
+
+    async def copy(self, client: AsyncLinkClient, link: LinkRecord) -> None:
+        """Copy all that the source has now, and set `problem`."""
+        async with self._copying:
+            self._read_bytes = 0
+            versions = await self._list(client, deleted=True)
+            await self.reserve_ids(link, {each.schema_id for each in versions.values()})
+            chosen, problems = to_copy(versions, link.topics), []
+            for subject, number in chosen:
+                try:
+                    await self._add(client, subject, versions[subject, number], versions)
+                except SchemaError as error:
+                    problems.append(f"version {number} of subject {subject!r}: {error.detail}")
+            living = await self._list(client, deleted=False) if chosen else {}
+            for subject, number in chosen:
+                if (subject, number) not in living:
+                    await self._hide(client, subject, versions[subject, number])
+            more = f" (and {len(problems) - 1} more)" if len(problems) > 1 else ""
+            self.problem = f"{PROBLEM}cannot copy {problems[0]}{more}" if problems else None
+
+    async def _add(
+        self, client: AsyncLinkClient, subject: str, sent: Sent, versions: Versions
+    ) -> None:
+        """Add a version unless it is there.
+
+        Raises:
+            SchemaError: Its id stands for another schema here, or the registry refuses it.
+        """
+        while True:
+            schemas = self._registry.schemas
+            revision, record = schemas.revision, schemas.records.get(sent.schema_id)
+            is_there = counterpart(schemas, subject, sent) is not None
+            own = localized(schemas, subject, sent, versions)
+            if own is None:
+                detail = "a schema that it refers to is not copied; may the link's user read it?"
+                raise SchemaError(changing.NOT_PERMITTED, detail)
+            content = (own.kind, own.text, own.references)
+            if is_there and record and (record.kind, record.text, record.references) == content:
+                return
+            digest = (await self._registry.read(own)).digest
+            if record is not None and record.digest != digest:
+                detail = (
+                    f"its id {sent.schema_id} stands for another schema in this cluster, so its"
+                    " records would be decoded wrongly here"
+                )
+                raise SchemaError(changing.NOT_PERMITTED, detail)
+            if is_there:
+                return
+            rules = await self._get(client, f"/config/{quote(subject, safe='')}") or {}
+            change, _ = changing.register(self._registry.schemas, subject, own, digest, own.text)
+            after: Any = change.subjects[subject]
+            rule = after.compatibility or rules.get("compatibilityLevel", "")
+            subjects = {subject: after._replace(compatibility=rule)}
+            change = replace(change, revision=revision, subjects=subjects, next_id=0)
+            if await self._node.propose(change):
+                return
+
+    async def _hide(self, client: AsyncLinkClient, subject: str, sent: Sent) -> None:
+        """Soft-delete a version, once the source confirms it: a paged list can miss an entry."""
+        here = counterpart(self._registry.schemas, subject, sent)
+        if here is None or here.deleted:
+            return
+        path = f"/subjects/{quote(subject, safe='')}/versions?deletedOnly=true"
+        if sent.version in (await self._get(client, path) or ()):
+            schemas = self._registry.schemas
+            if (known := schemas.subjects.get(subject)) is not None:
+                hidden = here._replace(deleted=True)
+                versions = tuple(hidden if each == here else each for each in known.versions)
+                after = known._replace(versions=versions)
+                await self._node.propose(ChangeSchemas(schemas.revision, (), {subject: after}))
+
+    async def _list(self, client: AsyncLinkClient, *, deleted: bool) -> Versions:
+        found, offset = {}, 0
+        while True:
+            path = f"/schemas?deleted={json.dumps(deleted)}&offset={offset}&limit={_PAGE}"
+            page = await self._get(client, path) or ()
+            found |= {(each["subject"], each["version"]): read_sent(each) for each in page}
+            if len(page) < _PAGE:
+                return found
+            offset += _PAGE
+
+    async def _get(self, client: AsyncLinkClient, path: str) -> Any:
+        """Read from the source's registry; None for something that it lacks."""
+        answer = await client.ask(SchemasRequest("GET", path, b""), SchemasResponse, TIMEOUT_S)
+        if answer.error or answer.status not in (_OK, _NOT_FOUND):
+            why = answer.detail or answer.body.decode(errors="replace")
+            detail = f"the source's schemas cannot be read: {why:.300}"
+            raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, detail)
+        self._read_bytes += len(answer.body)
+        return json.loads(answer.body) if answer.status == _OK else None
