@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -128,12 +129,13 @@ def test_a_coordinator_that_cannot_write_knows_what_its_log_says() -> None:
             await consumer.poll(1)
             await consumer.commit()
             disk = cluster.machines[1].disk
-            disk.capacity_bytes = disk.used_bytes
+            # Only for the records: on a shared disk, the metadata log would free its reserve.
+            disk.fail("append", times=None, error=errno.ENOSPC, path="/data/")
             await consumer.poll(1)
             with pytest.raises(ClientError):
                 await consumer.commit(timeout=2)
             assert (await admin.describe_group("g")).partitions[0].offset == 1
-            disk.capacity_bytes = None
+            disk.heal()
             await anyio.sleep(5)  # it looks now and then whether there is room
             await consumer.commit()
             assert await consumer.committed() == {where: 2}
