@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.config.table import DAY_MS
 from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.coordinators.entries import Participant
-from streambus_broker.coordinators.named_producers import EPOCHS_END
+from streambus_broker.coordinators.transactions import EPOCHS_END
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group_offsets import OffsetCommit
 from streambus_broker.kafka.group_requests import GroupRequest

@@ -192,12 +192,14 @@ class RunningLink:
             await asyncio.sleep(ROUND_S)
             return
         stamp = profile_stamp(node, link.record)
+
+        def is_current() -> bool:
+            return self._local.quorum.is_controller and stamp == profile_stamp(node, link.record)
+
         with contextlib.suppress(*FAILURES):  # `_watch` reports a source that cannot be used
             await self._schemas.reserve_ids(link.record)
             async with open_source(node, link.record) as client:
-                while self._local.quorum.is_controller and stamp == profile_stamp(
-                    node, link.record
-                ):
+                while is_current():
                     await self._schemas.copy(client, link.record)
                     await asyncio.sleep(self._schemas.pause_s)
 

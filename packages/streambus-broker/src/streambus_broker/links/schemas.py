@@ -143,7 +143,8 @@ class SchemaCopier:
                 await self._node.propose(ChangeSchemas(schemas.revision, (), {subject: after}))
 
     async def _list(self, client: AsyncLinkClient, *, deleted: bool) -> Versions:
-        found, offset = {}, 0
+        found: Versions = {}
+        offset = 0
         while True:
             path = f"/schemas?deleted={json.dumps(deleted)}&offset={offset}&limit={_PAGE}"
             page = await self._get(client, path) or ()
