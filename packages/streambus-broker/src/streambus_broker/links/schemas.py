@@ -143,7 +143,7 @@ class SchemaCopier:
                 await self._node.propose(ChangeSchemas(schemas.revision, (), {subject: after}))
 
     async def _list(self, client: AsyncLinkClient, *, deleted: bool) -> Versions:
-        found: Versions = {}
+        found: dict[tuple[str, int], Sent] = {}
         offset = 0
         while True:
             path = f"/schemas?deleted={json.dumps(deleted)}&offset={offset}&limit={_PAGE}"
