@@ -176,7 +176,9 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
     topics = tuple(_restored(topic, epoch, loads) for topic in saved.topics.values())
     # Everything else of the saved state comes along, whatever later releases add to it.
     saved.topics = {topic.name: topic for topic in topics}
-    next_id = max(saved.cluster.next_partition_id, state.cluster.next_partition_id)
+    next_id = saved.cluster.next_partition_id
+    if state.topics:  # the ids of the replaced coordination log are never reused
+        next_id = max(next_id, state.cluster.next_partition_id)
     saved.cluster = state.cluster._replace(next_partition_id=next_id, epochs_from=epoch)
     saved.index, saved.brokers, saved.removed = state.index, state.brokers, state.removed
     saved.audited, saved.join_tokens, saved.backup = state.audited, state.join_tokens, state.backup
