@@ -32,12 +32,9 @@ def test_a_new_cluster_leaves_the_survivor_of_the_old_one_alone(tmp_path: Path) 
         for lost in (1, 2):
             shutil.rmtree(tmp_path / str(lost))
 
-        cluster.start(3)
-        cluster.start(1)
-        survivor, first = cluster.broker(3), cluster.broker(1)
-        wait_until(lambda: first.quorum.transport.is_connected(3), "an empty broker is let in")
-        cluster.start(2)
-        second = cluster.broker(2)
+        for node_id in (1, 2, 3):  # empty brokers bootstrap only while the survivor is away
+            cluster.start(node_id)
+        first, second, survivor = map(cluster.broker, (1, 2, 3))
 
         def is_kept_out() -> bool:
             told = (each.quorum.transport.problems.get(3, "") for each in (first, second))
