@@ -31,7 +31,7 @@ def test_a_process_with_a_full_disk_resumes_without_a_restart(tmp_path: Path) ->
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
     log = tmp_path / str(FULL) / "broker.log"
     with ExitStack() as stack:
-        disk = SmallDisk(tmp_path / str(FULL), DISK_BYTES)
+        disk = SmallDisk(log.parent / "data", DISK_BYTES)  # a log on that disk would lose lines
         stack.callback(disk.close)
         cluster = ClusterProcesses(str(tmp_path), addresses, "t")
         stack.callback(cluster.stop)
@@ -52,9 +52,8 @@ def test_a_process_with_a_full_disk_resumes_without_a_restart(tmp_path: Path) ->
 
         disk.fill()
         # Room for a little metadata is set aside; that is used up first.
-        for _ in range(20):
-            if state() == "fenced":
-                break
+        ends_s = time.monotonic() + PATIENCE_S
+        while "stands still" not in log.read_text() and time.monotonic() < ends_s:
             with suppress(ClientError):
                 admin.reassign(NOWHERE)
         wait_until(lambda: state() == "fenced", "others go on without it", PATIENCE_S)
