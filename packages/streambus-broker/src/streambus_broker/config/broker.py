@@ -342,7 +342,7 @@ class BrokerConfig(ConfigAliases):
         minimum=SECOND_MS, maximum=DAY_MS,
     )  # fmt: skip
     transaction_outcomes_max: int = setting(
-        20_000, "producers whose last outcome each coordinator remembers; more are refused",
+        20_000, "transactional producers that a coordinator keeps for one user or address",
         minimum=10, maximum=10_000_000,
     )  # fmt: skip
     default_partitions: int = setting(

@@ -13,7 +13,7 @@ import msgpack
 
 from streambus_protocol import NO_OFFSET, NamedTuple
 
-ENTRY_VERSION = 1
+ENTRY_VERSION = 2
 NOBODY = ""
 """The owner of a partition that nobody reads."""
 LIVING = -1
@@ -177,6 +177,7 @@ class TransactionValue(NamedTuple):
         reused: Whether the producer's next transaction has the same id, as with Kafka's clients.
         reserved: Whether it was opened before its producer began it: see `reserving`.
         imposed: Whether a timeout or an operator has aborted it, so that its producer may not know.
+        owner: The writer whose limit it counts against; empty in entries of version 1.
     """
 
     state: State
@@ -188,6 +189,7 @@ class TransactionValue(NamedTuple):
     reused: bool = False
     reserved: bool = False
     imposed: bool = False
+    owner: str = ""
 
 
 class ProducerValue(NamedTuple):
@@ -202,6 +204,7 @@ class ProducerValue(NamedTuple):
         committed: Whether the previous epoch ended with a commit.
         repeats_epoch: Whether a transaction has ended in this epoch, as before transactions v2. A
             late batch then looks like one of the next transaction.
+        owner: The writer whose limit it counts against; empty in entries of version 1.
     """
 
     transaction_id: int
@@ -211,6 +214,7 @@ class ProducerValue(NamedTuple):
     previous: tuple[int, int] | None = None
     committed: bool = False
     repeats_epoch: bool = False
+    owner: str = ""
 
     def bumped(self, now_ms: int, *, committed: bool) -> ProducerValue:
         """The producer in its next epoch, after a transaction with this outcome."""

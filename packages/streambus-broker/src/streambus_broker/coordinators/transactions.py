@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 PARTITIONS_MAX = 1_000
 """Partitions that one transaction may write to."""
 OPEN_MAX = 10_000
-"""Open transactions of one partition of the coordination log."""
+"""Open transactions of one writer at one coordinator; see `limits`."""
 KEEP_MS = 3600 * 1000
 """How long the outcome of a producer's last transaction is kept."""
 KEEP_ABORTED_MS = 7 * 24 * KEEP_MS
@@ -54,6 +54,26 @@ OF_TRANSACTIONS = frozenset({Kind.TRANSACTION, Kind.PRODUCER, Kind.PENDING})
 """The kinds of entries that belong to transactions."""
 
 
+class Usage:
+    """Counts entries of one kind, by owner and in total."""
+
+    __slots__ = ("_by_owner", "total")
+
+    def __init__(self) -> None:
+        self.total = 0
+        self._by_owner: dict[str, int] = {}
+
+    def of(self, owner: str) -> int:
+        """The number of entries that an owner holds."""
+        return self._by_owner.get(owner, 0)
+
+    def add(self, owner: str, count: int) -> None:
+        """Change an owner's count; a negative number releases entries."""
+        self.total += count
+        if held := self._by_owner.pop(owner, 0) + count:
+            self._by_owner[owner] = held
+
+
 class Transactions:
     """The transactions of one partition of the coordination log; changed by `apply` alone.
 
@@ -63,9 +83,23 @@ class Transactions:
         producers: Those of Kafka's clients, by name.
         names: The names of these, by the id that counts.
         pending: Offsets that wait for the end of a transaction, by group and transaction.
+        outcome_usage: Counts the entries of ``by_id``.
+        open_usage: Counts the entries of ``unsettled``.
+        name_usage: Counts the entries of ``producers``.
     """
 
-    __slots__ = ("_latest", "_reserved", "by_id", "names", "pending", "producers", "unsettled")
+    __slots__ = (
+        "_latest",
+        "_reserved",
+        "by_id",
+        "name_usage",
+        "names",
+        "open_usage",
+        "outcome_usage",
+        "pending",
+        "producers",
+        "unsettled",
+    )
 
     def __init__(self) -> None:
         self.by_id: dict[int, TransactionValue] = {}
@@ -73,6 +107,7 @@ class Transactions:
         self.producers: dict[str, ProducerValue] = {}
         self.names: dict[int, str] = {}
         self.pending: dict[tuple[str, int], PendingValue] = {}
+        self.outcome_usage, self.open_usage, self.name_usage = Usage(), Usage(), Usage()
         self._latest: dict[int, int] = {}
         self._reserved: dict[int, int] = {}
 
@@ -83,15 +118,25 @@ class Transactions:
             before = self.producers.pop(name, None)
             if before is not None:
                 del self.names[before.transaction_id]
+                self.name_usage.add(before.owner, -1)
             if isinstance(value, ProducerValue):
                 self.producers[name] = value
                 self.names[value.transaction_id] = name
+                self.name_usage.add(value.owner, 1)
         elif isinstance(part, int) and kind == Kind.PENDING:
             self.pending.pop((name, part), None)
             if isinstance(value, PendingValue):
                 self.pending[name, part] = value
         elif isinstance(part, int):
+            self._count(part, -1)
             self._apply(part, value if isinstance(value, TransactionValue) else None)
+            self._count(part, 1)
+
+    def _count(self, transaction_id: int, count: int) -> None:
+        if (value := self.by_id.get(transaction_id)) is not None:
+            self.outcome_usage.add(value.owner, count)
+            if transaction_id in self.unsettled:
+                self.open_usage.add(value.owner, count)
 
     def _apply(self, transaction_id: int, value: TransactionValue | None) -> None:
         producer = transaction_producer(transaction_id)
@@ -175,9 +220,6 @@ def enlist(
         raise _ended(transaction_id, value)
     begins = not reused and (value is None or value.reserved)
     if value is None:
-        if len(known.unsettled) >= OPEN_MAX:
-            detail = f"{OPEN_MAX} transactions are open at this coordinator; try again"
-            raise RefusedError(ErrorCode.TOO_BUSY, detail)
         value = TransactionValue(State.OPEN, epoch, now_ms, -1, client, (), reused)
     if value.epoch != epoch:
         detail = f"transaction {transaction_id} has epoch {value.epoch}, this is {epoch}"

@@ -22,7 +22,7 @@ from streambus_broker.coordinators.entries import (
     State,
     TransactionValue,
 )
-from streambus_broker.coordinators.room import check_room
+from streambus_broker.coordinators.limits import charge, owner_of
 from streambus_broker.coordinators.shard import Group
 from streambus_broker.errors import RefusedError
 from streambus_broker.partitions.appending import leading_of
@@ -122,7 +122,7 @@ class Transactor:
                     self.known, transaction_id, epoch, partitions, first.client, now_ms,
                     reused=first.reused,
                 )  # fmt: skip
-                self._store(entries)
+                self._store(entries, owner_of(first.user, first.client))
             except RefusedError as error:
                 answers[transaction_id, epoch] = PartitionAnswer(error.code, error.detail)
             else:
@@ -133,7 +133,7 @@ class Transactor:
                 self._expires_s.setdefault(transaction_id, self._expiry_s(transaction_id))
         return [answers[each.transaction_id, each.epoch] for each in asked]
 
-    def end(self, request: EndTransactionRequest) -> None:
+    def end(self, request: EndTransactionRequest, owner: str = "") -> None:
         """Decide how a transaction ends, with the offsets of its group.
 
         Raises:
@@ -156,7 +156,7 @@ class Transactor:
         if entries and commit and self._node.state.cluster.level >= reserving.LEVEL:
             now_s = self._node.loop.time()
             entries += self._reservations.reserve(self.known, request.transaction_id, now_s, now_ms)
-        self._store(entries)
+        self._store(entries, owner)
 
     def abort(self, transaction_id: int) -> None:
         """Abort a transaction whose producer does not end it.
@@ -186,7 +186,12 @@ class Transactor:
     # --- clients of Kafka ----------------------------------------------------------------------
 
     async def initialize(
-        self, name: str, claimed: tuple[int, int] | None, spare_id: int, timeout_ms: int
+        self,
+        name: str,
+        claimed: tuple[int, int] | None,
+        spare_id: int,
+        timeout_ms: int,
+        owner: str = "",
     ) -> tuple[int, int]:
         """Carry out `named_producers.initialize`; return the producer's id and epoch.
 
@@ -197,7 +202,7 @@ class Transactor:
         entries = named_producers.initialize(
             self.known, name, claimed, spare_id, timeout_ms, now_ms
         )
-        return await self._settle(name, entries)
+        return await self._settle(name, entries, owner)
 
     async def add(
         self, name: str, claimed: tuple[int, int], partitions: Sequence[Participant], client: str
@@ -232,7 +237,9 @@ class Transactor:
         )
         return await self._settle(name, entries)
 
-    async def _settle(self, name: str, entries: Sequence[Entry]) -> tuple[int, int]:
+    async def _settle(
+        self, name: str, entries: Sequence[Entry], owner: str = ""
+    ) -> tuple[int, int]:
         """Store a decision, and wait for its markers: the next transaction has the same id.
 
         Raises:
@@ -240,7 +247,7 @@ class Transactor:
         """
         known = self.known
         before = known.producers.get(name)
-        self._store(entries)
+        self._store(entries, owner)
         producer = known.producers[name]  # a successor may take the name during the wait
         ending = (before or producer).transaction_id
         await self._coordinator.committed()
@@ -388,14 +395,14 @@ class Transactor:
         )
         return min(lacking, default=math.inf)
 
-    def _store(self, entries: Sequence[Entry]) -> None:
+    def _store(self, entries: Sequence[Entry], owner: str = "") -> None:
         """Store a decision; once it is committed, the partitions are told.
 
         Raises:
-            RefusedError: This coordinator is full, or the decision could not be appended.
+            RefusedError: ``owner`` has reached its limit, or the append failed.
         """
         try:
-            check_room(self.known, entries, self._node.config.transaction_outcomes_max)
+            entries = charge(self.known, entries, owner, self._node.config.transaction_outcomes_max)
         except RefusedError as error:
             self._node.cluster_logger.warning("transaction", error.detail, sparse=True)
             raise

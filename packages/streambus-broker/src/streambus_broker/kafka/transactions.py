@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.config.table import DAY_MS
 from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.coordinators.entries import Participant
+from streambus_broker.coordinators.limits import owner_of
 from streambus_broker.coordinators.transactions import EPOCHS_END
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group_offsets import OffsetCommit
@@ -129,7 +130,8 @@ class InitProducerId(TransactionRequest):
         transactor = self.coordinator(call).transactor
         if not 0 < timeout_ms <= DAY_MS:
             return self.failed(KafkaErrorCode.INVALID_TRANSACTION_TIMEOUT)
-        given = await transactor.initialize(self.name, claimed, spare_id, timeout_ms)
+        owner = owner_of(user_of(call.connection.principal), call.connection.address)
+        given = await transactor.initialize(self.name, claimed, spare_id, timeout_ms, owner)
         return init_producer_id.InitProducerIdResponse(0, 0, *given)
 
     def failed(self, code: KafkaErrorCode) -> Any:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.hanging import decide
+from streambus_broker.coordinators.limits import owner_of
 from streambus_broker.coordinators.roles import check_coordinator
 from streambus_broker.errors import RefusedError
 from streambus_broker.partitions.marking import write_markers
@@ -70,7 +71,7 @@ class TransactionsApi:
         except RefusedError:
             call.note_refusal(f"transaction {request.transaction_id}")
             raise
-        coordinator.transactor.end(request)
+        coordinator.transactor.end(request, owner_of(user, call.connection.address))
         await coordinator.committed()
         return EndTransactionResponse(0, None)
 

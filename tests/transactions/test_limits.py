@@ -1,4 +1,4 @@
-"""A coordinator that remembers its most refuses new producers, and forgets no outcome early."""
+"""A coordinator refuses a writer at its limit, serves the others, and evicts no outcome."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.coordinators import room, transactions
+from streambus_broker.coordinators import limits, transactions
+from streambus_broker.coordinators.entries import Entry, decode_entry, encode_entry
 from streambus_broker.coordinators.named_producers import NAME_LENGTH_MAX
 from streambus_broker.errors import RefusedError
 from streambus_broker.testing import SimulatedCluster
@@ -28,14 +29,14 @@ def id_of(producer: int, number: int = 0) -> int:
 
 def end(transactor: Transactor, transaction_id: int, *, commit: bool, wrote: bool = False) -> int:
     try:
-        transactor.end(EndTransactionRequest(transaction_id, commit, wrote, "", "", ()))
+        transactor.end(EndTransactionRequest(transaction_id, commit, wrote, "", "", ()), "client a")
     except RefusedError as error:
         return error.code
     return 0
 
 
-def enlist(transactor: Transactor, transaction_id: int) -> int:
-    return transactor.enlist([Enlistment(transaction_id, 0, 1, "t", 0, "", False)])[0].error
+def enlist(transactor: Transactor, transaction_id: int, address="a") -> int:
+    return transactor.enlist([Enlistment(transaction_id, 0, 1, "t", 0, address, False)])[0].error
 
 
 def play(script: Callable[[Transactor], Awaitable[None]], limit: int = LIMIT) -> None:
@@ -74,12 +75,33 @@ def test_a_flood_of_producers_is_refused_and_every_outcome_stays() -> None:
     play(script)
 
 
+def test_each_writer_leaves_room_for_the_next_also_after_a_replay():
+    async def script(transactor):
+        producers = iter(range(1, 1000))
+        accepted = [
+            sum(not enlist(transactor, id_of(next(producers)), address) for _ in range(50))
+            for address in "abca"
+        ]
+        assert accepted == [LIMIT, LIMIT // 2, LIMIT // 4, 0]
+        replayed = transactions.Transactions()
+        for transaction_id, value in transactor.known.by_id.items():
+            entry = Entry(transactions.key_of(transaction_id), value)
+            replayed.apply(decode_entry(*encode_entry(entry)))
+        assert [replayed.outcome_usage.of(f"client {each}") for each in "abc"] == accepted[:3]
+        for transaction_id in transactor.known.by_id:
+            replayed.apply(Entry(transactions.key_of(transaction_id), None))
+        assert replayed.outcome_usage.total == replayed.open_usage.total == 0
+
+    play(script)
+
+
 def test_known_producers_have_a_limit_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(room, "OPEN_MAX", 5)
+    monkeypatch.setattr(limits, "OPEN_MAX", 5)
 
     async def script(transactor: Transactor) -> None:
         codes = [enlist(transactor, id_of(1, number)) for number in range(40)]  # no marker is sent
-        assert codes == [0] * (LIMIT + 5) + [ErrorCode.TOO_BUSY] * (35 - LIMIT)
+        assert codes == [0] * 5 + [ErrorCode.TOO_BUSY] * 35
+        assert not enlist(transactor, id_of(2), "b")
 
     play(script)
 
@@ -93,6 +115,7 @@ def test_names_are_limited_in_number_and_length() -> None:
         with pytest.raises(RefusedError, match="transaction_outcomes_max"):
             await transactor.initialize("one more", None, id_of(99), 1000)
         assert await transactor.initialize("name-3", None, id_of(99), 1000) == (id_of(3), 1)
+        await transactor.initialize("one more", None, id_of(99), 1000, "user b")
 
     play(script)
 
