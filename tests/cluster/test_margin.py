@@ -5,8 +5,9 @@ from random import Random
 
 import pytest
 
+from streambus_broker.controller.records import TopicRecord
 from streambus_broker.testing import machine
-from streambus_client import AsyncAdmin, AsyncProducer
+from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
 from tests.cluster.calm import CalmCluster, calm
 from tests.cluster.hosts import PORT
 
@@ -53,6 +54,11 @@ def test_a_grown_cluster_and_its_running_client_survive_the_first_broker():
             AsyncProducer(address, random=Random(2)) as producer,
         ):
             await admin.create_topic("t", partitions=1)
+            await admin.create_topic("explicit", replication_factor=1)
+            await admin.create_topic("assigned")
+            await admin.reassign({TopicPartition("assigned", 0): (1,)})
+            record = first.node.state.topics["t"]
+            assert TopicRecord.decode(record.encode()) == record
             await producer.send("t", b"alone")
             hosts.start(joining[0])
             await asyncio.sleep(5)
@@ -60,10 +66,13 @@ def test_a_grown_cluster_and_its_running_client_survive_the_first_broker():
             await producer.send("t", b"two")
             hosts.start(joining[1])
             await cluster.ready()
-            await admin.set_replication_factor("t", 3)
             for _ in range(10):
                 await producer.send("t", b"growing")
                 await asyncio.sleep(1)
+            factors = {
+                name: each.replication_factor for name, each in first.node.state.topics.items()
+            }
+            assert factors == {"t": 3, "explicit": 1, "assigned": 1}
             hosts.kill(first, power_loss=False)
             await producer.send("t", b"after")
 

@@ -444,6 +444,7 @@ class CreateTopic:
         partitions_max: How many partitions all topics together may have.
         first_partition_id: The id of its first partition if it is the cluster's first topic; 0 for
             the next free id.
+        grows: Whether the topic gets more replicas when the cluster has grown (`growing`).
     """
 
     name: str
@@ -453,6 +454,7 @@ class CreateTopic:
     overrides: Mapping[str, int | bool | str]
     partitions_max: int
     first_partition_id: int = field(default=0, metadata={"level": 3})
+    grows: bool = field(default=False, metadata={"level": 3})
 
 
 @_kind(21)

@@ -1,23 +1,23 @@
-"""Gives the coordination log its replicas when a cluster has grown. Pure.
+"""Raises replication factors when a cluster has grown to three voters. Pure.
 
-A broker that began alone created that topic with one replica. Its operator has not asked for the
-topic, and would not think of it. Without more replicas, all groups and transactions would stop with
-the first broker.
+In a smaller cluster, the default replication factor is capped by the number of brokers. Topics
+created with it, and the coordination log, would still depend on the first broker.
 
 Rules:
 
-- The topic grows once three voters live: a smaller cluster stops with any of its voters anyway.
-- It gets the replication factor of new topics, and no more replicas than voters live.
-- A topic whose partitions are moving is left alone. So is one with enough replicas of any
-  partition: an operator has placed the others.
-- An operator's order to go below that number is refused: the controller would undo it.
+- These topics grow once three voters are alive: a smaller cluster stops with any voter anyway.
+- They get the replication factor of new topics, but at most one replica per live voter.
+- A topic is skipped while it is being reassigned, or if any partition has enough replicas.
+- A topic stops growing once its replication factor or its assignment has been set.
+- The coordination log always grows, so a lower replication factor for it is refused.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.commands import SetReplicationFactor
+from streambus_broker.controller.command_kinds import level_of_field
+from streambus_broker.controller.commands import CreateTopic, SetReplicationFactor
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 
@@ -29,23 +29,32 @@ if TYPE_CHECKING:
 _VOTERS_MIN = 3
 
 
+def will_grow(state: ClusterState) -> bool:
+    """Whether a topic created now with the default replication factor is to grow later."""
+    is_supported = state.cluster.level >= level_of_field(CreateTopic, "grows")
+    return is_supported and len(state.brokers) < _VOTERS_MIN
+
+
 def more_replicas(
     state: ClusterState, voters: Iterable[int], default_factor: int
-) -> SetReplicationFactor | None:
-    """The command that gives the coordination log more replicas; None if it needs none.
+) -> list[SetReplicationFactor]:
+    """The commands that add the replicas which topics lack in a grown cluster.
 
     Args:
         state: The metadata.
         voters: The brokers that vote on it.
         default_factor: The replication factor of new topics.
     """
-    topic = state.topics.get(COORDINATION_TOPIC)
     factor = _factor_min(state, voters, default_factor)
-    if topic is None or any(
-        len(each.replicas) >= factor or each.adding or each.removing for each in topic.partitions
-    ):
-        return None
-    return SetReplicationFactor(COORDINATION_TOPIC, factor)
+    return [
+        SetReplicationFactor(topic.name, factor)
+        for topic in state.topics.values()
+        if (topic.grows or topic.name == COORDINATION_TOPIC)
+        and not any(
+            len(each.replicas) >= factor or each.adding or each.removing
+            for each in topic.partitions
+        )
+    ]
 
 
 def check_factor(

@@ -60,6 +60,7 @@ class TopicRecord:
         partitions: Its partitions, by number.
         overrides: Settings that differ from the broker's defaults, already typed.
         copy: Which topic of another cluster it copies, or once copied; None for an original.
+        grows: Whether the topic gets more replicas when the cluster has grown (`growing`).
     """
 
     name: str
@@ -67,6 +68,7 @@ class TopicRecord:
     partitions: tuple[PartitionRecord, ...]
     overrides: dict[str, int | bool | str] = field(default_factory=dict)
     copy: CopyRecord | None = None
+    grows: bool = False
 
     @property
     def replication_factor(self) -> int:
@@ -82,8 +84,8 @@ class TopicRecord:
     def encode(self) -> bytes:
         """Encode the record."""
         partitions = [each if each.unproven else each[:8] for each in self.partitions]
-        row = [self.name, self.topic_id, partitions, self.overrides]
-        packed: bytes = msgpack.packb(row if self.copy is None else [*row, self.copy])
+        row = [self.name, self.topic_id, partitions, self.overrides, self.copy, self.grows]
+        packed: bytes = msgpack.packb(row[: 6 if self.grows else 5 if self.copy else 4])
         return packed
 
     @classmethod
@@ -96,8 +98,9 @@ class TopicRecord:
         try:
             row = msgpack.unpackb(data, strict_map_key=False)
             name, topic_id, partitions, overrides = row[:4]
-            copy = CopyRecord.from_row(row[4]) if len(row) > 4 else None
-            return cls(name, topic_id, tuple(map(_partition, partitions)), overrides, copy)
+            copy = CopyRecord.from_row(row[4]) if len(row) > 4 and row[4] else None
+            grows = len(row) > 5 and bool(row[5])
+            return cls(name, topic_id, tuple(map(_partition, partitions)), overrides, copy, grows)
         except (TypeError, ValueError, msgpack.UnpackException) as exc:
             raise ValueError(f"not a topic record: {exc}") from exc
 

@@ -8,7 +8,7 @@ subject has a module that decides what its commands mean: `topics`, `registering
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from typing import TYPE_CHECKING, Any
 
 import msgpack
@@ -318,7 +318,10 @@ class ClusterState:
                 moved = reassignment.begin(record, target, electable, overrides)
             changed.setdefault(name, {})[number] = moved
         return Changes(
-            tuple(with_partitions(self.topics[name], records) for name, records in changed.items())
+            tuple(
+                with_partitions(replace(self.topics[name], grows=False), records)
+                for name, records in changed.items()
+            )
         )
 
     def _elect(self, command: c.ElectLeaders) -> Changes:

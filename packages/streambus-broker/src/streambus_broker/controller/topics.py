@@ -50,7 +50,9 @@ def create(state: ClusterState, command: c.CreateTopic) -> Changes:
     partitions = _new_partitions(
         state, command.name, command.partitions, command.replication_factor
     )
-    topic = TopicRecord(command.name, command.topic_id, partitions, dict(command.overrides))
+    topic = TopicRecord(
+        command.name, command.topic_id, partitions, dict(command.overrides), grows=command.grows
+    )
     return Changes((topic,), cluster=_after(state, command.partitions))
 
 
@@ -113,7 +115,7 @@ def set_factor(state: ClusterState, command: c.SetReplicationFactor) -> Changes:
         else:
             target = placement.reduce(now, command.factor, record.leader, record.proven, live)
         changed[number] = reassignment.begin(record, target, electable, topic.overrides)
-    return Changes((with_partitions(topic, changed),))
+    return Changes((with_partitions(replace(topic, grows=False), changed),))
 
 
 def check_topic_name(name: str) -> None:

@@ -37,6 +37,8 @@ _AWAY_S = 5.0
 """A removed broker that rejoins answers within this time, and must not be dropped again."""
 _SUSPECT_S = 0.4
 """The timeout of a suspected broker: if it is alive after all, two keepalives fit in."""
+_GROWN_MAX = 16
+"""Topics that get more replicas in one round; more would delay the fencing of dead brokers."""
 
 
 class Control:
@@ -260,13 +262,16 @@ class Control:
         )
 
     async def _grow(self) -> None:
-        """Give the coordination log the replicas that a grown cluster needs."""
+        """Give topics the replicas that a grown cluster needs."""
         node, quorum = self._node, self._quorum
         factor = node.default_replication_factor()
-        command = more_replicas(node.state, quorum.membership.voters, factor)
-        if command is not None:
+
+        async def propose(command: c.SetReplicationFactor) -> None:
             with suppress(RefusedError, UncertainError):  # retried in the next round
                 await quorum.propose(command)
+
+        if commands := more_replicas(node.state, quorum.membership.voters, factor):
+            await asyncio.gather(*map(propose, commands[:_GROWN_MAX]))
 
     async def _balance(self) -> None:
         """Give partitions back to their preferred leaders where those are in sync again."""

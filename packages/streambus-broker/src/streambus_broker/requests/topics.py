@@ -13,6 +13,7 @@ from streambus_broker.config.table import setting_text, settings_of
 from streambus_broker.config.topics import TopicSettings as EffectiveSettings
 from streambus_broker.config.topics import parse_topic_settings
 from streambus_broker.controller.commands import AlterTopic, CreateTopic, DeleteTopic
+from streambus_broker.controller.growing import will_grow
 from streambus_broker.coordinators.topic import creation, refuse_clients
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.calls import Turn
@@ -123,6 +124,7 @@ class TopicsApi:
             else topic.replication_factor,
             node.creation_settings() | overrides,
             node.config.partitions_max,
+            grows=topic.replication_factor == -1 and will_grow(node.state),
         )
         node.state.plan(command)
         if not validate_only:
@@ -151,8 +153,9 @@ class TopicsApi:
         node = self._node
         partitions, factor = node.default_partitions(), node.default_replication_factor()
         topic_id, overrides = node.random.randbytes(16), node.creation_settings()
+        limit, grows = node.config.partitions_max, will_grow(node.state)
         await self._quorum.propose(
-            CreateTopic(name, topic_id, partitions, factor, overrides, node.config.partitions_max)
+            CreateTopic(name, topic_id, partitions, factor, overrides, limit, grows=grows)
         )
         node.topics_logger.info("create_topic", "topic created on demand", topic=name)
 
