@@ -9,7 +9,7 @@ from streambus_broker.config.table import DAY_MS
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.controller.topic_defaults import BUILT_IN, NO_DEFAULTS, Report
-from streambus_client import AsyncAdmin
+from streambus_client import AsyncAdmin, TopicPartition
 from tests.cluster.calm import CalmCluster, calm
 
 WEEK_MS = 7 * DAY_MS
@@ -94,6 +94,29 @@ def test_a_joining_broker_uses_the_clusters_defaults_and_logs_its_own():
             assert (await admin.describe_topic("t")).config["retention_ms"] == "3600000"
             await admin.alter_cluster({"default_retention_ms": None})
             await cluster.until(lambda: retentions() == {-1}, "the flags again")
+
+    cluster.run(script)
+
+
+def test_a_joining_broker_neither_expires_offsets_nor_creates_topics_by_its_own_flags(monkeypatch):
+    monkeypatch.setattr("streambus_broker.broker.EXPIRE_S", 1.0)
+    cluster = CalmCluster(1, calm(joined=1))
+    hosts = cluster.hosts
+    joining = hosts.hosts[4]
+    joining.flags = {"group_retention_ms": 1000, "default_replication_factor": 1}
+    groups, where = [f"g{number}" for number in range(16)], TopicPartition("t", 0)
+
+    async def script():
+        await cluster.ready()
+        await asyncio.sleep(1)
+        assert joining.node.default_replication_factor() == 3
+        async with AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin:
+            await admin.create_topic("t", partitions=1)
+            for name in groups:
+                await admin.reset_group(name, {where: 0})
+            await asyncio.sleep(5)
+            found = [await admin.describe_group(name) for name in groups]
+            assert [each.offset for group in found for each in group.partitions] == [0] * len(groups)
 
     cluster.run(script)
 

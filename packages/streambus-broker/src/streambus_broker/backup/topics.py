@@ -14,7 +14,12 @@ from streambus_broker.config.table import parse_setting, setting_text
 from streambus_broker.config.topics import TopicSettings
 from streambus_broker.controller.backup import marked, other_moment, source_of
 from streambus_broker.controller.state import ClusterState
-from streambus_broker.controller.topic_defaults import AT_CREATION, in_force, restored_value
+from streambus_broker.controller.topic_defaults import (
+    AT_CREATION,
+    in_force,
+    of_topics,
+    restored_value,
+)
 from streambus_broker.errors import BackupError
 
 if TYPE_CHECKING:
@@ -148,7 +153,7 @@ async def _keep_defaults(plan: Plan, admin: AsyncAdmin, names: dict[str, str]) -
     """Give restored topics the saved cluster's defaults, where the target's differ."""
     saved = ClusterState()
     saved.load(plan.metadata)
-    defaults = in_force(saved.settings, saved.topic_defaults)
+    defaults = of_topics(in_force(saved.settings, saved.topic_defaults))
     for topic in plan.topics:
         present = (await admin.describe_topic(names[topic.name])).config
         config: dict[str, str | None] = {}

@@ -19,14 +19,12 @@ from streambus_broker.config.table import (
 )
 from streambus_broker.controller.command_kinds import LEVEL_OF
 from streambus_broker.controller.commands import ReportTopicDefaults
-from streambus_broker.controller.topic_defaults import BUILT_IN, PREFIX
+from streambus_broker.controller.topic_defaults import BUILT_IN, PREFIX, SETTING_NAMES
 from streambus_broker.errors import RefusedError, SettingError
 from streambus_protocol import ClusterSetting, ErrorCode
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
-
-    from streambus_broker.config.topics import TopicSettings
 
 REPLICATION_FACTOR_MAX = 3
 """The largest default replication factor: three replicas survive the loss of one."""
@@ -63,12 +61,24 @@ class ClusterSettings:
     default_delete_retention_ms: int = _as_broker("default_delete_retention_ms")
     default_min_compaction_lag_ms: int = _as_broker("default_min_compaction_lag_ms")
     default_max_compaction_lag_ms: int = _as_broker("default_max_compaction_lag_ms")
+    group_retention_ms: int = _as_broker("group_retention_ms")
 
     def __post_init__(self) -> None:
         check_settings(self)
 
 
-_TOPIC_KEYS = {PREFIX + key: key for key in BUILT_IN}
+_SINCE_REPORTS = frozenset({"group_retention_ms", *(PREFIX + key for key in BUILT_IN)})
+
+
+def check_defaults(values: Mapping[str, Any]) -> None:
+    """Validate reported or decided defaults (`topic_defaults`).
+
+    Raises:
+        ValueError, SettingError: A key or a value is invalid.
+    """
+    if unknown := values.keys() - SETTING_NAMES.keys():
+        raise ValueError(f"unknown defaults: {sorted(unknown)}")
+    ClusterSettings(**{SETTING_NAMES[key]: value for key, value in values.items()})
 
 
 def parse_cluster_settings(
@@ -93,7 +103,7 @@ def parse_cluster_settings(
 
 def level_of_setting(key: str) -> int:
     """The least level of a cluster whose brokers all apply this setting."""
-    return LEVEL_OF[ReportTopicDefaults] if key in _TOPIC_KEYS else 1
+    return LEVEL_OF[ReportTopicDefaults] if key in _SINCE_REPORTS else 1
 
 
 def parse_level(value: str | None) -> int:
@@ -116,17 +126,14 @@ def in_force(settings: Mapping[str, int | str], config: BrokerConfig, key: str) 
 
 
 def list_in_force(
-    settings: Mapping[str, int | str], config: BrokerConfig, defaults: TopicSettings
+    settings: Mapping[str, int | str], config: BrokerConfig, defaults: Mapping[str, int | str]
 ) -> tuple[ClusterSetting, ...]:
     """All cluster settings, each with its value and its source."""
+    decided = {SETTING_NAMES[key]: value for key, value in defaults.items()}
     return tuple(
         ClusterSetting(
             key,
-            str(
-                getattr(defaults, _TOPIC_KEYS[key])
-                if key in _TOPIC_KEYS
-                else in_force(settings, config, key)
-            ),
+            str(decided[key] if key in decided else in_force(settings, config, key)),
             "cluster" if key in settings else "broker",
         )
         for key in settings_of(ClusterSettings)

@@ -16,6 +16,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Any, Self
 
+from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.table import settings_of
 from streambus_broker.config.topics import SINGLE_TOPIC_SETTINGS, TopicSettings
 from streambus_broker.controller.changes import Changes
@@ -35,10 +36,18 @@ BUILT_IN: dict[str, Value] = {
     if key not in SINGLE_TOPIC_SETTINGS
 }
 """The topic settings that have a default, and its value where no flag sets it."""
+BROKER_SETTINGS: dict[str, Value] = {
+    key: settings_of(BrokerConfig)[key][1]
+    for key in ("default_partitions", "default_replication_factor", "group_retention_ms")
+}
+"""Broker settings that the cluster decides by the same rules, and their built-in values."""
+_ALL_BUILT_IN = BUILT_IN | BROKER_SETTINGS
+SETTING_NAMES = {key: PREFIX + key if key in BUILT_IN else key for key in _ALL_BUILT_IN}
+"""For each key of a report, the name of the broker setting and cluster setting."""
 AT_CREATION = "min_insync_replicas"
 """This default is copied into a topic when the topic is created."""
 _LARGER_KEEPS_MORE = frozenset(
-    key for key, value in BUILT_IN.items() if isinstance(value, int) and key != AT_CREATION
+    key for key, value in _ALL_BUILT_IN.items() if isinstance(value, int) and key != AT_CREATION
 )
 
 
@@ -101,6 +110,7 @@ class TopicDefaults(NamedTuple):
         restored = {
             key: restored_value(key, value, self.decided.get(key, value))
             for key, value in saved.decided.items()
+            if key != "default_replication_factor"  # the target may have fewer brokers
         }
         return TopicDefaults({**self.decided, **restored}, self.reports)
 
@@ -117,14 +127,19 @@ def _common(key: str, values: Collection[Value]) -> Value | None:
 
 def restored_value(key: str, saved: Value, present: Value) -> Value:
     """The default for restored topics: the saved one, unless the target was set to keep more."""
-    common = None if present == BUILT_IN[key] else _common(key, (saved, present))
+    common = None if present == _ALL_BUILT_IN[key] else _common(key, (saved, present))
     return saved if common is None else common
 
 
 def in_force(settings: Mapping[str, Value], defaults: TopicDefaults) -> dict[str, Value]:
     """The cluster's topic defaults; a setting that it has not decided is left out."""
-    chosen = {key: settings[PREFIX + key] for key in BUILT_IN if PREFIX + key in settings}
+    chosen = {key: settings[name] for key, name in SETTING_NAMES.items() if name in settings}
     return {**defaults.decided, **chosen}
+
+
+def of_topics(values: Mapping[str, Value]) -> dict[str, Value]:
+    """The values that are topic settings."""
+    return {key: value for key, value in values.items() if key not in BROKER_SETTINGS}
 
 
 def note(state: ClusterState, command: c.ReportTopicDefaults) -> Changes:

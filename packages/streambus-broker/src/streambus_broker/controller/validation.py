@@ -16,8 +16,8 @@ from streambus_broker.config.topics import TopicSettings
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.link_commands import CopyTopic
 from streambus_broker.controller.schemas import record_from, subject_from
-from streambus_broker.controller.settings import ClusterSettings
-from streambus_broker.controller.topic_defaults import BUILT_IN
+from streambus_broker.controller.settings import ClusterSettings, check_defaults
+from streambus_broker.controller.topic_defaults import of_topics
 
 if TYPE_CHECKING:
     from streambus_broker.controller.changes import Changes
@@ -41,9 +41,8 @@ def check_command(command: c.Command) -> None:
         case CopyTopic():
             TopicSettings().overridden(command.settings)
         case c.ReportTopicDefaults():
-            TopicSettings().overridden(command.flags)
-            if not command.flags.keys() <= BUILT_IN.keys():
-                raise ValueError("a reported setting has no default")
+            TopicSettings().overridden(of_topics(command.flags))
+            check_defaults(command.flags)
         case c.SetClusterSettings():
             chosen: dict[str, Any] = {key: new for key, new in command.settings if new is not None}
             ClusterSettings(**chosen)
@@ -68,7 +67,8 @@ def check_changes(changes: Changes) -> None:
         type(restored)().load(restored.encode())
         settings: dict[str, Any] = restored.settings
         ClusterSettings(**settings)
-        defaults = TopicSettings().overridden(restored.topic_defaults.decided)
+        check_defaults(restored.topic_defaults.decided)
+        defaults = TopicSettings().overridden(of_topics(restored.topic_defaults.decided))
         for topic in restored.topics.values():
             defaults.overridden(topic.overrides)
 

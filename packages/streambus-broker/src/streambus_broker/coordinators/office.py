@@ -262,7 +262,7 @@ class Coordinators:
         """Expire the offsets of unused groups, and old transactions."""
         for coordinator in await self.all():
             with contextlib.suppress(RefusedError):
-                coordinator.expire(self._node.config.group_retention_ms)
+                coordinator.expire(int(self._node.defaults["group_retention_ms"]))
                 coordinator.transactor.forget()
 
     def catalogue(self) -> Catalogue:

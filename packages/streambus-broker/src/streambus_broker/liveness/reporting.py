@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.command_kinds import LEVEL_OF
 from streambus_broker.controller.commands import ReportTopicDefaults
-from streambus_broker.controller.topic_defaults import PREFIX, Value, in_force
+from streambus_broker.controller.topic_defaults import SETTING_NAMES, Value, in_force
 from streambus_broker.errors import RefusedError, UncertainError
 
 if TYPE_CHECKING:
@@ -51,6 +51,7 @@ class DefaultsReporter:
             key: cluster.get(key) for key, own in node.flags.items() if cluster.get(key) != own
         }
         for key, value in differing.items() - self._logged.items():
+            name = SETTING_NAMES[key]
             fact = (
                 "other brokers have other values, and each uses its own"
                 if value is None
@@ -58,8 +59,8 @@ class DefaultsReporter:
             )
             node.cluster_logger.warning(
                 "topic_defaults",
-                f"{PREFIX}{key} is {node.flags[key]} on this broker, but {fact}; change it for all"
-                f" brokers with `streambus cluster settings -c {PREFIX}{key}=VALUE`",
+                f"{name} is {node.flags[key]} on this broker, but {fact}; change it for all"
+                f" brokers with `streambus cluster settings -c {name}=VALUE`",
                 category="cluster",
             )
         self._logged = differing

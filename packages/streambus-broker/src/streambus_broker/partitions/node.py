@@ -73,7 +73,8 @@ class Node:
 
     Attributes:
         flags: This broker's own defaults for topic settings.
-        topic_defaults: The defaults in force, which the cluster decides.
+        defaults: The values that the cluster has decided for the keys of ``flags``.
+        topic_defaults: The topic settings among ``defaults``.
         incarnation: Random bytes that identify this process.
         replicas: This broker's replicas, by partition id.
         logs: The same partitions' logs, by topic and number.
@@ -166,6 +167,8 @@ class Node:
         self._retention_clock = RetentionClock(self.clock_ms(), int(self.steady_s() * 1000))
         self.topic_defaults = own = config.topic_defaults()
         self.flags = {key: getattr(own, key) for key in topic_defaults.BUILT_IN}
+        self.flags |= {key: getattr(config, key) for key in topic_defaults.BROKER_SETTINGS}
+        self.defaults: dict[str, topic_defaults.Value] = self.flags
         self._adopted: dict[str, TopicRecord] = {}
         self._stored: set[int] | None = None  # partitions of which something may be on disk
 
@@ -229,7 +232,7 @@ class Node:
 
     def default_partitions(self) -> int:
         """The partition count of a topic that is created without one."""
-        return in_force(self.state.settings, self.config, "default_partitions")
+        return int(self.defaults["default_partitions"])
 
     def default_replication_factor(self) -> int:
         """The replication factor of a topic that is created without one.
@@ -237,7 +240,7 @@ class Node:
         The first voters count as brokers before they register: a topic that is created while the
         cluster forms does not end up with one replica.
         """
-        factor = in_force(self.state.settings, self.config, "default_replication_factor")
+        factor = int(self.defaults["default_replication_factor"])
         if factor != -1:
             return factor
         return min(REPLICATION_FACTOR_MAX, max(len(self.state.brokers), self.voter_count()))
@@ -296,8 +299,8 @@ class Node:
             report = topic_defaults.Report(state.brokers[mine].storage_id, self.flags)
             defaults = defaults.with_report(mine, report, state.brokers)
         before = self.topic_defaults
-        cluster = topic_defaults.in_force(state.settings, defaults)
-        self.topic_defaults = before.overridden({**self.flags, **cluster})
+        self.defaults = self.flags | topic_defaults.in_force(state.settings, defaults)
+        self.topic_defaults = before.overridden(topic_defaults.of_topics(self.defaults))
         return self.topic_defaults != before
 
     def _use_settings(self) -> None:

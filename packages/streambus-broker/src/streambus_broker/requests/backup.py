@@ -6,9 +6,8 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.backup.conducting import behind
 from streambus_broker.backup.store import check_url
-from streambus_broker.config.topics import TopicSettings
 from streambus_broker.controller.commands import Restore, SetBackup
-from streambus_broker.controller.settings import ClusterSettings
+from streambus_broker.controller.settings import ClusterSettings, check_defaults
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.errors import BackupError, RefusedError
 from streambus_protocol import (
@@ -156,7 +155,7 @@ def _check_numbers(state: ClusterState) -> None:
         if not isinstance(each, int):
             raise ValueError(f"{each!r:.60} stands where a number belongs")
     ClusterSettings(**state.settings)  # type: ignore[arg-type]  # it checks the types
-    TopicSettings().overridden(state.topic_defaults.decided)
+    check_defaults(state.topic_defaults.decided)
     if len(set(ids)) < len(ids) or not max(ids, default=0) < counters[0] < _PARTITION_ID_MAX:
         raise ValueError("its partitions do not have one id each, below the next free id")
 

@@ -327,5 +327,5 @@ class OperationsApi:
         except RefusedError as error:
             return AlterClusterResponse(error.code, error.detail, ())
         present = ClusterSetting(LEVEL, str(node.state.cluster.level), "cluster")
-        listed = list_in_force(node.state.settings, node.config, node.topic_defaults)
+        listed = list_in_force(node.state.settings, node.config, node.defaults)
         return AlterClusterResponse(0, None, (*listed, present))
