@@ -11,7 +11,7 @@ from streambus_broker.backup.place import Place, opener
 from streambus_broker.backup.plan import Planner
 from streambus_broker.backup.reading import history
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.log.compaction import BACKUP_LAG_S, Aged
+from streambus_broker.log.compaction import Aged
 from streambus_client import Admin, Producer
 from streambus_protocol import BatchFlags, decode_columns, iterate_batches
 from tests.broker.conftest import config_for
@@ -74,9 +74,10 @@ def test_each_moment_has_all_keys(tmp_path: Path) -> None:
 
 
 def test_compaction_goes_on_behind_the_backup() -> None:
-    aged = Aged()
+    lag_s = 60.0
+    aged = Aged(lag_s)
     assert aged.end(1, 10, 5.0) == 0
-    assert aged.end(1, 20, 4.0 + BACKUP_LAG_S) == 0
-    assert aged.end(1, 30, 5.0 + BACKUP_LAG_S) == 10
-    assert aged.end(1, 40, 5.0 + 2 * BACKUP_LAG_S) == 30
-    assert aged.end(1, 3, 6.0 + 2 * BACKUP_LAG_S) == 0  # reset
+    assert aged.end(1, 20, 4.0 + lag_s) == 0
+    assert aged.end(1, 30, 5.0 + lag_s) == 10
+    assert aged.end(1, 40, 5.0 + 2 * lag_s) == 30
+    assert aged.end(1, 3, 6.0 + 2 * lag_s) == 0  # reset

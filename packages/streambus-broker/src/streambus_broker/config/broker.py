@@ -244,6 +244,12 @@ class BrokerConfig(ConfigAliases):
     backup_rehearsal_bytes: int = setting(
         128 * MIB, "bytes of records that such a restore takes", minimum=MIB, maximum=INT64_MAX
     )
+    backup_compaction_lag_ms: int = setting(
+        600_000,
+        "time in ms for which compaction leaves new records alone, so that a backup can save them",
+        minimum=1_000,
+        maximum=INT64_MAX,
+    )
     link_profiles: str = setting(
         "",
         "folder with a client profile for each secured cluster that links copy from; empty for"

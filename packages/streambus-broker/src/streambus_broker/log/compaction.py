@@ -36,8 +36,6 @@ _HISTORY_PARTS = 16
 """Marks are remembered in steps of this part of `delete_retention_ms`: so a mark is small, and
 deletions stay so much longer at most."""
 
-BACKUP_LAG_S = 600.0
-"""While there is a backup, records are this old before compaction may remove them."""
 DIRTY_BYTES_MIN = 16 * 1024
 DIRTY_SHARE = 0.15
 """A log is compacted when its new bytes reach this share of its compacted bytes."""
@@ -222,15 +220,19 @@ class Aged:
     """Earlier ends of logs; the delay lets a backup save records before compaction removes them.
 
     The steady clock counts, because producers may give records any timestamp.
+
+    Args:
+        lag_s: The delay in seconds.
     """
 
-    __slots__ = ("_ends",)
+    __slots__ = ("_ends", "_lag_s")
 
-    def __init__(self) -> None:
+    def __init__(self, lag_s: float) -> None:
+        self._lag_s = lag_s
         self._ends: dict[int, tuple[float, int, int]] = {}
 
     def end(self, partition_id: int, end: int, now_s: float) -> int:
-        """Note where a log ends; return an end that is `BACKUP_LAG_S` old or older, 0 for none.
+        """Note where a log ends; return an end that is ``lag_s`` old or older, 0 for none.
 
         Args:
             partition_id: The log's partition id.
@@ -240,7 +242,7 @@ class Aged:
         since_s, noted, old = self._ends.get(partition_id, (now_s, end, 0))
         if end < noted:  # the log was reset
             since_s, noted, old = now_s, end, 0
-        elif now_s - since_s >= BACKUP_LAG_S:
+        elif now_s - since_s >= self._lag_s:
             since_s, noted, old = now_s, end, noted
         self._ends[partition_id] = since_s, noted, old
         return old

@@ -42,7 +42,7 @@ class Compactor:
         self._node = node
         self._logger = logger
         self._unreclaimed: dict[int, int] = {}
-        self._aged = Aged()
+        self._aged = Aged(node.config.backup_compaction_lag_ms / 1000)
 
     async def compact(self) -> None:
         """Go over all partitions once.
