@@ -55,7 +55,7 @@ from streambus_broker.partitions.stamps import LOOK_S as STAMP_S
 from streambus_broker.partitions.throttle import Throttle
 from streambus_broker.partitions.upkeep import CHECKPOINT_S, Upkeep
 from streambus_broker.quorum.identity import keep_group, note_damage, note_repair
-from streambus_broker.quorum.joining import be_taken_in, withdraw
+from streambus_broker.quorum.joining import be_taken_in, seeds, withdraw
 from streambus_broker.quorum.metadata import MetadataQuorum
 from streambus_broker.quorum.opening import identify, inspect
 from streambus_broker.quorum.origin import find_origin
@@ -312,6 +312,7 @@ class Broker(BrokerAliases):
         quorum.use_node(node)
         server.admission.peers = quorum.transport.reached_at
         quorum.machine.broken = self._fail
+        quorum.transport.superseded = lambda error: self._fail(self._directory.superseded(error))
         self.control = control = Control(node, quorum)
         self.registration = Registration(node, quorum, control, identity.storage_id)
         quorum.another_votes = self.registration.another_votes
@@ -352,7 +353,7 @@ class Broker(BrokerAliases):
         storage = StorageWatch(node, quorum, self.data_tree, self.meta_tree)
         self.scrubber = scrub(jobs, node, quorum, self.meta_tree, self._doors.aside, self.logger)
         quorum.follow_addresses()
-        if self.config.join:
+        if seeds(self.config, quorum.name):
             joining = be_taken_in(self.node, self.quorum, self.registration.own_record)
             jobs.begin(self._take_part(joining))
         jobs.begin(self._take_part(self.registration.run()))

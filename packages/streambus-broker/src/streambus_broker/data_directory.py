@@ -153,6 +153,15 @@ class DataDirectory:
         remedy = _QUARANTINE_REMEDY if isinstance(error, QuarantinedError) else DAMAGE_REMEDY
         return DataDirectoryError(self.path, f"is damaged: {error}", remedy)
 
+    def superseded(self, error: Exception) -> DataDirectoryError:
+        """The error for a directory whose cluster was recovered without it."""
+        problem = f"belongs to a cluster that `streambus recover` has replaced ({error})"
+        remedy = (
+            "it may hold records that the new cluster lacks: move `meta` and `data` aside, and"
+            " start this broker with --join; to keep the former cluster, stop the recovered brokers"
+        )
+        return DataDirectoryError(self.path, problem, remedy)
+
     def _open(self, name: str, **options: Any) -> LSMTree:
         with self.errors():
             return LSMTree.open(f"{self.path}/{name}", self._options(**options))

@@ -21,6 +21,7 @@ __all__ = [
     "BrokerFailedError",
     "ConfigError",
     "DataDirectoryError",
+    "RecoveryError",
     "RefusedError",
     "SchemaError",
     "ServeTimeoutError",
@@ -102,6 +103,20 @@ class DataDirectoryError(BrokerError):
 
 class StoredStateError(DataDirectoryError):
     """The stored metadata was read without damage but makes no sense to this version."""
+
+
+class RecoveryError(BrokerError):
+    """The given survivors cannot be made into a cluster; nothing was changed.
+
+    Attributes:
+        problem: Why they are refused.
+        remedy: Advice for the operator.
+    """
+
+    def __init__(self, problem: str, remedy: str) -> None:
+        self.problem = problem
+        self.remedy = remedy
+        super().__init__(f"{problem}; {remedy}")
 
 
 class AddressInUseError(BrokerError):

@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from streambus_raft._log_recovery import TornTail
     from streambus_raft._memory_storage import MemoryLogStorage
     from streambus_raft._memory_transport import MemoryNetwork, MemoryTransport
+    from streambus_raft._offline import Replayed, encode_snapshot, replay_log
     from streambus_raft._persister import SelfSyncing
     from streambus_raft._server import RaftServer
     from streambus_raft._tcp_transport import TcpOptions, TcpTransport
@@ -79,6 +80,9 @@ else:
         "MemoryLogStorage": "_memory_storage",
         "MemoryNetwork": "_memory_transport",
         "MemoryTransport": "_memory_transport",
+        "Replayed": "_offline",
+        "encode_snapshot": "_offline",
+        "replay_log": "_offline",
         "SelfSyncing": "_persister",
         "RaftServer": "_server",
         "TcpOptions": "_tcp_transport",
@@ -143,6 +147,7 @@ __all__ = [
     "RealFileSystem",
     "Receiver",
     "Refusal",
+    "Replayed",
     "Role",
     "SelfSyncing",
     "ServerMetrics",
@@ -168,8 +173,10 @@ __all__ = [
     "__version__",
     "bootstrap_snapshot",
     "decode_membership",
+    "encode_snapshot",
     "entries_bytes",
     "limit_bytes",
     "make_entries",
     "new_membership",
+    "replay_log",
 ]

@@ -114,8 +114,7 @@ class Replica:
         Raises:
             StateMachineError: the state machine raised. Reading the result may raise it, too.
         """
-        sessions = self.sessions.dump()
-        head = _LENGTH.pack(len(sessions)) + sessions
+        head = sessions_prefix(self.sessions)
         chunks = _guarded(self.index, "take a snapshot", self._state_machine.snapshot)
         return chain((head,), _guarded_pieces(self.index, chunks))
 
@@ -144,6 +143,12 @@ class Replica:
         _guarded(index, "restore", self._state_machine.restore, pieces)
         self.sessions = sessions
         self.index = index
+
+
+def sessions_prefix(sessions: Sessions) -> bytes:
+    """The part of a snapshot before the state machine's bytes."""
+    dumped = sessions.dump()
+    return _LENGTH.pack(len(dumped)) + dumped
 
 
 def _guarded_pieces(index: int, chunks: Iterable[bytes]) -> Iterator[bytes]:

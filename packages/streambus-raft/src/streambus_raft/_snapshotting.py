@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import logging
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import anyio
 
 from streambus_raft._event_loop import run_blocking
+from streambus_raft._storage import snapshot_chunks
 from streambus_raft.errors import (
     BusyError,
     MembershipError,
@@ -19,15 +20,11 @@ from streambus_raft.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from streambus_raft._driver import Driver
     from streambus_raft._replica import Replica
     from streambus_raft._storage import LogStorage, SnapshotMeta
 
 logger = logging.getLogger("streambus_raft.server")
-
-READ_BYTES: Final = 1 << 20
 
 
 class Snapshotting:
@@ -113,7 +110,8 @@ class Snapshotting:
         failure: RaftError | None = None
         try:
             if meta.index:
-                await run_blocking(self._replica.restore, meta.index, self._read(meta))
+                chunks = snapshot_chunks(self._storage, meta)
+                await run_blocking(self._replica.restore, meta.index, chunks)
                 self.restored_count += 1
         except RaftError as exc:
             failure = exc
@@ -121,12 +119,3 @@ class Snapshotting:
             logger.exception("a snapshot could not be restored")
             failure = StorageError(f"restoring a snapshot failed: {exc!r}")
         self._driver.restored(failure)
-
-    def _read(self, meta: SnapshotMeta) -> Iterator[bytes]:
-        offset = 0
-        while offset < meta.size_bytes:
-            piece = self._storage.read_snapshot(meta, offset, READ_BYTES)
-            if not piece:
-                raise StorageError(f"the snapshot at {meta.index} ends after {offset} bytes")
-            yield piece
-            offset += len(piece)

@@ -15,12 +15,15 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from streambus_raft._membership import Membership
 from streambus_raft._types import Index, Term
+from streambus_raft.errors import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     from streambus_raft._entry import Entry
     from streambus_raft._hard_state import HardState
+
+READ_BYTES = 1 << 20
 
 
 class SnapshotMeta(NamedTuple):
@@ -195,3 +198,14 @@ class LogStorage(LogReader, Protocol):
 def bootstrap_snapshot(membership: Membership) -> SnapshotMeta:
     """Make the first snapshot of a new cluster; every founder's storage begins with the same."""
     return EMPTY_SNAPSHOT._replace(membership=membership)
+
+
+def snapshot_chunks(log: LogReader, meta: SnapshotMeta) -> Iterator[bytes]:
+    """Read a whole snapshot in pieces; raises ``StorageError`` if it is cut off."""
+    offset = 0
+    while offset < meta.size_bytes:
+        piece = log.read_snapshot(meta, offset, READ_BYTES)
+        if not piece:
+            raise StorageError(f"the snapshot at {meta.index} ends after {offset} bytes")
+        yield piece
+        offset += len(piece)

@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from streambus_storage._cursor import Cursor
     from streambus_storage._destroying import destroy
     from streambus_storage._expiring import Expiring
+    from streambus_storage._locking import is_locked
     from streambus_storage._pressure import Pressure
     from streambus_storage._repairing import Loss, RepairReport, repair
     from streambus_storage._scan import Scan
@@ -89,6 +90,7 @@ else:
         "TreeView": "_tree_view",
         "VerifyReport": "_verify",
         "destroy": "_destroying",
+        "is_locked": "_locking",
         "repair": "_repairing",
     }
 
@@ -164,5 +166,6 @@ __all__ = [
     "WriteStallError",
     "__version__",
     "destroy",
+    "is_locked",
     "repair",
 ]

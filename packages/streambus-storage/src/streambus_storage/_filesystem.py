@@ -316,6 +316,18 @@ class RealFileLock:
     __del__ = abandon  # a signal's handler may raise before anybody holds the lock
 
 
+def is_flocked(path: str) -> bool:
+    """Whether a `RealFileLock` holds an existing file; the file is not changed."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    finally:
+        os.close(descriptor)
+    return False
+
+
 class RealFileSystem:
     """`FileSystem` on the operating system. Stateless; one instance serves any number of trees."""
 

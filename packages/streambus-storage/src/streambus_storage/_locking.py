@@ -6,6 +6,7 @@ import os
 from typing import TYPE_CHECKING
 
 from streambus_storage._errors_io import translate
+from streambus_storage._filesystem import RealFileSystem, check_platform, is_flocked
 from streambus_storage._lives import await_dropped, collect_dropped
 from streambus_storage._names import LOCK
 from streambus_storage.errors import LockedError, StorageIOError
@@ -28,6 +29,32 @@ def lock_directory(file_system: FileSystem, directory: str) -> FileLock:
         if not collect_dropped(directory):
             raise
     return _lock(file_system, directory, path)
+
+
+def is_locked(directory: str | os.PathLike[str], file_system: FileSystem | None = None) -> bool:
+    """Report whether a tree is open for writing, without changing a file.
+
+    The check holds the lock for a moment, in which a writer cannot open the tree.
+
+    Args:
+        directory: The tree's directory; it need not exist.
+        file_system: Where it lies; None for the real one.
+
+    Raises:
+        StorageIOError: The system refused.
+    """
+    files, path = file_system or RealFileSystem(), os.path.join(directory, LOCK)
+    check_platform(files)
+    with translate(path, "lock"):
+        if not files.exists(path):
+            return False
+        if isinstance(files, RealFileSystem):  # its lock would write the process id
+            return is_flocked(path)
+        try:
+            files.lock(path).release()
+        except BlockingIOError:
+            return True
+    return False
 
 
 def _lock(file_system: FileSystem, directory: str, path: str) -> FileLock:

@@ -1,29 +1,21 @@
 """Corrects the restored coordination log: group offsets, transactions and producers. Pure.
 
 The coordination log and the other partitions are saved as they were at one moment, give or take
-network delay. So a group may have committed a record that is not among those restored. Its offset
-is then set back to the partition's end.
-
-A producer that still runs may have written records after the moment. Its commit would count only
-for the remaining ones. So open transactions are aborted, and all transactional ids are fenced.
+network delay. `coordinators.corrections` has the rules.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.coordinators.entries import ClaimValue, Entry, Key, Kind, encode_entry
-from streambus_broker.coordinators.named_producers import fence_all
+from streambus_broker.coordinators.corrections import batches_of, corrections
 from streambus_broker.coordinators.shard import Shard
-from streambus_protocol import decode_columns, encode_batch, iterate_batches
+from streambus_protocol import decode_columns, iterate_batches
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from streambus_broker.backup.plan import Part
-
-_ENTRIES_MAX = 500
-"""So many entries fit into one batch, even with the longest names."""
 
 
 class GroupEnds:
@@ -64,29 +56,8 @@ class GroupEnds:
         Yields:
             The partition's id, a batch behind its end, and how many records that has.
         """
+        ends = {partition_id: part.end.end_offset for partition_id, part in self._parts.items()}
         for partition_id, shard in self.shards.items():
-            entries = [
-                Entry(Key(Kind.CLAIM, name, part), self._within(claim, part))
-                for name, group in shard.groups.items()
-                for part, claim in group.claims.items()
-                if self._is_beyond(claim, part)
-            ]
-            entries += fence_all(shard.transactions, self._time_ms)
-            for first in range(0, len(entries), _ENTRIES_MAX):
-                some = entries[first : first + _ENTRIES_MAX]
-                keys, values = zip(*map(encode_entry, some), strict=True)
-                end = self._parts[partition_id].end.end_offset + first
-                batch = encode_batch(values, keys, base_timestamp_ms=self._time_ms, base_offset=end)
-                yield partition_id, batch, len(some)
-
-    def _is_beyond(self, claim: ClaimValue, partition_id: int) -> bool:
-        part = self._parts.get(partition_id)
-        if part is None:
-            return False
-        reached = max([claim.offset, *(stop for _, stop in claim.finished)])
-        return reached > part.end.end_offset
-
-    def _within(self, claim: ClaimValue, partition_id: int) -> ClaimValue:
-        end = self._parts[partition_id].end.end_offset
-        finished = tuple((start, min(stop, end)) for start, stop in claim.finished if start < end)
-        return claim._replace(offset=min(claim.offset, end), finished=finished)
+            entries = corrections(shard, ends, self._time_ms)
+            for batch, count in batches_of(entries, ends[partition_id], self._time_ms):
+                yield partition_id, batch, count

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import datetime as dt
-import sys
 import time
 from typing import TYPE_CHECKING, Annotated
 
@@ -20,6 +19,7 @@ from streambus_broker.backup.topics import (
 )
 from streambus_broker.commands.backup import Key, open_backup, reading, when
 from streambus_broker.commands.certificates import SERVERS, Brokers, TimeoutS
+from streambus_broker.commands.confirmation import confirm
 from streambus_broker.doors import event_loop
 from streambus_broker.errors import BackupError
 from streambus_client import AsyncAdmin, AsyncImporter, Security
@@ -91,7 +91,7 @@ def restore(
             )
         if dry_run:
             return
-        _confirm(f"Restore this into {brokers}?", yes=yes)
+        confirm(f"Restore this into {brokers}?", yes=yes)
         began_s = time.monotonic()
         with asyncio.Runner(loop_factory=event_loop) as runner:
             runner.run(_restore(place, plan, names, brokers, timeout_s * 1000))
@@ -119,21 +119,6 @@ def _time_of(text: str) -> int:
     if not text:
         return NEWEST_MS
     return options.time_ms(text, "--at")
-
-
-def _confirm(question: str, *, yes: bool) -> None:
-    """Ask before anything is written.
-
-    Raises:
-        typer.BadParameter: There is no terminal on which to ask.
-        typer.Exit: The answer was no.
-    """
-    if yes:
-        return
-    if not sys.stdin.isatty():
-        raise typer.BadParameter("nobody is here to be asked; give --yes", param_hint="--yes")
-    if not typer.confirm(question, err=True):
-        raise typer.Exit(1)
 
 
 async def _plan(

@@ -95,7 +95,7 @@ def choose_leader(
     members = {each.broker_id: each for each in logs if each.broker_id in record.in_sync}
     if not members or len(members) < min(min_in_sync, len(record.in_sync)):
         return NO_LEADER
-    return _first_live(record, _greatest(members.values()), electable)
+    return _first_live(record, greatest(members.values()), electable)
 
 
 def _first_live(record: PartitionRecord, candidates: Collection[int], electable: Electable) -> int:
@@ -106,7 +106,7 @@ def _first_live(record: PartitionRecord, candidates: Collection[int], electable:
     return NO_LEADER
 
 
-def _greatest(logs: Collection[LogEnd]) -> list[int]:
+def greatest(logs: Collection[LogEnd]) -> list[int]:
     """The brokers with the most up-to-date log, as in Raft: by last epoch, then by end offset.
 
     A log that retention has emptied has no epoch, but all offsets before its end were committed.

@@ -126,8 +126,11 @@ class ClusterRecord(NamedTuple):
 
     def gave_out(self, partition_id: int) -> bool:
         """Whether this metadata has ever had a partition of this id."""
-        is_skipped = any(first <= partition_id <= last for first, last in self.skipped_ids)
-        return partition_id < self.next_partition_id and not is_skipped
+        return partition_id < self.next_partition_id and not self.has_skipped(partition_id)
+
+    def has_skipped(self, partition_id: int) -> bool:
+        """Whether lost metadata may have given out this id."""
+        return any(first <= partition_id <= last for first, last in self.skipped_ids)
 
 
 def _partition(row: list[Any]) -> PartitionRecord:

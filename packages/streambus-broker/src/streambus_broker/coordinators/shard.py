@@ -190,6 +190,10 @@ class Shard:
             entries.append(Entry(key, self._value(key)))
         return entries
 
+    def entries(self) -> list[Entry]:
+        """All live entries, the oldest first."""
+        return [Entry(key, self._value(key)) for key in self._written]
+
     def written_at(self, key: Key) -> int:
         """The offset of a key's live entry."""
         return self._written[key] // _SIZES

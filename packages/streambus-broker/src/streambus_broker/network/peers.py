@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from streambus_broker._version import __version__
 from streambus_broker.errors import BrokerError
+from streambus_broker.network.lineage import succeeds
 from streambus_broker.security.principal import BROKER, principal_of
 from streambus_protocol import (
     ApiKey,
@@ -70,6 +71,10 @@ class PeerError(BrokerError):
         self.code = code
         self.refused = refused
         super().__init__(problem)
+
+
+class SupersededError(PeerError):
+    """The other broker's cluster has replaced this one's, by `streambus recover`."""
 
 
 class OutdatedPeerError(PeerError):
@@ -258,6 +263,9 @@ class PeerConnection(asyncio.Protocol):
             PeerError: The other side refuses it, or is of a release too far from this one.
         """
         answer = await self.request(_hello(cluster_id), HandshakeResponse, timeout_s)
+        if cluster_id and succeeds(answer.cluster_id, cluster_id):
+            problem = f"broker {answer.broker_id} runs cluster {answer.cluster_id}"
+            raise SupersededError(problem, ErrorCode.WRONG_CLUSTER)
         if answer.error:
             raise PeerError(answer.detail or "the handshake was refused", answer.error)
         self.cluster_id = answer.cluster_id

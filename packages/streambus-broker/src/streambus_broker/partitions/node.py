@@ -492,10 +492,11 @@ class Node:
 
         To be called once `knows_latest`. Records under ids that the metadata never gave out stay:
         the metadata has lost entries. Below level 3 they cannot, because a new topic would get
-        their id.
+        their id, unless a recovery has skipped it.
         """
         cluster = self.state.cluster
         unknown = [each for each in self.store.partition_ids() if each not in self.replicas]
+        unknown = [each for each in unknown if not cluster.has_skipped(each)]
         if cluster.level >= PROOF_LEVEL:
             unknown = list(filter(cluster.gave_out, unknown))
         if unknown:

@@ -29,7 +29,7 @@ from streambus_broker.partitions.epochs import LeaderEpochs
 from streambus_broker.quorum.identity import FORMAT_KEY, Identity, identity_entry, mark_of
 from streambus_broker.quorum.raft_log import begin_with_snapshot
 from streambus_protocol import COORDINATION_TOPIC, read_batch_header
-from streambus_raft import Membership, NodeId
+from streambus_raft import Membership, NodeId, encode_snapshot
 from streambus_storage import WriteBatch
 
 if TYPE_CHECKING:
@@ -43,8 +43,6 @@ _MIGRATED = 2
 """The format that a migrated directory names, so that release d22ac96 refuses it."""
 _CLUSTER_KEY, _TOPIC_PREFIX, _TOPIC_END = b"cluster", b"topic/", b"topic0"
 _PROBE_TIMEOUT_S = 2.0
-_NO_SESSIONS = b"\x03\x00\x00\x00\x92\x00\x90"
-"""The start of a snapshot of `RaftServer` without client sessions (docs/formats/raft-log.md)."""
 
 
 def read_single(meta: LSMTree, config: BrokerConfig) -> ClusterState:
@@ -110,7 +108,7 @@ def migrate(meta: LSMTree, data: LSMTree, config: BrokerConfig, random: Random) 
             batch.put(epochs_key(each.partition_id), _epochs_of(data, each.partition_id).encode())
     data.write(batch, sync=True)
     batch = WriteBatch()
-    snapshot = _NO_SESSIONS + state.encode()
+    snapshot = encode_snapshot(state.encode())
     begin_with_snapshot(batch, state.index, Membership((NodeId(node_id),)), snapshot)
     batch.put(*identity_entry(identity))
     batch.put(FORMAT_KEY, msgpack.packb(_MIGRATED))

@@ -20,7 +20,7 @@ from streambus_storage import StorageError
 if TYPE_CHECKING:
     from random import Random
 
-    from streambus_storage import LSMTree
+    from streambus_storage import LSMTree, WriteBatch
 
 FORMAT_VERSION = 1
 _META_KEY = b"cluster/identity"
@@ -29,6 +29,8 @@ _DAMAGE_KEY = b"cluster/damage"
 _SCRUB_KEY = b"cluster/scrubbed"
 _REPAIR_KEY = b"cluster/repaired"
 _CLUSTER_KEY = b"cluster/id"
+RECOVERING_KEY = b"cluster/recovering"
+"""Present while `streambus recover` rewrites the directory."""
 _OWN, _OWN_END = b"cluster/", b"cluster0"
 FORMAT_KEY = b"format"
 """Present in the directories of single brokers of format 1."""
@@ -82,7 +84,10 @@ def load_identity(
         StoredStateError: The directory is another broker's, only half of one, of another format,
             has contents and no identity, or damage was found in it (see `note_damage`).
     """
-    stored, mark = meta.get(_META_KEY), data.get(_DATA_KEY)
+    stored = meta.get(_META_KEY)
+    if meta.get(RECOVERING_KEY) is not None:
+        remedy = f"finish it: `streambus recover {path}`"
+        raise StoredStateError(path, "has an interrupted recovery", remedy)
     damage = meta.get(_DAMAGE_KEY)
     if damage is not None:
         problem = f"was found damaged: {damage.decode(errors='replace')}"
@@ -92,7 +97,23 @@ def load_identity(
         if meta.first() is not None:
             raise StoredStateError(path, "has metadata without an identity", REPLACE_REMEDY)
         return Identity(node_id, random.randbytes(16))
-    identity = _decode(stored, path, node_id)
+    return _check_mark(_decode(stored, path, node_id), data, path, repaired=repaired)
+
+
+def read_identity(meta: LSMTree, data: LSMTree, path: str, *, repaired: bool) -> Identity | None:
+    """Read the identity of any broker's directory, even a damaged one; None if it has none.
+
+    Raises:
+        StoredStateError: It is invalid, or the two trees do not belong together.
+    """
+    stored = meta.get(_META_KEY)
+    if stored is None:
+        return None
+    return _check_mark(_decode(stored, path, None), data, path, repaired=repaired)
+
+
+def _check_mark(identity: Identity, data: LSMTree, path: str, *, repaired: bool) -> Identity:
+    mark = data.get(_DATA_KEY)
     if mark != identity.storage_id and not (repaired and mark is None):
         problem = "has metadata, and its records are gone or another broker's"
         raise StoredStateError(path, problem, REPLACE_REMEDY)
@@ -126,7 +147,7 @@ def stored_format(meta: LSMTree, path: str, node_id: int) -> Format:
     return Format.CURRENT if has_founders or noted_cluster_id(meta) else Format.MEMBER_1
 
 
-def _decode(stored: bytes, path: str, node_id: int) -> Identity:
+def _decode(stored: bytes, path: str, node_id: int | None) -> Identity:
     try:
         version, *fields = msgpack.unpackb(stored, use_list=False)
         if version != FORMAT_VERSION:
@@ -135,7 +156,7 @@ def _decode(stored: bytes, path: str, node_id: int) -> Identity:
     except (TypeError, ValueError, msgpack.UnpackException) as exc:
         remedy = "nothing was changed; start the release that wrote it, or restore it"
         raise StoredStateError(path, f"has an identity that cannot be read: {exc}", remedy) from exc
-    if identity.node_id != node_id:
+    if node_id not in (None, identity.node_id):
         raise StoredStateError(
             path,
             f"belongs to node {identity.node_id}, this is node {node_id}",
@@ -157,6 +178,16 @@ def keep_group(
 def identity_entry(identity: Identity) -> tuple[bytes, bytes]:
     """The key and the value that hold the identity in the metadata tree."""
     return _META_KEY, msgpack.packb([FORMAT_VERSION, *identity])
+
+
+def replace_identity(
+    batch: WriteBatch, identity: Identity, cluster_id: str, damaged: list[str]
+) -> None:
+    """Add the writes that move a directory to a recovered cluster, which knows of its damage."""
+    batch.put(*identity_entry(identity))
+    batch.put(_CLUSTER_KEY, cluster_id.encode())
+    batch.put(_REPAIR_KEY, msgpack.packb(damaged))
+    batch.delete(_DAMAGE_KEY)
 
 
 def note_cluster_id(meta: LSMTree, cluster_id: str) -> None:
@@ -212,11 +243,21 @@ def note_repair(meta: LSMTree, data: LSMTree, damaged: list[str], scrubbed_ms: i
     Raises:
         StorageError: The trees cannot be read or written.
     """
-    noted = meta.get(_REPAIR_KEY) if damaged else None
-    if set(damaged) - set(msgpack.unpackb(noted) if noted else ()):
+    if has_new_repair(meta, damaged):
         data.put(repaired_key(ALL_PARTITIONS), b"", sync=True)
         note_scrub(meta, scrubbed_ms)
         meta.put(_REPAIR_KEY, msgpack.packb(damaged), sync=True)
+
+
+def has_new_repair(meta: LSMTree, damaged: list[str]) -> bool:
+    """Whether a repair has left damaged files that `note_repair` has not seen."""
+    noted = meta.get(_REPAIR_KEY) if damaged else None
+    return bool(set(damaged) - set(msgpack.unpackb(noted) if noted else ()))
+
+
+def has_damage(meta: LSMTree) -> bool:
+    """Whether `note_damage` has marked this directory."""
+    return meta.get(_DAMAGE_KEY) is not None
 
 
 def note_damage(meta: LSMTree, problem: str) -> None:

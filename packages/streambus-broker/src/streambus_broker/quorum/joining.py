@@ -6,7 +6,8 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.addresses import split_address
+from streambus_broker.config.addresses import parse_voters, split_address
+from streambus_broker.network.lineage import is_recovered
 from streambus_broker.network.peers import PeerError
 from streambus_broker.quorum.origin import JOIN_TIMEOUT_S, JoinError, ask_member
 from streambus_protocol import (
@@ -18,12 +19,24 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from streambus_broker.config.broker import BrokerConfig
     from streambus_broker.controller.brokers import BrokerRecord
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_protocol import DescribeClusterResponse
 
 _PAUSE_S = 0.2
+
+
+def seeds(config: BrokerConfig, group: str) -> list[tuple[str, int]]:
+    """Where a broker asks to be added to a quorum; empty if it is a member from the start.
+
+    A recovery removes the lost founders, so they have to ask the other ``voters``.
+    """
+    if config.join:
+        return [split_address(config.join)]
+    voters = parse_voters(config.voters) if config.voters and is_recovered(group) else {}
+    return [address for each, address in voters.items() if each != config.node_id]
 
 
 async def be_taken_in(
@@ -39,7 +52,7 @@ async def be_taken_in(
     or reads in the metadata that it was removed.
 
     Another cluster may answer at the address by now. A broker with fellow members logs that and
-    stays with them: they may need its vote.
+    stays with them: they may need its vote. So does a broker of a recovered cluster.
 
     Raises:
         JoinError: The data directory belongs to another cluster, and has no fellow members.
@@ -47,25 +60,25 @@ async def be_taken_in(
     host, port = node.advertised
     request = AlterMemberRequest("add", node.config.node_id, host, port)
     tries = 0
-    address = split_address(node.config.join)
+    address = seeds(node.config, quorum.name)[0]
     while True:
         try:
             address = await _ask(node, quorum, request, address)
         except PeerError as error:
             node.cluster_logger.warning("join", str(error), category="cluster", sparse=True)
             tries += 1
-            addresses = _where_to_ask(node)
+            addresses = _where_to_ask(node, quorum)
             address = addresses[tries % len(addresses)]
         if _is_member(node, quorum) and own_record() is not None:
             return
         await asyncio.sleep(_PAUSE_S)
 
 
-def _where_to_ask(node: Node) -> list[tuple[str, int]]:
-    """The address given with ``join``, and those of the brokers in the local metadata."""
+def _where_to_ask(node: Node, quorum: MetadataQuorum) -> list[tuple[str, int]]:
+    """The seeds, and the addresses of the brokers in the local metadata."""
     brokers = node.state.brokers.values()
     known = [(each.host, each.port) for each in brokers if each.broker_id != node.config.node_id]
-    return [split_address(node.config.join), *known]
+    return [*seeds(node.config, quorum.name), *known]
 
 
 def _is_member(node: Node, quorum: MetadataQuorum) -> bool:
@@ -98,7 +111,8 @@ async def _ask(
                 f" {node.config.data_dir} belongs to another one; join that one, or choose an"
                 " empty directory",
             )
-            if _is_member(node, quorum) and len(quorum.membership.members()) > 1:
+            has_fellows = _is_member(node, quorum) and len(quorum.membership.members()) > 1
+            if has_fellows or is_recovered(quorum.name):
                 raise PeerError(f"this broker stays in its own cluster: {foreign}")
             raise foreign
         answer = AlterMemberResponse(0, None)

@@ -86,6 +86,11 @@ class MetadataMachine:
     Another thread reads a snapshot. The state changes only on the event loop, in one step, so no
     task sees a partial state.
 
+    Args:
+        state: The state that it changes.
+        logger: Logs refusals and warnings.
+        offline: Whether one thread makes all calls, without an event loop.
+
     Attributes:
         applying: Called with the index of an entry before it is applied.
         changed: Called with the changes and the topics that were deleted.
@@ -95,7 +100,7 @@ class MetadataMachine:
             are a replay, so their warnings are not logged again.
     """
 
-    def __init__(self, state: ClusterState, logger: Logger) -> None:
+    def __init__(self, state: ClusterState, logger: Logger, *, offline: bool = False) -> None:
         self.state = state
         self.applying: Callable[[int], None] = lambda _index: None
         self.changed: Callable[[Any, list[Any]], None] = lambda _changes, _deleted: None
@@ -104,7 +109,7 @@ class MetadataMachine:
         self.history_end = 0
         self._read: ClusterState | None = None
         self._logger = logger
-        self._loop = asyncio.get_running_loop()
+        self._loop = None if offline else asyncio.get_running_loop()
 
     def apply(self, index: int, commands: Sequence[bytes]) -> list[Any]:
         """Carry commands out; the answer is (error code, detail, answer, warnings)."""
@@ -157,7 +162,10 @@ class MetadataMachine:
         read = ClusterState()
         read.load(b"".join(chunks))
         self._read = read
-        self._loop.call_soon_threadsafe(self._install_soon)
+        if self._loop is None:
+            self._install()
+        else:
+            self._loop.call_soon_threadsafe(self._install_soon)
 
     def _install_soon(self) -> None:
         try:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.config.addresses import parse_voters, split_address
 from streambus_broker.controller.describe import ANSWERING
 from streambus_broker.errors import BrokerError
+from streambus_broker.network.lineage import succeeds
 from streambus_broker.network.peers import PeerError, connect
 from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, NamedTuple
 
@@ -124,6 +125,9 @@ async def _found_or_return(
     found = {voter: each for voter, each in zip(others, answers, strict=True) if each is not None}
     if not found:
         return Origin(name, tuple(voters), voters)
+    for answer in found.values():
+        if succeeds(answer.raft_group, name):  # these voters founded it, before its recovery
+            return Origin(answer.raft_group, (), voters)
     for voter, answer in found.items():
         own = next((each for each in answer.members if each.broker_id == config.node_id), None)
         if own is not None and (

@@ -344,7 +344,8 @@ class TreeLogStorage:
 
 
 def begin_with_snapshot(batch: WriteBatch, index: int, membership: Membership, data: bytes) -> None:
-    """Add the writes that give a tree without a log a committed snapshot of the first term."""
+    """Add the writes that replace a tree's log by a committed snapshot of the first term."""
+    batch.delete(_LOSS)
     _put_snapshot(SnapshotMeta(index, Term(1), membership, len(data), _checksum(data)), data, batch)
     batch.put(_HARD, pack_value(HardState()._replace(term=Term(1), commit=index)))
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import msgpack
 
-from streambus_broker.network.peers import PeerConnection, PeerError, connect
+from streambus_broker.network.peers import PeerConnection, PeerError, SupersededError, connect
 from streambus_protocol import ErrorCode, RaftMessagesRequest
 from streambus_raft import (
     AppendReply,
@@ -64,6 +64,7 @@ class RaftTransport:
         problems: For each unreachable node, the reason.
         reached_at: For each node, the IP address of the latest connection to it.
         was_removed: Whether a node has refused this one's certificate because it was removed.
+        superseded: Called when a node belongs to a cluster that has replaced this one.
         awake: Called when messages of another node have come: a moment at which this process is
             awake anyhow.
         admits: Tells whether an arriving message is delivered.
@@ -86,6 +87,7 @@ class RaftTransport:
         self.problems: dict[int, str] = {}
         self.reached_at: dict[int, str] = {}
         self.was_removed = False
+        self.superseded: Callable[[SupersededError], None] = lambda _error: None
         self.awake: Callable[[], None] = lambda: None
         self.admits: Callable[[PeerMessage], bool] = lambda _message: True
         self.acknowledging: Callable[[int], None] = lambda _index: None
@@ -268,6 +270,8 @@ class RaftTransport:
                 if self.problems.get(node_id) != str(error):
                     self.problems[node_id] = str(error)
                     self._complain(node_id, str(error))
+                    if isinstance(error, SupersededError):
+                        self.superseded(error)
                 self.was_removed |= error.code == ErrorCode.UNKNOWN_BROKER
                 if broke and error.refused:
                     broke = False

@@ -30,6 +30,12 @@ _POSITION = struct.Struct(">QQ")
 """(term, index) of an entry; such pairs compare as Raft compares logs."""
 
 
+def stored_mark(data: LSMTree) -> tuple[int, int]:
+    """The term and index of the last metadata entry that a data tree has recorded."""
+    stored = data.get(METADATA_END_KEY)
+    return (0, 0) if stored is None else _POSITION.unpack(stored)
+
+
 class VoteFloor:
     """The least log for which this broker votes.
 
@@ -48,8 +54,7 @@ class VoteFloor:
         self._data = data
         self._log = log
         self._other_voters = other_voters
-        stored = data.get(METADATA_END_KEY)
-        self._mark: tuple[int, int] = (0, 0) if stored is None else _POSITION.unpack(stored)
+        self._mark = stored_mark(data)
         self._floor = self._mark if self._end() < self._mark else None
         self._shown: dict[int, tuple[int, int]] = {}
 

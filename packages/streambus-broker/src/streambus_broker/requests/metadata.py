@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker._version import __version__
 from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.errors import RefusedError
+from streambus_broker.network.lineage import succeeds
 from streambus_broker.network.peers import BROKER_NAME
 from streambus_broker.network.repeats import refuse_repeats
 from streambus_broker.security.principal import BROKER
@@ -85,6 +86,8 @@ class MetadataApi:
         if cluster_id and request.cluster_id not in (None, cluster_id):
             error = ErrorCode.WRONG_CLUSTER
             detail = f"this broker belongs to cluster {cluster_id}, not {request.cluster_id!r:.100}"
+            if succeeds(cluster_id, request.cluster_id or ""):
+                detail += ": it was recovered and may have lost records; restart this client"
         else:
             connection = call.connection
             connection.is_peer = request.client_name == BROKER_NAME and node.server.may_be_broker(

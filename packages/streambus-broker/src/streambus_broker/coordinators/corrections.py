@@ -1,0 +1,68 @@
+"""Makes the coordination log consistent with partitions that have lost their ends. Pure.
+
+After a restore or a recovery, a group may have committed a record that no longer exists. Its offset
+is set back to the partition's end; otherwise the group would skip new records.
+
+A producer that still runs may have written lost records. Its commit would count only for the
+remaining ones. So open transactions are aborted, and all transactional ids are fenced.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.coordinators.claims import Kept
+from streambus_broker.coordinators.entries import Entry, Key, Kind, encode_entry
+from streambus_broker.coordinators.named_producers import fence_all
+from streambus_protocol import encode_batch
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+
+    from streambus_broker.coordinators.entries import ClaimValue
+    from streambus_broker.coordinators.shard import Shard
+
+_ENTRIES_MAX = 500
+"""So many entries fit into one batch, even with the longest names."""
+
+
+def corrections(shard: Shard, ends: Mapping[int, int], now_ms: int) -> list[Entry]:
+    """The entries to append to one partition of the coordination log.
+
+    Args:
+        shard: That partition's state.
+        ends: The end offset of every partition, by id.
+        now_ms: The time of the aborts.
+    """
+    entries = [
+        Entry(Key(Kind.CLAIM, name, partition_id), within)
+        for name, group in shard.groups.items()
+        for partition_id, claim in group.claims.items()
+        if partition_id in ends and (within := _claim_within(claim, ends[partition_id])) != claim
+    ]
+    for (name, transaction_id), value in shard.transactions.pending.items():
+        offsets = tuple(_held_within(Kept(*each), ends) for each in value.offsets)
+        if offsets != value.offsets:
+            key = Key(Kind.PENDING, name, transaction_id)
+            entries.append(Entry(key, value._replace(offsets=offsets)))
+    return entries + fence_all(shard.transactions, now_ms)
+
+
+def batches_of(entries: Sequence[Entry], offset: int, now_ms: int) -> Iterator[tuple[bytes, int]]:
+    """Encode entries from an offset on; yield each batch with its number of records."""
+    for first in range(0, len(entries), _ENTRIES_MAX):
+        keys, values = zip(*map(encode_entry, entries[first : first + _ENTRIES_MAX]), strict=True)
+        batch = encode_batch(values, keys, base_timestamp_ms=now_ms, base_offset=offset + first)
+        yield batch, len(keys)
+
+
+def _claim_within(claim: ClaimValue, end: int) -> ClaimValue:
+    if claim.offset > end:
+        claim = claim._replace(offset=end, leader_epoch=-1)
+    finished = tuple((start, min(stop, end)) for start, stop in claim.finished if start < end)
+    return claim._replace(finished=finished)
+
+
+def _held_within(held: Kept, ends: Mapping[int, int]) -> Kept:
+    end = ends.get(held.partition_id, held.offset)
+    return held._replace(offset=end, leader_epoch=-1) if held.offset > end else held
