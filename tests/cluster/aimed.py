@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from tests.cluster.hosts import checked_replicas
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
     from random import Random
@@ -205,7 +207,7 @@ class AimedTroubles:
 
     @staticmethod
     def _has_written_alone(host: Host) -> bool:
-        replicas = () if host.node is None else host.node.replicas.values()
+        replicas = () if host.node is None else checked_replicas(host.node)
         return any(
             each.leading is not None and each.stored.epochs.latest == each.stored.log.leader_epoch
             for each in replicas

@@ -12,6 +12,7 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from streambus_broker.requests.fetch import NO_REPLICA
+from tests.cluster.hosts import checked_replicas
 from tests.support.history import CheckFailedError
 
 if TYPE_CHECKING:
@@ -77,7 +78,7 @@ class FollowerReads:
             if host.node is not None:
                 known += [
                     replica.stored.log.high_watermark
-                    for replica in host.node.replicas.values()
+                    for replica in checked_replicas(host.node)
                     if replica.partition == partition
                 ]
         return max(known)

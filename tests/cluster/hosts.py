@@ -13,13 +13,15 @@ from streambus_broker.errors import DataDirectoryError
 from streambus_broker.liveness.registration import DuplicateBrokerError, RemovedBrokerError
 from streambus_broker.quorum.origin import JoinError
 from streambus_broker.telemetry.logs import Logger, LogSink
-from streambus_broker.testing import Machine
+from streambus_broker.testing import Machine, SimulatedBucket
 from streambus_storage.testing import SimulatedFileSystem
+from tests.support.clients import TOPIC
 
 if TYPE_CHECKING:
     from streambus_broker.doors import Doors
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
     from streambus_broker.testing import SimulatedProcess, Simulation
     from tests.cluster.shape import Shape
 
@@ -85,8 +87,10 @@ class Host(Machine):
         damaged: Whether its disk was damaged, and not emptied since.
         failing: Whether its disk fails, so that the broker may give up at any time.
         full: Whether its disk was full at some time in its process's life.
+        stays_full: Whether its disk keeps its capacity when the broker restarts.
         wiped: Whether its disk was emptied at some time.
         lost_data: Whether synced data was taken from its disk at some time.
+        loss_unnoticed: Whether that happened to its present disk, which the broker may refuse.
         removed: How often it was told that it was removed; it was emptied then, and joins again.
         skew_ms: How far its wall clock is ahead.
         rate: How fast its steady clock runs, 1 for as time does.
@@ -96,16 +100,26 @@ class Host(Machine):
             lease was over.
     """
 
-    def __init__(self, simulation: Simulation, node_id: int, *, joins: bool) -> None:
-        super().__init__(simulation, node_id)
+    def __init__(
+        self,
+        simulation: Simulation,
+        node_id: int,
+        bucket: SimulatedBucket,
+        subnet: str,
+        *,
+        joins: bool,
+    ) -> None:
+        super().__init__(simulation, node_id, bucket, subnet)
         self.joins = joins
         self.flags: dict[str, Any] = {}
         self.serving = False
         self.damaged = False
         self.failing = False
         self.full = False
+        self.stays_full = False
         self.wiped = False
         self.lost_data = False
+        self.loss_unnoticed = False
         self.removed = 0
         self.skew_ms = 0
         self.rate = 1.0
@@ -121,14 +135,23 @@ class Host(Machine):
         return None if self.broker is None or not self.process.alive else self.broker.node
 
 
+def checked_replicas(node: Node) -> list[Replica]:
+    """A broker's replicas of the topic that `tests.support.history` checks."""
+    topic = node.state.topics.get(TOPIC)
+    ids = () if topic is None else (each.partition_id for each in topic.partitions)
+    return [node.replicas[each] for each in ids if each in node.replicas]
+
+
 class Hosts:
     """All machines of a cluster.
 
     Args:
         simulation: The world.
         shape: The number and configuration of the brokers.
+        subnet: The first three numbers of their addresses.
 
     Attributes:
+        bucket: The object store for backups.
         hosts: All of them, by node id.
         all: The hosts in order; do not modify.
         bootstrap: Where clients begin.
@@ -138,11 +161,12 @@ class Hosts:
         heard: Told what a broker logs: its operation, and the event.
     """
 
-    def __init__(self, simulation: Simulation, shape: Shape) -> None:
+    def __init__(self, simulation: Simulation, shape: Shape, subnet: str = "10.0.0") -> None:
         self.simulation = simulation
         self.shape = shape
+        self.bucket = SimulatedBucket(simulation.random)
         self.hosts = {
-            each: Host(simulation, each, joins=each > shape.voters)
+            each: Host(simulation, each, self.bucket, subnet, joins=each > shape.voters)
             for each in range(1, shape.brokers + 1)
         }
         self.all = list(self.hosts.values())
@@ -175,8 +199,11 @@ class Hosts:
 
     def kill(self, host: Host, *, power_loss: bool, mode: str = "random") -> None:
         """End a broker between two instructions; its unsynced data may be lost, too."""
+        capacity_bytes = host.disk.capacity_bytes
         host.kill(power_loss=power_loss, mode=mode)
-        host.failing = host.full = False
+        host.failing, host.full = False, host.stays_full
+        if host.stays_full:
+            host.disk.capacity_bytes = capacity_bytes
 
     async def stop(self, host: Host) -> None:
         """Shut a broker down in good order, or kill it where that takes too long."""
@@ -192,7 +219,7 @@ class Hosts:
         """Do what an operator does with a damaged directory: empty it."""
         self.simulation.happened("rebuilt", host.node_id, why)
         host.disk = SimulatedFileSystem()
-        host.damaged = False
+        host.damaged = host.loss_unnoticed = False
         host.wiped = True
         if self.shape.voters == 1:  # alone with an empty disk it would found another cluster
             host.joins = True
@@ -244,7 +271,7 @@ class Hosts:
         others = [each for each in self.all if each is not host]
         living = [each for each in others if each.node is not None and each.node.me is not None]
         first = (living or others or [host])[0]
-        return BrokerConfig(
+        settings = dict(  # noqa: C408 - keyword arguments of BrokerConfig
             data_dir="/broker",
             listen=f"{host.name}:{PORT}",
             http="off",
@@ -262,8 +289,8 @@ class Hosts:
             tail_cache_bytes=random.choice((0, 4096, 1 << 20)),
             scrub_interval_ms=shape.scrub_interval_ms,
             scrub_bytes_per_s=1 << 30,
-            **host.flags,
         )
+        return BrokerConfig(**settings | host.flags)
 
     def _ended(self, host: Host, serving: asyncio.Task[None]) -> None:
         """A broker's life is over: it was shut down, or it gave up and is started again."""
@@ -275,7 +302,7 @@ class Hosts:
         no_room = host.full and isinstance(error, DataDirectoryError)
         removed = isinstance(error, RemovedBrokerError)
         # A broker must report damage, so that its operator knows to empty it.
-        if host.lost_data and not host.wiped and isinstance(error, DataDirectoryError):
+        if host.loss_unnoticed and not no_room and isinstance(error, DataDirectoryError):
             host.damaged = True
         damage = host.damaged and isinstance(error, DataDirectoryError)
         trouble = host.failing or damage or no_room or removed

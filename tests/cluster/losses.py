@@ -1,12 +1,11 @@
 """Takes synced data from one tree of a stopped broker: truncated, deleted and stale files."""
 
 
-def lose(random, disk, earlier):
-    """Damage a tree; return the kind of loss and the tree's name.
+def lose(random, disk, earlier, tree):
+    """Damage a tree; return the kind of loss.
 
     ``earlier`` is an earlier state of the disk, from which stale files come.
     """
-    tree = random.choice(("data", "data", "meta"))
     folder = f"/broker/{tree}/"
     now, before = (
         {path: size for path, size in each.files().items() if path.startswith(folder)}
@@ -25,9 +24,11 @@ def lose(random, disk, earlier):
         _copy(earlier, disk, random.choice(list(before)))
     elif kind == "stale tree" and before:
         restore_tree(disk, earlier, folder)
+    else:
+        kind = "nothing to lose"
     if now:
         disk.sync_directory(folder.rstrip("/"))
-    return kind, tree
+    return kind
 
 
 def restore_tree(disk, earlier, folder):

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller.brokers import NOBODY
 from tests.cluster import losses
 from tests.cluster.aimed import AimedTroubles
+from tests.cluster.hosts import checked_replicas
 from tests.cluster.operators import Operators
 
 if TYPE_CHECKING:
@@ -192,14 +193,14 @@ class Nemesis(Operators, AimedTroubles):
         leaders = [
             (replica.stored.log.leader_epoch, host.node_id)
             for host in self.hosts.all if host.node is not None
-            for replica in host.node.replicas.values()
+            for replica in checked_replicas(host.node)
             if replica.partition == partition and replica.leading is not None
         ]  # fmt: skip
         return self.hosts.hosts[max(leaders)[1]] if leaders else None
 
     def _in_sync(self, leader: Host, partition: int) -> list[Host]:
         node = leader.node
-        replicas = () if node is None else node.replicas.values()
+        replicas = () if node is None else checked_replicas(node)
         for replica in replicas:
             if replica.partition == partition:
                 return [self.hosts.hosts[each] for each in replica.record.in_sync]
@@ -424,8 +425,9 @@ class Nemesis(Operators, AimedTroubles):
         for each in down:
             self._kill_now(each, power_loss=False)
         self.hosts.rebuilding = host
-        host.lost_data = True
-        kind, tree = losses.lose(random, host.disk, earlier)
+        host.lost_data = host.loss_unnoticed = True
+        tree = random.choice(("data", "data", "meta"))
+        kind = losses.lose(random, host.disk, earlier, tree)
         self.simulation.happened(f"{kind} in {tree}", host.node_id)
         self._later(self._again(host, 0.1))
         for each in down:

@@ -9,6 +9,7 @@ session, every replica must be in sync, all of them equal. The whole log is read
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -23,13 +24,11 @@ from tests.support.clients import Clients
 from tests.support.history import CheckFailedError, History
 
 if TYPE_CHECKING:
-    from collections import Counter
-
     from streambus_broker.partitions.replica import Replica
 
 CLIENTS = "10.0.0.100"
 SETTLE_S = 30.0
-_LIMIT_S = 120.0
+_LIMIT_S = 180.0
 """The time limit of a run beyond its faults; a hanging run ends here."""
 
 
@@ -48,6 +47,7 @@ class Outcome:
     digest: str
     counts: Counter[str]
     lines: list[str] = field(repr=False, default_factory=list)
+    work: Counter[str] = field(default_factory=Counter)
 
 
 class Scenario:
@@ -59,6 +59,8 @@ class Scenario:
         shape: Overrules the seed.
         keep_trace: Keep the trace as text.
     """
+
+    topics = 1
 
     def __init__(
         self,
@@ -101,7 +103,7 @@ class Scenario:
         for host in self.hosts.all:
             self.hosts.start(host)
         watching = asyncio.create_task(self.watch.run())
-        watching.add_done_callback(_report)
+        watching.add_done_callback(report)
         await self._settle(0)
         if shape.voters == 1:
             await self._grow()
@@ -110,14 +112,14 @@ class Scenario:
         tasks += [process.start(self._consume, *each) for each in enumerate(shape.client_racks)]
         tasks.append(process.start(clients.watch_ends, 0.3))
         for task in tasks:
-            task.add_done_callback(_report)
+            task.add_done_callback(report)
         await nemesis.run()
         await nemesis.heal()
         await asyncio.sleep(0.5)  # still under load
         clients.stopping = True
         for task in tasks:
             await task
-        await self._settle(1)
+        await self._settle(self.topics)
         await self._compare()
         logs: list[list[bytes]] = await process.start(clients.read_everything)
         watching.cancel()
@@ -173,9 +175,9 @@ class Scenario:
                 return f"broker {host.node_id} sees {node.state.living} alive"
             for replica in node.replicas.values():
                 record, log = replica.record, replica.stored.log
-                if len(record.in_sync) < len(record.replicas) or record.removing or record.adding:
+                if len(record.proven) < len(record.replicas) or record.removing or record.adding:
                     return f"broker {host.node_id} sees {record}"
-                if log.high_watermark < log.next_offset:
+                if log.high_watermark < log.next_offset or log.compaction.is_due(log.next_offset):
                     return f"broker {host.node_id}: {log}"
         return None
 
@@ -191,13 +193,13 @@ class Scenario:
                 self.hosts.kill(host, power_loss=False)
                 self.hosts.start(host)
                 await asyncio.sleep(1.0)
-                await self._settle(1)
+                await self._settle(self.topics)
         images: dict[int, bytes] = {}
         for host in self.hosts.all:
             for replica in self._replicas(host):
                 image = self._image(host, replica)
-                if images.setdefault(replica.partition, image) != image:
-                    raise CheckFailedError(f"replicas of partition {replica.partition} differ")
+                if images.setdefault(replica.partition_id, image) != image:
+                    raise CheckFailedError(f"replicas of {replica.stored.log} differ")
 
     def _sound(self, host: Host) -> bool:
         """Whether everything on a damaged disk that is read is as it was written."""
@@ -224,7 +226,7 @@ class Scenario:
         return host.node.store.read(log, log.log_start_offset, 1 << 30, stop_offset=end)
 
 
-def _report(task: asyncio.Task[Any]) -> None:
+def report(task: asyncio.Task[Any]) -> None:
     """What ends a client, or the watch, ends the run: at once."""
     if not task.cancelled():
         task.result()

@@ -54,6 +54,15 @@ SOMETIMES = {
 }
 """Kind of trouble → how often, compared with the others; `Nemesis` has a method for each."""
 
+_COMBINED = {
+    "data loss": 3.0,
+    "disk full": 1.5,
+    "slow disk": 1.5,
+    "unequal flags": 1.5,
+    "remote": 0.7,
+}
+_NOT_COMBINED = ("vote", "replace", "remove", "damage", *_COMBINED)
+"""Combined runs keep their voters, so that a broker may lose data at any time."""
 
 _FEW = 0.4
 """Share of the runs with three kinds of trouble at most: they come often, and after each other."""
@@ -185,6 +194,32 @@ def steady(random: Random, duration_s: float | None = None) -> Shape:
         patience=1.0,
         sync_s_max=0.05,
         session_ms=1800,
+    )
+
+
+def combined(random: Random, duration_s: float | None = None) -> Shape:
+    """Draw a run of `combined.CombinedScenario`: few records, and many faults of disks."""
+    drawn = draw(random, duration_s or random.uniform(1.5, 3.5))
+    voters, joined, factor = random.choices(
+        ((3, 0, 3), (3, 0, 2), (3, 1, 3), (5, 0, 5)), (0.82, 0.08, 0.05, 0.05)
+    )[0]  # fmt: skip
+    others = random.sample([kind for kind in SOMETIMES if kind not in _NOT_COMBINED], 4)
+    return replace(
+        drawn,
+        voters=voters,
+        joined=joined,
+        replication_factor=factor,
+        partitions=random.choice((1, 1, 2)),
+        writers=(Writing("all", 6.0, random.choice((1, 4)), retries=True),),
+        client_racks=drawn.client_racks[:1],
+        spacing_s=random.choice((0.1, 0.3)),
+        patience=random.choice((0.0, 0.3)),
+        looks=0.05,
+        troubles=dict.fromkeys(others, 1.0) | _COMBINED,
+        sync_s_max=random.choice((0.005, 0.02, 0.05)),
+        session_ms=random.choice((800, 1800)),
+        scrub_interval_ms=random.choice((3_000, 600_000, 600_000)),
+        transaction_timeout_ms=2000,
     )
 
 

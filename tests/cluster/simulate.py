@@ -1,4 +1,6 @@
-"""``hatch run simulate cluster --seeds N [--first F] [--steady] | --seed S [--trace]``.
+"""``hatch run simulate cluster --seeds N [--first F] | --seed S [--trace]``.
+
+``--combined`` adds transactions, compaction, a link and a backup, and concentrates on disk faults.
 
 ``--steady`` has each seed run for two virtual minutes under a load of about 200 operations a
 second, with a trouble every five seconds. Without it, most seeds are short and full of troubles.
@@ -9,6 +11,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
+from tests.cluster.combined import CombinedScenario
 from tests.cluster.scenario import Scenario
 from tests.cluster.shape import steady
 from tests.support.seeds import simulate
@@ -16,6 +19,9 @@ from tests.support.seeds import simulate
 
 def main(arguments: list[str]) -> int:
     """Run seeds; 0 if all of them held, 8 if one did not."""
+    if "--combined" in arguments:
+        rest = [each for each in arguments if each != "--combined"]
+        return simulate("cluster --combined", CombinedScenario, None, rest)
     if "--steady" in arguments:
         rest = [each for each in arguments if each != "--steady"]
         return simulate("cluster --steady", _steady, None, rest)

@@ -32,8 +32,10 @@ from streambus_protocol import read_batch_header
 from streambus_storage import LSMTree, NotATreeError, Options, StorageError
 from streambus_storage.testing import SimulatedScheduler, random_source
 from tests.cluster.follower_reads import FollowerReads
+from tests.cluster.hosts import checked_replicas
 from tests.cluster.watch_logs import look_at_followers, look_at_sessions
 from tests.cluster.watch_metadata import MetadataWatch
+from tests.support.clients import TOPIC
 from tests.support.history import CheckFailedError
 
 if TYPE_CHECKING:
@@ -97,7 +99,7 @@ class Watch:
         if node is None:
             return
         lowest = host.lowest
-        for replica in node.replicas.values():
+        for replica in checked_replicas(node):
             log, leads = replica.stored.log, replica.leading is not None
             watermark, end = log.high_watermark, log.next_offset
             self._note(replica)
@@ -140,7 +142,7 @@ class Watch:
         the partition to a move.
         """
         replica = node.replicas.get(log.partition_id)
-        if replica is not None:
+        if replica is not None and log.topic == TOPIC:
             self._note(replica)
 
     def _opened(self, host: Host) -> None:
@@ -157,7 +159,7 @@ class Watch:
             return
         try:
             if operation == "truncate":
-                for replica in node.replicas.values():
+                for replica in checked_replicas(node):
                     self._look_beside(host, replica)
             elif event == SENT_WHAT_DOES_NOT_FIT and all(map(_is_sound, self._hosts.all)):
                 raise CheckFailedError(f"broker {host.node_id}: {event}")
@@ -273,7 +275,7 @@ class Watch:
             node = host.node
             if node is None:
                 continue
-            for replica in list(node.replicas.values()):
+            for replica in checked_replicas(node):
                 own = replica.stored.durable
                 _check_belief(host.node_id, host.node_id, replica, own, ends)
                 if replica.leading is not None and self._is_last(replica):
@@ -318,7 +320,7 @@ class Watch:
 
 def _replica_of(node: Node, partition: int) -> Replica | None:
     """A broker's replica of a partition, if it has one."""
-    for replica in node.replicas.values():
+    for replica in checked_replicas(node):
         if replica.partition == partition:
             return replica
     return None

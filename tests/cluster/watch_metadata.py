@@ -9,6 +9,8 @@ Looked at on every broker with every change that it carries out:
   that came back with another disk: that one is in no in-sync set. The same holds for an older copy
   of its disk. A leader is proven, and a member leaves only if the minimum of proven ones remains.
 - Whom a reassignment adds is not in sync by that, and is when it ends.
+- Every broker has the same brokers and partitions after the same entry, so no applied entry of
+  the metadata log is lost or replaced.
 - A block of producer ids is taken once. The random bits of an id would hide a repeated block.
 """
 
@@ -37,13 +39,14 @@ class MetadataWatch:
 
     def __init__(self, hosts: Hosts) -> None:
         self._hosts = hosts
+        self._applied: dict[int, tuple[Any, ...]] = {}
         self.problem: str | None = None
 
     def attach(self, host: Host) -> None:
         """Look at all that a broker carries out from now on."""
         assert host.broker is not None
         machine = host.broker.quorum.machine
-        carry_out, restored = machine.changed, machine.restored
+        carry_out, restored, announce = machine.changed, machine.restored, machine.applying
         state = machine.state
         brokers = dict(state.brokers)
         partitions = _partitions(state)
@@ -68,11 +71,17 @@ class MetadataWatch:
             partitions.clear()
             partitions.update(_partitions(state))
 
+        def applying(index: int) -> None:
+            found = (dict(state.brokers), dict(partitions))
+            if self._applied.setdefault(index, found) != found and self.problem is None:
+                self.problem = f"broker {host.node_id} has other metadata before entry {index}"
+            announce(index)
+
         def begun_again() -> None:
             remember()
             restored()
 
-        machine.changed, machine.restored = changed, begun_again
+        machine.changed, machine.restored, machine.applying = changed, begun_again, applying
 
 
 def _partitions(state: ClusterState) -> dict[int, PartitionRecord]:

@@ -41,6 +41,23 @@ async def send_now(transaction: AsyncTransaction, value: bytes, partition: int =
     await transaction._client._flush(None)
 
 
+async def committed_records(admin: AsyncAdmin, importer: AsyncImporter, topic: str) -> Records:
+    """All that a reader of committed records gets."""
+    found: Records = {}
+    for ends in await admin.offsets(topic):
+        where, offset = TopicPartition(topic, ends.partition), ends.earliest
+        while (piece := await importer.read(where, offset)).next_offset > offset:
+            offset = piece.next_offset
+            for header, batch in iterate_batches(piece.batches):
+                if not header.flags & BatchFlags.CONTROL:
+                    one = decode_columns(batch)
+                    keys = one.keys or [None] * header.record_count
+                    rows = zip(one.timestamps_ms, keys, one.values, strict=True)
+                    places = ((ends.partition, each) for each in one.offsets)
+                    found.update(zip(places, rows, strict=True))
+    return found
+
+
 class Site(SimulatedCluster):
     """A cluster with its clients, which are open inside `connected`."""
 
@@ -73,20 +90,7 @@ class Site(SimulatedCluster):
                 raise AbortError
 
     async def records(self, topic: str = TOPIC) -> Records:
-        """All that a reader of committed records gets."""
-        found: Records = {}
-        for ends in await self.admin.offsets(topic):
-            where, offset = TopicPartition(topic, ends.partition), ends.earliest
-            while (piece := await self.importer.read(where, offset)).next_offset > offset:
-                offset = piece.next_offset
-                for header, batch in iterate_batches(piece.batches):
-                    if not header.flags & BatchFlags.CONTROL:
-                        one = decode_columns(batch)
-                        keys = one.keys or [None] * header.record_count
-                        rows = zip(one.timestamps_ms, keys, one.values, strict=True)
-                        places = ((ends.partition, each) for each in one.offsets)
-                        found.update(zip(places, rows, strict=True))
-        return found
+        return await committed_records(self.admin, self.importer, topic)
 
     async def values(self, topic: str = TOPIC) -> list[bytes | None]:
         return [value for _, _, value in (await self.records(topic)).values()]

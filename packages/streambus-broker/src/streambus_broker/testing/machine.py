@@ -32,6 +32,7 @@ class Machine:
         bucket: As given.
         disk: The broker's disk; a new object after each kill. Its ``capacity_bytes`` and ``fail``
             make trouble.
+        sync_delay_s: Seconds that are added to each sync; set it to simulate a slow disk.
         process: The broker's process, alive or not.
         broker: The broker, from the moment that it serves until its process ends.
     """
@@ -48,6 +49,7 @@ class Machine:
         self.simulation = simulation
         self.node_id = node_id
         self.disk = SimulatedFileSystem()
+        self.sync_delay_s = 0.0
         self.process: SimulatedProcess
         self.broker: Broker | None = None
 
@@ -80,7 +82,7 @@ class Machine:
         # A sync takes its time, before the disk has everything and after: this is when an
         # acknowledgement waits and a kill hurts.
         def later(run: Callable[[], object]) -> None:
-            loop.call_later(SYNC_S_MIN + sync_s_max / 2 * random.random(), run)
+            loop.call_later(SYNC_S_MIN + self.sync_delay_s + sync_s_max / 2 * random.random(), run)
 
         def scheduler() -> SimulatedScheduler:
             return SimulatedScheduler(random.getrandbits(32), clock=SimulatedClock(), defer=later)
