@@ -76,6 +76,7 @@ BUILT_IN = {
 KNOWN_ELSEWHERE = {
     "serve": "Run a broker. (streambus-broker)",
     "backup": "Back up the cluster continuously, and verify backups. (streambus-broker)",
+    "recover": "Rebuild a cluster that has lost its majority. (streambus-broker)",
     "restore": "Bring a cluster or topics back to a moment. (streambus-broker)",
     "security": "Manage TLS certificates. (streambus-broker)",
     "kubernetes": "Run a cluster in Kubernetes. (streambus-broker)",

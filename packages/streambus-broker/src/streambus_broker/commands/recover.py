@@ -1,0 +1,137 @@
+"""``streambus recover``: make a cluster of the surviving directories after a lost majority."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from streambus_broker.commands.confirmation import confirm
+from streambus_broker.commands.output import Output, OutputOption, write_json
+from streambus_broker.doors import Doors
+from streambus_broker.errors import BrokerError, RecoveryError
+from streambus_broker.recovery.plan import make_plan
+from streambus_broker.recovery.reading import read_survivor
+from streambus_broker.recovery.report import describe, lines_of
+from streambus_broker.recovery.rewriting import rewrite
+from streambus_broker.recovery.survey import MAGIC, decode_surveys, encode_surveys
+from streambus_broker.system import require_supported_system
+
+if TYPE_CHECKING:
+    from streambus_broker.recovery.plan import Plan
+    from streambus_broker.recovery.reading import Survivor
+    from streambus_broker.recovery.survey import Survey
+
+
+def recover(
+    paths: Annotated[
+        list[str],
+        typer.Argument(metavar="PATH", help="Every survivor: its directory or survey file."),
+    ],
+    export: Annotated[
+        str | None,
+        typer.Option(metavar="FILE", help="Only write a survey file for the other machines."),
+    ] = None,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only say what may be lost; change nothing.")
+    ] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Recover even if a majority of the voters survives.")
+    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
+    output: OutputOption = Output.table,
+) -> None:
+    """Make a new cluster of the survivors, after a majority of the voters is lost for good.
+
+    Stop all brokers first. Every broker that is not named is removed, and acknowledged records may
+    be lost: see --dry-run. If the command is interrupted, run it again.
+
+    With survivors on several machines, --export each directory and copy all files to each machine.
+    Then run the command on each machine, with its directory and all the files.
+    """
+    if export is not None and dry_run:
+        raise typer.BadParameter("writes a file, so it excludes --dry-run", param_hint="--export")
+    try:
+        require_supported_system()
+        survivors, surveys = _read(paths)
+        if export is not None:
+            _export(surveys, export, output)
+            return
+        plan = make_plan(_with_interrupted(surveys, survivors))
+        if plan.has_majority and not force and not any(each.interrupted for each in survivors):
+            problem = f"these brokers are a majority of the voters of {plan.newest.cluster_id}"
+            raise RecoveryError(problem, "start them instead, or give --force")
+        if not survivors and not dry_run:
+            raise RecoveryError("only survey files were given", "add this machine's directory")
+        _carry_out(plan, survivors, output, dry_run=dry_run, yes=yes)
+    except BrokerError as error:
+        typer.echo(f"streambus recover: {error}", err=True)
+        raise typer.Exit(1) from error
+
+
+def _read(paths: list[str]) -> tuple[list[Survivor], list[Survey]]:
+    """Return the local directories, and the surveys of directories and files."""
+    survivors = [read_survivor(each, Doors()) for each in paths if os.path.isdir(each)]
+    surveys = [each.survey for each in survivors]
+    if len({each.identity.storage_id for each in surveys}) < len(surveys):
+        raise RecoveryError("a directory is named twice, or with its copy", "name each broker once")
+    for path in paths:
+        if not os.path.isdir(path):
+            surveys += _read_file(path)
+    return survivors, surveys
+
+
+def _read_file(path: str) -> list[Survey]:
+    try:
+        with open(path, "rb") as file:
+            head = file.read(len(MAGIC))
+            return decode_surveys(head + file.read() if head == MAGIC else head)
+    except OSError as exc:
+        raise RecoveryError(f"{path!r} cannot be read: {exc.strerror}", "check the path") from exc
+    except ValueError as exc:
+        raise RecoveryError(f"{path!r} {exc}", "write one with --export") from exc
+
+
+def _with_interrupted(surveys: list[Survey], survivors: list[Survivor]) -> list[Survey]:
+    """Add the other survivors of an interrupted recovery: they may be running by now."""
+    return [*surveys, *(survey for each in survivors for survey in each.interrupted)]
+
+
+def _export(surveys: list[Survey], path: str, output: Output) -> None:
+    """Write a new file for its owner alone: the metadata includes password hashes."""
+    try:
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            file.write(encode_surveys(surveys))
+    except OSError as exc:
+        problem = f"{path!r} cannot be written: {exc.strerror}"
+        raise RecoveryError(problem, "name a new file") from exc
+    if output is Output.table:
+        typer.echo(f"wrote {path}; copy it to the other survivors, and keep the brokers stopped")
+    else:
+        write_json({"file": path, "brokers": [each.node_id for each in surveys]}, output)
+
+
+def _carry_out(
+    plan: Plan, survivors: list[Survivor], output: Output, *, dry_run: bool, yes: bool
+) -> None:
+    report, is_text = describe(plan), output is Output.table
+    local = sorted(each.survey.node_id for each in survivors)
+    report["next_steps"][:0] = [
+        f"recover broker {each} too, unless that is done; it must get the same cluster id"
+        for each in plan.surveys
+        if each not in local
+    ]
+    if is_text or not (dry_run or yes):
+        typer.echo("\n".join(lines_of(report)), err=not is_text)
+    if not dry_run:
+        confirm("This cannot be undone. Recover?", yes=yes)
+        rewrite(plan, survivors)
+    if not is_text:
+        write_json({**report, "dry_run": dry_run, "recovered": [] if dry_run else local}, output)
+    elif dry_run:
+        typer.echo("dry run: nothing was changed")
+    else:
+        typer.echo(f"recovered {', '.join(each.directory.path for each in survivors)}. Next:")
+        for number, step in enumerate(report["next_steps"], 1):
+            typer.echo(f"  {number}. {step}")

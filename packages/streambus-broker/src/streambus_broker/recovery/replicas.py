@@ -1,0 +1,95 @@
+"""Chooses each partition's log among the survivors, and judges how complete it is. Pure."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.election import LogEnd, greatest
+from streambus_broker.log.keys import ALL_PARTITIONS
+from streambus_protocol import NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from streambus_broker.controller.records import TopicRecord
+    from streambus_broker.controller.state import ClusterState
+    from streambus_broker.recovery.survey import LogSummary, Survey
+
+
+class Status(StrEnum):
+    """Whether a partition keeps its acknowledged records; `report` explains each value."""
+
+    COMPLETE = "complete"
+    IN_SYNC = "in_sync"
+    POSSIBLY_BEHIND = "possibly_behind"
+    NO_REPLICA = "no_surviving_replica"
+
+
+class Choice(NamedTuple):
+    """One partition after the recovery.
+
+    Attributes:
+        topic: Its topic.
+        partition: Its number in the topic.
+        status: How complete its log is.
+        leader: The broker whose log counts.
+        replicas: The brokers that keep it.
+        log: The leader's log.
+    """
+
+    topic: str
+    partition: int
+    status: Status
+    leader: int
+    replicas: tuple[int, ...]
+    log: LogSummary
+
+
+def choose(
+    state: ClusterState, topic: TopicRecord, number: int, surveys: Mapping[int, Survey]
+) -> Choice:
+    """Choose the greatest log that can have been in sync; without one, the greatest of all."""
+    record = topic.partitions[number]
+    partition_id = record.partition_id
+    logs = {each: survey.log(partition_id) for each, survey in surveys.items()}
+    replicas = tuple(each for each in record.replicas if each in surveys)
+    intact = [each for each in replicas if _is_intact(state, surveys[each], partition_id)]
+    members = [each for each in intact if each in record.in_sync]
+    if members:
+        # An outsider's records of an earlier epoch may outrank committed ones (Raft, figure 8).
+        current = (each for each in intact if logs[each].last_epoch >= record.leader_epoch)
+        candidates = [*members, *current]
+    else:
+        candidates = [*intact, *replicas, *(each for each in logs if logs[each].end_offset)]
+    if not candidates:
+        leader = sorted(surveys)[partition_id % len(surveys)]
+        return Choice(topic.name, number, Status.NO_REPLICA, leader, (leader,), logs[leader])
+    leader = greatest([LogEnd(each, *logs[each][:2]) for each in candidates])[0]
+    is_stale = any(each.last_epoch > record.leader_epoch for each in logs.values())
+    if is_stale or set(members).isdisjoint(record.proven):
+        status = Status.POSSIBLY_BEHIND
+    elif len(record.replicas) - len(intact) < state.min_in_sync(topic, number):
+        status = Status.COMPLETE
+    else:
+        status = Status.IN_SYNC
+    replicas = replicas if leader in replicas else (leader, *replicas)
+    return Choice(topic.name, number, status, leader, replicas, logs[leader])
+
+
+def is_repaired(survey: Survey, partition_id: int) -> bool:
+    """Whether a replica may have gaps."""
+    return ALL_PARTITIONS in survey.repaired or partition_id in survey.repaired
+
+
+def is_current(state: ClusterState, survey: Survey) -> bool:
+    """Whether a directory is undamaged, and neither a replaced one nor an older copy."""
+    return (
+        not survey.is_damaged
+        and survey.identity.storage_id == state.brokers[survey.node_id].storage_id
+        and survey.stamp >= state.stamps.get(survey.node_id, 0)
+    )
+
+
+def _is_intact(state: ClusterState, survey: Survey, partition_id: int) -> bool:
+    return is_current(state, survey) and not is_repaired(survey, partition_id)

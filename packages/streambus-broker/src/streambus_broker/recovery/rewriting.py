@@ -1,0 +1,126 @@
+"""Applies a plan to data directories, in three durable steps that can be repeated.
+
+1. One write replaces the metadata log and the identity, stores the surveys, and marks the directory
+   so that no broker starts on it.
+2. The data tree gets its new marks, and the corrections of the coordination log.
+3. The mark of step 1 is removed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING
+
+from streambus_broker.coordinators.corrections import batches_of, corrections
+from streambus_broker.errors import RecoveryError
+from streambus_broker.log.keys import ALL_PARTITIONS, METADATA_END_KEY, repaired_key
+from streambus_broker.log.store import LogStore
+from streambus_broker.quorum.identity import RECOVERING_KEY, replace_identity
+from streambus_broker.quorum.raft_log import begin_with_snapshot
+from streambus_broker.recovery.reading import (
+    SURVEYS_KEY,
+    open_log,
+    read_shard,
+    survey_trees,
+    translated,
+)
+from streambus_broker.recovery.replicas import is_repaired
+from streambus_broker.recovery.survey import encode_surveys
+from streambus_protocol import COORDINATION_TOPIC, NamedTuple, read_batch_header
+from streambus_raft import encode_snapshot
+from streambus_storage import WriteBatch
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from streambus_broker.recovery.plan import Plan
+    from streambus_broker.recovery.reading import Survivor
+    from streambus_storage import LSMTree
+
+_FAILED = ("was not recovered", "remove the cause, and run the same command again")
+
+
+class _Opened(NamedTuple):
+    survivor: Survivor
+    meta: LSMTree
+    data: LSMTree
+
+
+def rewrite(plan: Plan, survivors: Iterable[Survivor]) -> None:
+    """Make local directories members of the planned cluster.
+
+    Raises:
+        RecoveryError: A directory has changed since its survey; none was rewritten.
+        DataDirectoryError: A directory cannot be written; repeat the recovery.
+    """
+    with contextlib.ExitStack() as stack:
+        opened = [stack.enter_context(_open(each)) for each in survivors]
+        for step in (_replace_metadata, _reset_marks, _correct_coordination, _finish):
+            for each in opened:
+                with translated(each.survivor.directory.path, *_FAILED):
+                    step(plan, each)
+
+
+@contextlib.contextmanager
+def _open(survivor: Survivor) -> Iterator[_Opened]:
+    """Lock a directory, and check that no broker has run on it since the survey."""
+    directory = survivor.directory
+    with (
+        translated(directory.path, *_FAILED),
+        directory.open_meta() as meta,
+        directory.open_data() as data,
+    ):
+        present = survey_trees(directory, survivor.doors, meta, data).survey
+        if present.fingerprint() != survivor.survey.fingerprint():
+            problem = f"{directory.path} has changed since it was read"
+            raise RecoveryError(problem, "keep its broker stopped, and begin again")
+        yield _Opened(survivor, meta, data)
+
+
+def _replace_metadata(plan: Plan, opened: _Opened) -> None:
+    survey, state, voters = opened.survivor.survey, plan.state, plan.membership.voters
+    founders = voters if survey.node_id in voters else ()
+    identity = survey.identity._replace(group=plan.group, founders=founders)
+    damaged = opened.survivor.directory.damaged_files()
+    batch = WriteBatch()
+    begin_with_snapshot(batch, state.index, plan.membership, encode_snapshot(state.encode()))
+    replace_identity(batch, identity, state.cluster.cluster_id, damaged)
+    batch.put(SURVEYS_KEY, encode_surveys(plan.surveys.values()))
+    batch.put(RECOVERING_KEY, b"")
+    opened.data.sync()  # a killed broker's last records must not vanish after the survey is stored
+    opened.meta.write(batch, sync=True)
+
+
+def _reset_marks(plan: Plan, opened: _Opened) -> None:
+    """Forget the former metadata log. A repaired log is copied again, unless it was chosen."""
+    survey, batch = opened.survivor.survey, WriteBatch()
+    batch.delete(METADATA_END_KEY)
+    batch.delete(repaired_key(ALL_PARTITIONS))
+    for partition_id, choice in plan.choices.items():
+        if survey.node_id in choice.replicas and is_repaired(survey, partition_id):
+            if choice.leader == survey.node_id:
+                batch.delete(repaired_key(partition_id))
+            else:
+                batch.put(repaired_key(partition_id), b"")
+    opened.data.write(batch)
+
+
+def _correct_coordination(plan: Plan, opened: _Opened) -> None:
+    """Append the corrections to the chosen logs; their followers copy them."""
+    survivor, survey = opened.survivor, opened.survivor.survey
+    store = LogStore(opened.data, survivor.directory.path, 0)
+    ends, now_ms = plan.ends, survivor.doors.clock_ms()
+    for partition_id, choice in plan.choices.items():
+        if choice.topic != COORDINATION_TOPIC:
+            continue
+        replica = open_log(store, partition_id)
+        end = replica.truncate(survey.log(partition_id).end_offset)  # undo an earlier attempt
+        if choice.leader == survey.node_id:
+            replica.log.leader_epoch = plan.state.cluster.epochs_from
+            for batch, _ in batches_of(corrections(read_shard(replica), ends, now_ms), end, now_ms):
+                replica.append(read_batch_header(batch), batch)
+    opened.data.sync()
+
+
+def _finish(_plan: Plan, opened: _Opened) -> None:
+    opened.meta.delete(RECOVERING_KEY, sync=True)

@@ -1,0 +1,95 @@
+"""The command on real directories, which earlier releases have written."""
+
+import json
+import shutil
+
+import pytest
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.quorum.identity import RECOVERING_KEY
+from streambus_storage import LSMTree
+from tests.broker.conftest import config_for
+from tests.recovery.support import command, recovered
+from tests.releases import samples
+from tests.releases.archive import RELEASES, expected_of, unpack
+
+
+@pytest.fixture
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(unpack("12d05ce1", "cluster-kill", tmp_path))
+    return tmp_path
+
+
+def files(folder):
+    return {each: each.is_file() and each.read_bytes() for each in folder.rglob("*")}
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_survivor_of_an_earlier_release_serves_everything(release, tmp_path):
+    folder, expected = unpack(release, "cluster-kill", tmp_path), expected_of(release)
+    expected = expected["cluster-kill"]
+    report = recovered(folder / "2")
+    assert "`streambus topic alter orders -r 3`" in str(report["next_steps"])
+    for topic in expected["topics"].values():
+        topic["replicas"] = [[2]] * len(topic["replicas"])
+    with EmbeddedBroker(config_for(folder / "2", node_id=2, group_retention_ms=10**13)) as broker:
+        clients = samples.Brokers(folder, [broker.address])
+        found = json.loads(json.dumps(samples.read_brokers(clients)))
+        assert {key: found[key] for key in expected} == expected
+        with clients.producer() as producer:
+            assert producer.send("empty", b"new").offset == 0
+        assert "is in use" in command(folder / "2", "--dry-run").stderr
+    assert "start them instead" in command(folder / "2", "--yes").stderr
+
+
+def test_a_dry_run_changes_no_byte_and_predicts_the_recovery(folder):
+    before = files(folder)
+    assert "orders[0-2]: newest record" in command("1", "--dry-run").stdout
+    predicted = recovered("1", "--dry-run")
+    assert command("1").exit_code == 2  # no terminal to confirm on
+    assert files(folder) == before
+    assert recovered("1") == recovered("1") == predicted | {"dry_run": False, "recovered": [1]}
+
+
+def test_refusals_change_no_byte(folder):
+    other, single = (
+        unpack("12d05ce1", "single-kill", folder),
+        unpack("d22ac96", "single-stop", folder),
+    )
+    shutil.copytree("1/meta", "halves/meta")
+    shutil.copytree("2/data", "halves/data")
+    assert command("2", "--export", folder / "survey").exit_code == 0
+    (folder / "cut").write_bytes((folder / "survey").read_bytes()[:-1])
+    before = files(folder)
+    for words, problem in [
+        (("2", other / "1"), "different clusters"),
+        (("1", "2"), "are a majority"),
+        (("1", "./1"), "named twice"),
+        (("1", "missing"), "cannot be read"),
+        (("1", folder), "has no tree"),
+        (("halves",), "another broker's"),
+        ((single / "1",), "has no identity"),
+        (("1", folder / "cut"), "incomplete survey"),
+        (("1/meta/LOCK",), "neither a data directory"),
+        ((folder / "survey",), "only survey files"),
+        (("1", "--export", folder / "survey"), "File exists"),
+    ]:
+        done = command(*words, "--yes")
+        assert (done.exit_code, done.stdout) == (1, "")
+        assert problem in done.stderr
+    assert files(folder) == before
+
+
+def test_machines_with_the_same_survey_files_make_the_same_cluster(folder):
+    together = recovered("1", "2", "--force", "--dry-run")
+    assert recovered("1")["cluster_id"] != together["cluster_id"]  # broker 2 was forgotten
+    surveys = [folder / "first", folder / "second"]
+    for directory, survey in zip("12", surveys, strict=True):
+        recovered(directory, "--export", survey)
+        assert survey.stat().st_mode & 0o077 == 0
+    first, second = recovered("1", *surveys, "--force"), recovered(surveys[0], "2", "--force")
+    assert first["cluster_id"] == second["cluster_id"] == together["cluster_id"]
+    assert first["next_steps"][0].startswith("recover broker 2")
+    with LSMTree.open("2/meta") as meta:  # as after a crash before the last step
+        meta.put(RECOVERING_KEY, b"")
+    assert recovered("2") == second
