@@ -36,6 +36,8 @@ _QUARANTINE_REMEDY = (
     "keep a copy of it: if another broker was started from an older directory, this one may hold"
     " the only newer records; otherwise empty it, and its partitions are copied back"
 )
+_FOREIGN_REMEDY = "nothing was changed; name an empty directory, or one that holds meta/ and data/"
+_FOREIGN_FILES = {"meta.properties": "a log directory of Kafka", "CURRENT": "a storage tree"}
 _META_MEMTABLE_BYTES = 1024 * 1024
 _META_CACHE_BYTES = 1024 * 1024
 
@@ -108,6 +110,35 @@ class DataDirectory:
                 tree = LSMTree.open(path, self._options(), read_only=True)
         with contextlib.nullcontext() if tree is None else tree:
             yield tree
+
+    def has_tree(self, name: str) -> bool:
+        """Whether the tree ``meta`` or ``data`` exists; cheaper than `reading`, and read-only too.
+
+        Raises:
+            DataDirectoryError: Other files or the remains of a tree are in its place.
+        """
+        path = f"{self.path}/{name}"
+        with self.errors():
+            if not (self._doors.file_system or RealFileSystem()).exists(f"{path}/CURRENT"):
+                try:
+                    LSMTree.open(path, self._options(), create=False).close()
+                except NotATreeError as exc:
+                    if not exc.has_other_files:
+                        return False
+                    problem = f"has a folder {name}/ that is not a broker's: {exc.reason}"
+                    raise DataDirectoryError(self.path, problem, _FOREIGN_REMEDY) from exc
+        return True
+
+    def check_unused(self) -> None:
+        """Check that no other store lives here. Other files, such as settings, are allowed.
+
+        Raises:
+            DataDirectoryError: It is a directory of Kafka, or itself a tree.
+        """
+        files = self._doors.file_system or RealFileSystem()
+        for name, kind in _FOREIGN_FILES.items():
+            if files.exists(f"{self.path}/{name}"):
+                raise DataDirectoryError(self.path, f"is {kind} (it has {name})", _FOREIGN_REMEDY)
 
     def damaged_files(self) -> list[str]:
         """The files that `streambus storage repair` has set aside in the tree of the records."""

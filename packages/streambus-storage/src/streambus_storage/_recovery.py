@@ -123,7 +123,8 @@ def _check_fresh(fs: FileSystem, path: str, listing: Listing, *, create: bool) -
     damaged tree, and other files somebody else's.
     """
     if listing.foreign:
-        raise NotATreeError(path, f"it holds other files, such as {listing.foreign[0]!r}")
+        reason = f"it holds other files, such as {listing.foreign[0]!r}"
+        raise NotATreeError(path, reason, has_other_files=True)
     if listing.tables:
         raise CorruptionError(path, 0, "there are tables, but no CURRENT")
     for number in listing.segments:

@@ -132,10 +132,12 @@ class NotATreeError(StorageError):
 
     Attributes:
         path: The directory.
+        has_other_files: Whether the tree was refused because the directory holds other files.
     """
 
-    def __init__(self, path: str, reason: str) -> None:
+    def __init__(self, path: str, reason: str, has_other_files: bool = False) -> None:
         super().__init__(f"{path}: not a tree: {reason}")
+        self.has_other_files = has_other_files
         self.path = path
         self.reason = reason
 

@@ -23,7 +23,14 @@ from streambus_broker.config.addresses import parse_voters, split_address
 from streambus_broker.controller.records import ClusterRecord, TopicRecord
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.errors import DataDirectoryError, StoredStateError
-from streambus_broker.log.keys import TOTALS_BYTES, batch_key, epochs_key, partition_prefix
+from streambus_broker.log.keys import (
+    METADATA_END_KEY,
+    STAMP_KEY,
+    TOTALS_BYTES,
+    batch_key,
+    epochs_key,
+    partition_prefix,
+)
 from streambus_broker.network.peers import OutdatedPeerError, PeerError, connect
 from streambus_broker.partitions.epochs import LeaderEpochs
 from streambus_broker.quorum.identity import FORMAT_KEY, Identity, identity_entry, mark_of
@@ -89,6 +96,26 @@ def read_single(meta: LSMTree, config: BrokerConfig) -> ClusterState:
         )
         state.topics[topic.name] = replace(topic, partitions=partitions)
     return state
+
+
+def check_single(meta: LSMTree, data: LSMTree | None, config: BrokerConfig) -> None:
+    """Check that a single broker can be migrated, and that its two trees belong together.
+
+    Format 1 has no storage id. After the migration, records of unknown partitions would be deleted.
+
+    Raises:
+        StoredStateError: As `read_single`, or the records are newer than the metadata.
+        StorageError: A tree cannot be read.
+    """
+    unused = partition_prefix(read_single(meta, config).cluster.next_partition_id)
+    if data is None or (last := data.last()) is None:
+        return
+    if last[0] >= unused or any(data.get(key) for key in (STAMP_KEY, METADATA_END_KEY)):
+        raise StoredStateError(
+            config.data_dir,
+            "has records that are newer than its metadata, or another broker's",
+            "nothing was changed; restore meta/ and data/ from the same copy",
+        )
 
 
 def migrate(meta: LSMTree, data: LSMTree, config: BrokerConfig, random: Random) -> None:

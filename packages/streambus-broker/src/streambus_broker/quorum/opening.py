@@ -9,8 +9,15 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING
 
-from streambus_broker.quorum.identity import Format, check_no_records, load_identity, stored_format
-from streambus_storage import StorageError
+from streambus_broker.errors import StoredStateError
+from streambus_broker.quorum.identity import (
+    REPLACE_REMEDY,
+    Format,
+    check_no_records,
+    load_identity,
+    stored_format,
+)
+from streambus_storage import CorruptionError, StorageIOError, WaitTimeoutError
 
 if TYPE_CHECKING:
     from random import Random
@@ -21,27 +28,36 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.logs import Logger
     from streambus_storage import LSMTree
 
+_UNREADABLE = (CorruptionError, StorageIOError, WaitTimeoutError, OSError)
+
 
 async def inspect(directory: DataDirectory, config: BrokerConfig) -> None:
     """Refuse a directory that this broker must not use, without changing it.
 
     Raises:
-        DataDirectoryError: It is another broker's or of an unknown format, has records and no
-            metadata, or belongs to a cluster that needs a full stop for its upgrade.
+        DataDirectoryError: It is another broker's or of an unknown format, lacks one of its
+            trees, holds another store, or belongs to a cluster that needs a full stop.
     """
     found = Format.NONE
-    # A tree that cannot be read is reported when it is opened for writing.
-    with contextlib.suppress(StorageError, OSError):
+    has_data = directory.has_tree("data")
+    # Damage is reported when the tree is opened for writing.
+    with directory.errors(), contextlib.suppress(*_UNREADABLE):
         with directory.reading("meta") as meta:
             if meta is not None:
                 found = stored_format(meta, config.data_dir, config.node_id)
             if meta is not None and found == Format.SINGLE_1:
-                from streambus_broker.quorum.format_1 import read_single  # rarely needed
+                from streambus_broker.quorum.format_1 import check_single  # rarely needed
 
-                read_single(meta, config)
+                with directory.reading("data") as data:
+                    check_single(meta, data, config)
         if found == Format.NONE:
             with directory.reading("data") as data:
                 check_no_records(data, config.data_dir)
+    if not directory.has_tree("meta"):
+        directory.check_unused()
+    if found != Format.NONE and not has_data:
+        problem = "has metadata, and its records are gone (there is no tree in data/)"
+        raise StoredStateError(config.data_dir, problem, REPLACE_REMEDY)
     if found == Format.MEMBER_1:
         from streambus_broker.quorum.format_1 import refuse_mixed_start
 
