@@ -30,6 +30,7 @@ def test_an_object_is_listed_only_after_its_sync(
         fsync(number)
 
     monkeypatch.setattr(os, "fsync", watched)
+    monkeypatch.setattr(os, "fdatasync", watched, raising=False)
     asyncio.run(store.create(name, b"first"))
     assert listed[(tmp_path / name).stat().st_ino] == []
     assert listed[(tmp_path / MANIFESTS).stat().st_ino] == [name]

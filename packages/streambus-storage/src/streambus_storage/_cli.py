@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import dataclasses
 import json
+import os
 import sys
 from typing import TYPE_CHECKING
 
@@ -50,7 +51,7 @@ def build_parser(program: str = ALONE) -> argparse.ArgumentParser:
         ("repair", "make a damaged tree open again, and say what is lost; exit code 8 if anything"),
     ):
         action = actions.add_parser(name, help=text, description=text)
-        action.add_argument("directory", help="the tree's directory")
+        action.add_argument("directory", type=_path, help="the tree's directory")
         action.add_argument(
             "-o",
             "--output",
@@ -66,6 +67,11 @@ def build_parser(program: str = ALONE) -> argparse.ArgumentParser:
             action.add_argument("--reverse", action="store_true", help="the greatest key first")
             action.add_argument("--keys", action="store_true", help="without values")
     return parser
+
+
+def _path(text: str) -> str:
+    """Expand a leading ``~``, unless the path exists as it is written."""
+    return text if os.path.lexists(text) else os.path.expanduser(text)
 
 
 def _count(text: str) -> int:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.backup.format import OWNER
 from streambus_broker.errors import BackupError
+from streambus_storage import RealFileSystem
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -55,13 +56,14 @@ def check_url(url: str) -> str:
         raise BackupError(f"{scheme}://***", "holds credentials", remedy)
     from urllib.parse import urlsplit  # most brokers have no backup
 
-    if scheme in _SCHEMES and urlsplit(url).netloc:
-        return url.rstrip("/")
+    with contextlib.suppress(ValueError):  # brackets, as in s3://[bucket]
+        if scheme in _SCHEMES and urlsplit(url).netloc:
+            return url.rstrip("/")
     raise BackupError(
         url,
         "names no place for a backup",
-        "use a folder that all brokers share (/mnt/backup/prod), s3://BUCKET/PREFIX,"
-        " gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",
+        "use the absolute path of a folder that all brokers share (/mnt/backup/prod),"
+        " s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",
     )
 
 
@@ -257,10 +259,9 @@ def _create_file(folder: str, name: str, data: bytes | memoryview) -> None:
     with contextlib.suppress(FileExistsError):
         os.mkdir(os.path.dirname(path))
     try:
-        with open(draft, "xb") as file:
-            file.write(data)
-            file.flush()
-            os.fsync(file.fileno())
+        with contextlib.closing(RealFileSystem().create(draft)) as file:
+            file.append(data)
+            file.sync()
         os.link(draft, path)
     finally:
         with contextlib.suppress(OSError):
@@ -272,11 +273,7 @@ def _sync_parents(folder: str, path: str) -> None:
     """Sync the folders above a new file, up to the backup's own."""
     while True:
         path = os.path.dirname(path)
-        number = os.open(path, os.O_RDONLY)
-        try:
-            os.fsync(number)
-        finally:
-            os.close(number)
+        RealFileSystem().sync_directory(path)
         if os.path.samefile(path, folder):
             return
 

@@ -72,7 +72,7 @@ def start(
     """
     with _admin(brokers, timeout_s) as admin:
         status = admin.start_backup(
-            url,
+            _expanded(url),
             keep_ms=_quantity("keep_ms", keep, "--keep"),
             throttle_bytes_per_s=_quantity("throttle_bytes_per_s", throttle, "--throttle"),
         )
@@ -216,7 +216,7 @@ def open_backup(url: str, key_file: str, brokers: str, timeout_s: float) -> Plac
         if not url:
             _fail("this cluster has no backup: name the URL of one")
     try:
-        return opener(key_file, None)(url)
+        return opener(key_file, None)(_expanded(url))
     except BrokerError as error:
         _fail(str(error))
 
@@ -248,6 +248,11 @@ def when(time_ms: int | None) -> str:
 
 def _admin(brokers: str, timeout_s: float) -> Admin:
     return Admin(brokers, security=Security.chosen(), request_timeout_ms=timeout_s * 1000)
+
+
+def _expanded(url: str) -> str:
+    """Make a path that starts with ``~`` or ``.`` absolute; a bare name may be a bucket's."""
+    return os.path.abspath(options.path(url)) if url.startswith(("~", ".")) else url
 
 
 def _quantity(name: str, text: str, option: str) -> int | None:

@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 EXIT_OK, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
+SETTINGS = [*settings_of(BrokerConfig), *RENAMED_SETTINGS]
+"""The settings that this command reads from the environment; other commands do not warn of them."""
 _GC_THRESHOLDS = (20_000, 20, 100)
 
 

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_broker._compat import RENAMED_SETTINGS
 from streambus_broker.config.broker import BrokerConfig
-from streambus_broker.config.environment import ENVIRONMENT_PREFIX, read_environment
 from streambus_broker.config.table import parse_settings, settings_of
 from streambus_broker.errors import ConfigError, SettingError
 from streambus_client.errors import InputError
+from streambus_client.inputs.environment import ENVIRONMENT_PREFIX, read_environment
 from streambus_client.inputs.paths import expand_path
 
 if TYPE_CHECKING:

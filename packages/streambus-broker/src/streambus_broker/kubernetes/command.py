@@ -101,7 +101,7 @@ def _read(path: Path) -> dict[str, Any]:
             remedy = "pip install 'PyYAML>=6', or write it as JSON"
             raise typer.BadParameter(f"{path}: to read YAML, {remedy}") from error
         try:
-            found = yaml.safe_load(text) or {}
+            found = _load_yaml(yaml, text) or {}
         except RecursionError:
             raise InputError(str(path), "is nested too deeply") from None
         except (yaml.YAMLError, ValueError) as error:
@@ -110,3 +110,14 @@ def _read(path: Path) -> dict[str, Any]:
     if not isinstance(found, dict):
         raise typer.BadParameter(f"{path}: holds no names with values")
     return found
+
+
+def _load_yaml(yaml: Any, text: str) -> Any:
+    """Parse YAML into the types of JSON: a date stays a string, and other tags are refused."""
+    loader = yaml.SafeLoader(text)
+    loader.yaml_constructors = loader.yaml_constructors | {
+        "tag:yaml.org,2002:timestamp": yaml.SafeLoader.construct_yaml_str,
+        "tag:yaml.org,2002:binary": yaml.SafeLoader.construct_undefined,
+        "tag:yaml.org,2002:set": yaml.SafeLoader.construct_undefined,
+    }
+    return loader.get_single_data()

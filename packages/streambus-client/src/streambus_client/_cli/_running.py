@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import importlib
 import logging
+import os
 import sys
 from enum import IntEnum
 from typing import Any
 
 from streambus_client import errors
+from streambus_client.inputs.environment import read_environment
 from streambus_protocol import ErrorCode
 
 
@@ -81,6 +83,7 @@ def run_target(name: str, target: str, arguments: list[str]) -> int:
     from streambus_client._cli._help import usage_problem
 
     logging.getLogger("streambus_client").addHandler(_SAYING)  # once: it is the same each time
+    _warn_of_unknown_variables()
     try:
         command = load_command(target)
         result = command.main(arguments, prog_name=f"streambus {name}", standalone_mode=False)
@@ -89,6 +92,13 @@ def run_target(name: str, target: str, arguments: list[str]) -> int:
     except errors.ClientError as error:
         say(str(error))
         return exit_code_for(error)
+    except UnicodeEncodeError as error:
+        # File names and keys may be any bytes, so arguments cannot be refused in advance.
+        character = error.object[error.start]
+        if error.encoding != "utf-8" or not any(character in each for each in arguments):
+            raise
+        say("an argument is not text in UTF-8; check the encoding of the terminal or script")
+        return ExitCode.USAGE
     except Exception as error:
         if not hasattr(error, "format_message"):  # typer's usage errors have this method
             raise
@@ -98,6 +108,21 @@ def run_target(name: str, target: str, arguments: list[str]) -> int:
             say(usage_problem(error))
         return int(getattr(error, "exit_code", ExitCode.USAGE))
     return result if isinstance(result, int) else ExitCode.OK
+
+
+def _warn_of_unknown_variables() -> None:
+    """Warn of unknown variables: a misspelt STREAMBUS_BROKERS would select another cluster."""
+    _, warnings = read_environment(os.environ, [])
+    if warnings:  # they may be settings of a broker, whose import takes time
+        from importlib.metadata import entry_points
+
+        for serve in entry_points(group="streambus.commands", name="serve"):
+            settings = getattr(importlib.import_module(serve.module), "SETTINGS", None)
+            if settings is None:  # a broker of an earlier release
+                return
+            _, warnings = read_environment(os.environ, settings)
+    for warning in warnings:
+        say(warning)
 
 
 def say(message: str) -> None:

@@ -85,7 +85,7 @@ def verify(
     ]
     write_rows(rows, output)
     if any(problems for _, _, problems in found):
-        say("streambus: the audit log is not what was written")
+        say("the audit log is not what was written")
         raise typer.Exit(EXIT_CHECK_FAILED)
 
 

@@ -12,6 +12,7 @@ the same result as the clean form. An ambiguous or invalid one raises
 - ``pem``: certificates and keys.
 - ``quantities``: integers, durations and sizes.
 - ``times``: points in time.
+- ``environment``: ``STREAMBUS_`` variables.
 - ``options``: the same readers as parsers of command line options.
 
 Import the module that you need. This package imports none of them, to keep start-up short.

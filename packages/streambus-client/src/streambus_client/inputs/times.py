@@ -5,6 +5,8 @@ A time is one of:
 - ``now``, ``today``, ``yesterday``, or a duration from now: ``-5m``, ``+1h``, ``2 days ago``;
 - a date with the year first, a time of day, or both, with an optional zone: ``2026-12``,
   ``9:30``, ``2026-12-17T14:03:20Z``, ``2026/12/17 2:03 pm Europe/Berlin``, ``20261217140320``;
+- a date with an English month name, as ``date``, HTTP and web server logs write it:
+  ``Thu Dec 17 14:03:20 UTC 2026``, ``17 Dec 2026``, ``17/Dec/2026:14:03:20 +0100``;
 - seconds, milliseconds, microseconds or nanoseconds since 1970, told apart by their size.
 """
 
@@ -33,6 +35,14 @@ _CALENDAR = r"""(?ix)
         (?:[ ]?(?P<half>[ap])\.?m\b\.?)? )?
     [ ]? (?P<zone> [+-].+ | [a-z].* )?
 """
+_MONTHS = "january february march april may june july august september october november december"
+_WEEKDAY = r"(?i)(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? )?"
+_NAMED_MONTH = (
+    r"(?P<day>\d\d?)[-/ ](?P<month>[a-z]{3,})[-/ ](?P<year>\d{4})(?P<rest>[ ,:].*|)",
+    r"(?P<month>[a-z]{3,}) (?P<day>\d\d?),? (?P<year>\d{4})(?P<rest>[ ,].*|)",
+    r"(?P<month>[a-z]{3,}) (?P<day>\d\d?)(?P<rest> \d\d?:.*) (?P<year>\d{4})",
+    r"(?P<day>\d\d?) (?P<month>[a-z]{3,})(?P<rest> \d\d?:.*) (?P<year>\d{4})",
+)
 _OFFSET = r"(?i)(?:UTC|GMT)?([+-])(\d\d?)(?::?([0-5]\d)(?::?([0-5]\d))?)?(?: \(?[a-z]{3,5}\)?)?"
 
 
@@ -85,7 +95,7 @@ def _moment(text: str, now: dt.datetime, zone: dt.tzinfo | None) -> Moment:
     if month := re.fullmatch(r"(\d{4})[-/](\d\d?)", text):
         first = dt.date(int(month[1]), int(month[2]), 1)
         return _in_zone(text, dt.datetime.combine(first, dt.time()), zone)
-    found = re.fullmatch(_CALENDAR, text)
+    found = re.fullmatch(_CALENDAR, _year_first(text))
     if found is None or not _is_complete(found):
         raise invalid(text, f"is not a time; {_FORMS}")
     wall = dt.datetime.combine(_date(found, now.astimezone(zone).date()), dt.time())
@@ -93,6 +103,16 @@ def _moment(text: str, now: dt.datetime, zone: dt.tzinfo | None) -> Moment:
     if found["zone"]:
         return Moment(_in_zone(text, wall, _zone(text, found["zone"])).ms)
     return _in_zone(text, wall, zone)
+
+
+def _year_first(text: str) -> str:
+    """Rewrite a date with a month name in numbers; return any other text unchanged."""
+    for form in _NAMED_MONTH:
+        if found := re.fullmatch(_WEEKDAY + form, text):
+            for number, name in enumerate(_MONTHS.split(), 1):
+                if name.startswith(found["month"].lower()):
+                    return f"{found['year']}-{number}-{found['day']}{found['rest']}"
+    return text
 
 
 def _is_complete(found: re.Match[str]) -> bool:

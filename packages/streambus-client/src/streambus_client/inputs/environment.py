@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.table import nearest
-
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
@@ -32,11 +30,13 @@ def read_environment(
         if key in known:
             found[key] = value
         elif not _has_other_reader(key, value):
-            near = nearest(key, [*known, *_OTHER_READERS], cutoff=0.7)
+            from difflib import get_close_matches
+
+            near = get_close_matches(key, [*known, *_OTHER_READERS], n=1, cutoff=0.7)
             advice = (
-                f"did you mean {ENVIRONMENT_PREFIX}{near.upper()}?"
+                f"did you mean {ENVIRONMENT_PREFIX}{near[0].upper()}?"
                 if near
-                else "`streambus serve --help` lists the settings"
+                else "no installed command has such a setting"
             )
             warnings.append(f"environment variable {name} is ignored; {advice}")
     return found, warnings
