@@ -2,6 +2,41 @@
 groups:
   - name: streambus
     rules:
+      - alert: StreambusCannotWrite
+        expr: "max by (job) (streambus_cluster_can_write) == 0"
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Partitions of {{ $labels.job }} accept no records."
+          description: "streambus cluster health names the cause and the remedy."
+      - alert: StreambusCannotRead
+        expr: "max by (job) (streambus_cluster_can_read) == 0"
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Records of {{ $labels.job }} cannot be read."
+          description: "streambus cluster health names the cause and the remedy."
+      - alert: StreambusCannotLoseBroker
+        expr: "max by (job) (streambus_cluster_can_lose_broker) == 0 unless on (job) streambus_cluster_warnings{code=\"single_broker\"}"
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} would not survive the loss of a broker."
+          description: "streambus cluster health names the cause and the remedy."
+      - alert: StreambusUnhealthy
+        expr: "max by (job, code) (streambus_cluster_problems) > 0"
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has the problem {{ $labels.code }}."
+          description: "streambus cluster health names the cause and the remedy."
+      - alert: StreambusDiskSlow
+        expr: "max by (job) (streambus_cluster_warnings{code=\"slow_disk\"}) > 0"
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Syncs take over a second on {{ $value }} broker(s)."
+          description: "streambus cluster health names the cause and the remedy."
       - alert: StreambusBrokerAway
         expr: "max by (job) (streambus_brokers{state=\"fenced\"}) > 0"
         for: 5m

@@ -26,6 +26,7 @@ from streambus_protocol import (
     AlterUserRequest,
     ApiKey,
     BackupRequest,
+    BrokerStatusRequest,
     CommitOffsetsRequest,
     CreateTopicsRequest,
     DeleteTopicsRequest,
@@ -146,6 +147,7 @@ TABLE: dict[ApiKey, tuple[Any, tuple[str, ...]]] = {
     ApiKey.LINK_FETCH: (LinkFetchRequest(0, 0, (LinkPosition("t", b"", 0, 0, -1),)), ("read t",)),
     ApiKey.RESTORE: (RestoreRequest("", b""), ("admin",)),
     ApiKey.DESCRIBE_REPLICAS: (DescribeReplicasRequest(()), ("monitor",)),
+    ApiKey.BROKER_STATUS: (BrokerStatusRequest(with_layout=True), ("monitor",)),
     ApiKey.REPLICA_DIGEST: (ReplicaDigestRequest("t", 0, 0, 0, 1), ("monitor",)),
     ApiKey.ALTER_GRANTS: (AlterGrantsRequest("", (), ()), ("admin",)),
     ApiKey.ALTER_QUOTA: (AlterQuotaRequest("", {}), ("operate",)),
@@ -182,6 +184,7 @@ DESCRIBING = {
     ApiKey.METADATA, ApiKey.LIST_OFFSETS, ApiKey.OFFSET_FOR_LEADER_EPOCH, ApiKey.DESCRIBE_TOPICS,
     ApiKey.DESCRIBE_GROUPS, ApiKey.DESCRIBE_CLUSTER, ApiKey.DESCRIBE_REPLICAS,
     ApiKey.REPLICA_DIGEST, ApiKey.DESCRIBE_TRANSACTIONS, ApiKey.SCHEMAS, ApiKey.DESCRIBE_LINKS,
+    ApiKey.BROKER_STATUS,
 }  # fmt: skip
 
 

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 
 from streambus_client import ClusterMember, TopicPartition
 from streambus_client._cli._output import table_lines
-from streambus_client._cli.cluster import _partitions_that, member_rows
+from streambus_client._cli.cluster import member_rows
+from streambus_client._health.codes import describe
 from tests.client.test_command_line import TIMEOUT_S, streambus
 from tests.support.ports import free_ports
 
@@ -63,10 +64,7 @@ def test_members_fit_a_narrow_terminal() -> None:
 
 def test_many_partitions_are_told_in_one_line() -> None:
     found = [TopicPartition("t", number) for number in range(100)]
-    assert _partitions_that(found[:2], "has no leader", "have no leader") == [
-        "partition t[0] has no leader",
-        "partition t[1] has no leader",
-    ]
-    (line,) = _partitions_that(found, "has no leader", "have no leader")
-    assert line.startswith("100 partitions have no leader: t[0], t[1], ")
-    assert "and 95 more" in line
+    one = describe("partition_offline", "", [2], found[:1])
+    assert one.message == "partition t[0] has no leader; the election waits for broker 2"
+    many = describe("partition_offline", "", [2], found)
+    assert many.message.startswith("partitions t[0], t[1], t[2], t[3], t[4] and 95 more have no ")

@@ -83,11 +83,11 @@ def test_the_check_warns_of_two_voters(cluster: Cluster) -> None:
         assert done.exit_code == 0
         return done.stderr
 
-    assert "two voters" not in check()
+    wait_until(lambda: "can lose a broker: yes" in check(), "all brokers are connected")
     follower = next(each for each in (1, 2, 3) if each != cluster.broker(1).quorum.controller)
     with Admin(cluster.bootstrap) as admin:
         admin.alter_member(follower, "demote")
-    wait_until(lambda: "two voters" in check(), "the demotion is carried out")
+    wait_until(lambda: "2 of 2 voter(s)" in check(), "the demotion is carried out")
 
 
 def test_a_dead_broker_shows_in_the_check(cluster: Cluster) -> None:

@@ -55,7 +55,47 @@ _HANDLING = (
     "sum by (api) (rate(streambus_request_handling_seconds_sum[1m]))"
     " / (sum by (api) (rate(streambus_request_handling_seconds_count[1m])) > 0)"
 )
+_SEE_HEALTH = "streambus cluster health names the cause and the remedy."
 TABLE = (
+    Row(
+        CLUSTER, "Can write, read, lose a broker", "short",
+        (("max by (job) (streambus_cluster_can_write)", "write"),
+         ("max by (job) (streambus_cluster_can_read)", "read"),
+         ("max by (job) (streambus_cluster_can_lose_broker)", "lose a broker")),
+        (  # The maximum, because a broker that is cut off sees an outage that clients do not have.
+            Alarm(
+                "StreambusCannotWrite", "max by (job) (streambus_cluster_can_write) == 0",
+                "1m", True, "Partitions of {{ $labels.job }} accept no records.", _SEE_HEALTH,
+            ),
+            Alarm(
+                "StreambusCannotRead", "max by (job) (streambus_cluster_can_read) == 0",
+                "1m", True, "Records of {{ $labels.job }} cannot be read.", _SEE_HEALTH,
+            ),
+            Alarm(
+                "StreambusCannotLoseBroker",
+                "max by (job) (streambus_cluster_can_lose_broker) == 0"
+                ' unless on (job) streambus_cluster_warnings{code="single_broker"}',
+                "30m", False, "{{ $labels.job }} would not survive the loss of a broker.",
+                _SEE_HEALTH,
+            ),
+        ),
+    ),
+    Row(
+        CLUSTER, "Health findings", "short",
+        (("max by (job, code) (streambus_cluster_problems)", "{{code}}"),
+         ("max by (job, code) (streambus_cluster_warnings)", "warning: {{code}}")),
+        (
+            Alarm(
+                "StreambusUnhealthy", "max by (job, code) (streambus_cluster_problems) > 0",
+                "15m", False, "{{ $labels.job }} has the problem {{ $labels.code }}.", _SEE_HEALTH,
+            ),
+            Alarm(
+                "StreambusDiskSlow",
+                'max by (job) (streambus_cluster_warnings{code="slow_disk"}) > 0',
+                "15m", False, "Syncs take over a second on {{ $value }} broker(s).", _SEE_HEALTH,
+            ),
+        ),
+    ),
     Row(
         CLUSTER, "Brokers", "short",
         (("max by (job, state) (streambus_brokers) > 0", "{{state}}"),),

@@ -15,6 +15,7 @@ import pytest
 
 from streambus_broker import BrokerConfig, EmbeddedBroker
 from streambus_broker.http import backup_metrics, security_metrics
+from streambus_broker.http.cluster_health import cluster_health, health_metrics
 from streambus_broker.http.cluster_metrics import PROBLEMS
 from streambus_broker.http.metrics import Metrics
 from streambus_broker.kubernetes.command import manifests
@@ -60,6 +61,19 @@ tests:
             exp_annotations:
               summary: "Background work of a keeps failing: backup."
               description: streambus cluster health says why.
+  - interval: 1m
+    input_series:
+      - {series: 'streambus_cluster_can_lose_broker{job="one"}', values: 0x40}
+      - {series: 'streambus_cluster_warnings{job="one", code="single_broker"}', values: 1x40}
+      - {series: 'streambus_cluster_can_lose_broker{job="three"}', values: 0x40}
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: StreambusCannotLoseBroker
+        exp_alerts:
+          - exp_labels: {severity: warning, job: three}
+            exp_annotations:
+              summary: three would not survive the loss of a broker.
+              description: streambus cluster health names the cause and the remedy.
 """
 
 
@@ -78,7 +92,10 @@ def test_every_metric_exists() -> None:
             producer.send("t", b"v")
         assert running.broker is not None
         metrics = Metrics(running.broker)
-        text = b"".join(asyncio.run(metrics.page(name)) for name in ("small", "kafka")).decode()
+        more = list(health_metrics(asyncio.run(cluster_health(running.broker))))
+        text = b"".join(
+            asyncio.run(metrics.page(name, more)) for name in ("small", "kafka")
+        ).decode()
     assert not re.search(r'[{,](job|instance)="', text), "Prometheus sets these labels itself"
     # These exist only with certificates, or with a backup.
     text += inspect.getsource(security_metrics) + inspect.getsource(backup_metrics)

@@ -61,7 +61,7 @@ def test_partitions_of_other_brokers_are_read_and_missed_when_they_are_away(tmp_
             assert since.source.count("data-at=") == 2
         finally:
             second.stop()
-        wait_until(lambda: "partitions have no leader" in site.get("").text)
+        wait_until(lambda: "have no leader; the election waits for broker 2" in site.get("").text)
         wait_until(lambda: re.search(r"Broker 2 at \S+ is away", site.get("").text))
         page = site.get("topic", name="orders")
         assert "2 partitions are missing here" in page.text

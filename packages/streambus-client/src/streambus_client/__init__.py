@@ -51,6 +51,8 @@ if TYPE_CHECKING:
         MemberInfo,
     )
     from streambus_client._group_options import ConsumerHealth, Retry
+    from streambus_client._health.assessment import assess_cluster
+    from streambus_client._health.report import ClusterFacts, ClusterHealth, HealthProblem
     from streambus_client._importing import ImportPosition, LogSlice
     from streambus_client._links import LinkStatus, LinkTopic
     from streambus_client._security import Security
@@ -95,6 +97,8 @@ __all__ = [
     "ClientError",
     "ClientHealth",
     "ClusterDescription",
+    "ClusterFacts",
+    "ClusterHealth",
     "ClusterInfo",
     "ClusterMember",
     "ClusterSetting",
@@ -107,6 +111,7 @@ __all__ = [
     "GroupListing",
     "GroupPartitionInfo",
     "Headers",
+    "HealthProblem",
     "ImportPosition",
     "Importer",
     "LinkStatus",
@@ -137,6 +142,7 @@ __all__ = [
     "User",
     "Waiting",
     "__version__",
+    "assess_cluster",
     "parse_time",
     "record_as_json",
 ]
@@ -165,6 +171,10 @@ _HOMES = {
     "ClientError": "streambus_client.errors",
     "ClientHealth": "streambus_client._types",
     "ClusterDescription": "streambus_client._cluster_operations",
+    "ClusterFacts": "streambus_client._health.report",
+    "ClusterHealth": "streambus_client._health.report",
+    "HealthProblem": "streambus_client._health.report",
+    "assess_cluster": "streambus_client._health.assessment",
     "ClusterInfo": "streambus_client._types",
     "ClusterMember": "streambus_client._cluster_operations",
     "ClusterSetting": "streambus_client._copies",

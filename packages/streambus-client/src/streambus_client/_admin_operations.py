@@ -167,7 +167,7 @@ def list_topics(session: Session, deadline: float) -> Operation[list[TopicListin
 
 
 def describe_topic(session: Session, name: str, deadline: float) -> Operation[TopicDescription]:
-    """Everything about one topic; partitions without a leader have offsets -1."""
+    """Everything about one topic; an offset that no leader can tell is -1."""
     topic = yield from _topic(session, name, deadline)
     settings, _ = yield from ask_any(session, DescribeTopicsRequest((name,)), deadline)
     described = _only(settings.topics, "the settings")
@@ -176,7 +176,13 @@ def describe_topic(session: Session, name: str, deadline: float) -> Operation[To
     led = [entry.partition for entry in topic.partitions if entry.leader != NO_NODE]
     where = [TopicPartition(name, partition) for partition in led]
     earliest = yield from list_offsets(session, dict.fromkeys(where, EARLIEST), deadline)
-    latest = yield from list_offsets(session, dict.fromkeys(where, LATEST), deadline)
+    config = {setting.name: setting.value for setting in described.settings}
+    stalled = {
+        TopicPartition(name, entry.partition)
+        for entry in topic.partitions
+        if len(entry.in_sync) < min_in_sync(config, len(entry.replicas))
+    }
+    latest = yield from list_offsets(session, dict.fromkeys(where, LATEST), deadline, stalled)
     partitions = tuple(
         PartitionInfo(
             partition=entry.partition,
@@ -192,10 +198,16 @@ def describe_topic(session: Session, name: str, deadline: float) -> Operation[To
     return TopicDescription(
         name=name,
         partitions=partitions,
-        config={setting.name: setting.value for setting in described.settings},
+        config=config,
         config_sources={setting.name: setting.source for setting in described.settings},
         replication_factor=_replication(topic),
     )
+
+
+def min_in_sync(config: Mapping[str, str], replica_count: int) -> int:
+    """The min_insync_replicas in force under a topic's settings; a majority by default."""
+    chosen = config.get("min_insync_replicas", "")
+    return min(int(chosen), replica_count) if chosen.isdecimal() else replica_count // 2 + 1
 
 
 def topic_offsets(

@@ -7,22 +7,26 @@ from typing import TYPE_CHECKING
 from streambus_client._cluster import OUTDATED_CODES
 from streambus_client._operations import ANSWER_S, Call, Operation, Patience, Session, leader
 from streambus_client.errors import ClientError, RequestTimedOutError, error_for
-from streambus_protocol import ListOffsetsRequest, OffsetQuery
+from streambus_protocol import ErrorCode, ListOffsetsRequest, OffsetQuery
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Collection, Mapping, Sequence
 
     from streambus_client._addresses import Address
     from streambus_client._types import TopicPartition
 
 
 def list_offsets(
-    session: Session, queries: Mapping[TopicPartition, int], deadline: float
+    session: Session,
+    queries: Mapping[TopicPartition, int],
+    deadline: float,
+    stalled: Collection[TopicPartition] = (),
 ) -> Operation[dict[TopicPartition, int]]:
     """Find offsets by time, EARLIEST or LATEST; partitions of one leader share a request.
 
     Returns:
-        For each partition its offset; -1 where no record is that late.
+        For each partition its offset; -1 where no record is that late. Also -1 for a ``stalled``
+        partition whose new leader cannot tell its end: for other partitions that is retried.
 
     Raises:
         ClientError: as for ``at_leader``, of any of the partitions.
@@ -39,7 +43,7 @@ def list_offsets(
             failure: ClientError | None = None
             for address, partitions in by_address.items():
                 error = yield from _offsets_of(
-                    session, address, partitions, open_queries, found, patience_s
+                    session, address, partitions, open_queries, found, patience_s, stalled
                 )
                 failure = error or failure
             for where in found:
@@ -57,6 +61,7 @@ def _offsets_of(
     queries: Mapping[TopicPartition, int],
     found: dict[TopicPartition, int],
     patience_s: float,
+    stalled: Collection[TopicPartition],
 ) -> Operation[ClientError | None]:
     """One request; fills ``found`` and returns a retriable failure, or raises another."""
     request = ListOffsetsRequest(
@@ -79,7 +84,9 @@ def _offsets_of(
             f"{address} answered for other partitions than were asked about"
         )
     for where, result in zip(partitions, answer.partitions, strict=True):
-        if not result.error:
+        if not result.error or (
+            result.error == ErrorCode.OFFSET_NOT_AVAILABLE and where in stalled
+        ):
             found[where] = result.offset
             continue
         refused = error_for(result.error, str(where), result.detail or "")

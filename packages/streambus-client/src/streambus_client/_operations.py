@@ -128,8 +128,14 @@ class Pause(NamedTuple):
     seconds: float
 
 
+class Parallel(NamedTuple):
+    """Run operations concurrently; a list of their results or ``ClientError``s is given back."""
+
+    operations: list[Operation[Any]]
+
+
 T = TypeVar("T")
-Operation: TypeAlias = Generator[Call | Pause, Any, T]
+Operation: TypeAlias = Generator[Call | Pause | Parallel, Any, T]
 Look: TypeAlias = Callable[[], Operation[bool]]
 """Finds out whether an answer that is overdue need not be waited for."""
 

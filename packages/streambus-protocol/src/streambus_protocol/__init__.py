@@ -257,6 +257,15 @@ from streambus_protocol._plain_answers import (
     plain_produced,
 )
 from streambus_protocol._schema import decode_message, encode_message
+from streambus_protocol._status_messages import (
+    BrokerCondition,
+    BrokerStatusRequest,
+    BrokerStatusResponse,
+    ClusterLayout,
+    PartitionName,
+    PartitionPlacement,
+    replication_problem,
+)
 from streambus_protocol._thinning import thin_batch
 from streambus_protocol._trace import (
     TRACE_CONTEXT_BYTES,
@@ -357,14 +366,18 @@ __all__ = [
     "BackupTopic",
     "BatchFlags",
     "BatchHeader",
+    "BrokerCondition",
     "BrokerHeartbeatRequest",
     "BrokerHeartbeatResponse",
     "BrokerInfo",
+    "BrokerStatusRequest",
+    "BrokerStatusResponse",
     "BusyRange",
     "CheckTransactionsRequest",
     "CheckTransactionsResponse",
     "ClaimOffset",
     "ClaimResult",
+    "ClusterLayout",
     "ClusterMember",
     "ClusterSetting",
     "Codec",
@@ -465,6 +478,8 @@ __all__ = [
     "PartitionEnds",
     "PartitionInfo",
     "PartitionMove",
+    "PartitionName",
+    "PartitionPlacement",
     "PartitionReplicas",
     "PartitionTrouble",
     "PasswordKeys",
@@ -543,6 +558,7 @@ __all__ = [
     "plain_produced",
     "read_batch_header",
     "read_lone_record",
+    "replication_problem",
     "seal_entry",
     "set_append_time",
     "set_producer",

@@ -16,6 +16,7 @@ from streambus_protocol import _link_messages as km
 from streambus_protocol import _login_messages as lm
 from streambus_protocol import _messages as m
 from streambus_protocol import _operation_messages as om
+from streambus_protocol import _status_messages as sm
 from streambus_protocol import _transaction_messages as tm
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.errors import UnsupportedApiError, UnsupportedVersionError
@@ -54,6 +55,7 @@ class ApiKey(IntEnum):
     ALTER_QUOTA = 24
     RENEW_CERTIFICATE = 25
     REVOKE_CERTIFICATES = 26
+    BROKER_STATUS = 27
     GROUP_HEARTBEAT = 30
     COMMIT_OFFSETS = 31
     DESCRIBE_GROUPS = 32
@@ -165,6 +167,7 @@ APIS: dict[int, Api] = {
         ),
         Api(ApiKey.ALTER_QUOTA, 0, 0, om.AlterQuotaRequest, om.AlterQuotaResponse),
         Api(ApiKey.READ_AUDIT, 0, 0, om.ReadAuditRequest, om.ReadAuditResponse),
+        Api(ApiKey.BROKER_STATUS, 0, 0, sm.BrokerStatusRequest, sm.BrokerStatusResponse),
         Api(ApiKey.GROUP_HEARTBEAT, 0, 1, gm.GroupHeartbeatRequest, gm.GroupHeartbeatResponse),
         Api(ApiKey.COMMIT_OFFSETS, 0, 0, gm.CommitOffsetsRequest, gm.CommitOffsetsResponse),
         Api(ApiKey.DESCRIBE_GROUPS, 0, 1, gm.DescribeGroupsRequest, gm.DescribeGroupsResponse),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.election import min_in_sync_of
-from streambus_protocol import PartitionTrouble
+from streambus_protocol import PartitionTrouble, replication_problem
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -31,14 +31,13 @@ def member_state(broker: BrokerRecord) -> str:
 
 def problem_of(record: PartitionRecord, living: set[int], min_in_sync: int) -> str | None:
     """A partition's most severe problem, or None."""
-    in_sync = sum(each in living for each in record.proven)
-    if record.leader < 0:
-        return "offline"
-    if in_sync < min_in_sync:
-        return "under_min_in_sync"
-    if in_sync < len(record.replicas) - len(record.adding):
-        return "under_replicated"
-    return "reassigning" if record.adding or record.removing else None
+    return replication_problem(
+        record.leader,
+        sum(each in living for each in record.proven),
+        min_in_sync,
+        len(record.replicas) - len(record.adding),
+        is_moving=bool(record.adding or record.removing),
+    )
 
 
 def troubles(state: ClusterState) -> Iterator[PartitionTrouble]:

@@ -33,6 +33,7 @@ from starlette.routing import Route
 from streambus_broker._compat import renamed_metrics
 from streambus_broker._version import __version__
 from streambus_broker.http.backup_metrics import backup_metrics
+from streambus_broker.http.cluster_health import cluster_health, health_metrics
 from streambus_broker.http.cluster_metrics import cluster_metrics, partition_metrics
 from streambus_broker.http.group_metrics import group_metrics
 from streambus_broker.http.link_metrics import link_metrics
@@ -41,7 +42,7 @@ from streambus_broker.http.transaction_metrics import transaction_metrics
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from starlette.requests import Request
 
@@ -178,8 +179,8 @@ class Metrics:
             self._pages[name] = registry
         ProcessCollector(registry=self._pages["small"])
 
-    async def page(self, name: str) -> bytes:
-        """Write one page: ``small``, ``detail`` or ``kafka``.
+    async def page(self, name: str, more: Iterable[Metric] = ()) -> bytes:
+        """Write one page: ``small``, ``detail`` or ``kafka``, followed by ``more``.
 
         Counters are read at once. Their text takes several times as long, half a second for 5,000
         partitions: a thread writes it, one page after the other.
@@ -187,7 +188,7 @@ class Metrics:
         async with self._writing:
             read = CollectorRegistry(auto_describe=False)
             families = list(self._pages[name].collect())
-            read.register(_Read([*families, *renamed_metrics(families)]))
+            read.register(_Read([*families, *renamed_metrics(families), *more]))
             return await anyio.to_thread.run_sync(generate_latest, read)
 
 
@@ -369,7 +370,8 @@ def metrics_routes(broker: BrokerView) -> Sequence[Route]:
 
     def page(name: str) -> Route:
         async def serve(_: Request) -> Response:
-            return Response(await metrics.page(name), media_type=CONTENT_TYPE_LATEST)
+            more = health_metrics(await cluster_health(broker)) if name == "small" else ()
+            return Response(await metrics.page(name, more), media_type=CONTENT_TYPE_LATEST)
 
         path = "/metrics" if name == "small" else f"/metrics/{name}"
         return Route(path, serve)

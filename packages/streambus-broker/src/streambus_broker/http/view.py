@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from streambus_broker.requests.table import Handlers
     from streambus_broker.schemas.registry import Registry
     from streambus_broker.scrubbing.rounds import Scrubber
+    from streambus_broker.status.reporter import StatusReporter
     from streambus_broker.telemetry.health import Health
     from streambus_broker.telemetry.lag import LoopLag
     from streambus_broker.telemetry.logs import Logger
@@ -48,6 +49,7 @@ class BrokerView(Protocol):
         schemas: The schema registry.
         conductor: The broker's role in backups.
         links: The service that runs links between clusters.
+        status: Reports this broker's share of the cluster's health.
         jobs: The background work.
         scrubber: Looks for damage on the disk.
         lag: How late the event loop is.
@@ -65,6 +67,7 @@ class BrokerView(Protocol):
     schemas: Registry
     conductor: Conductor
     links: LinksApi
+    status: StatusReporter
     jobs: Jobs
     scrubber: Scrubber | None
     lag: LoopLag

@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
     from streambus_storage import LSMTree
 
+_RECENT_S = 60.0
+
 
 class DurabilityQueue:
     """Group commit: batches the waiters for one tree's syncs.
@@ -40,6 +42,7 @@ class DurabilityQueue:
         self._told = told
         self._waiting: deque[tuple[int, Callable[[Exception | None], Any]]] = deque()
         self._asked_ns = 0
+        self._asked_s = self._took_s = 0.0  # by the clock of the loop, which may be virtual
         self._asked_sequence = -1
         self._idle = True
 
@@ -50,6 +53,13 @@ class DurabilityQueue:
     def under_way(self) -> int | None:
         """The number of the sync in progress; None if there is none."""
         return None if self._idle else self.syncs
+
+    def recent_sync_s(self) -> float:
+        """How long the running sync or the last one took; 0 after a minute without any."""
+        elapsed_s = self._loop.time() - self._asked_s
+        if self._idle:
+            return self._took_s if elapsed_s < _RECENT_S else 0.0
+        return max(elapsed_s, self._took_s)
 
     def when_durable(self, sequence: int, call: Callable[[Exception | None], Any]) -> None:
         """Call ``call(error)`` on the loop once everything up to ``sequence`` is durable.
@@ -82,6 +92,7 @@ class DurabilityQueue:
         self._idle = False
         self._asked_sequence = self._waiting[-1][0]
         self._asked_ns = time.perf_counter_ns()
+        self._asked_s = self._loop.time()
         try:
             self._tree.on_durable(self._asked_sequence, self._from_sync_thread)
         except StorageError as error:  # it refuses writes already
@@ -96,6 +107,7 @@ class DurabilityQueue:
     def _synced(self, error: Exception | None) -> None:
         self.sync_ns_last = time.perf_counter_ns() - self._asked_ns
         self.sync_ns_total += self.sync_ns_last
+        self._took_s = self._loop.time() - self._asked_s
         self.syncs += 1
         waiting, covered = self._waiting, self._asked_sequence
         try:

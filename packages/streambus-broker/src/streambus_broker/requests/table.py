@@ -39,6 +39,7 @@ from streambus_broker.requests.schemas import SchemasApi
 from streambus_broker.requests.topics import TopicsApi
 from streambus_broker.requests.transactions import TransactionsApi
 from streambus_broker.requests.users import UsersApi
+from streambus_broker.status.reporter import redact_topics
 from streambus_protocol import AlterGrantsRequest, ApiKey, NamedTuple
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ if TYPE_CHECKING:
     from streambus_broker.requests.links import LinksApi
     from streambus_broker.requests.logins import Logins
     from streambus_broker.schemas.registry import Registry
-    from streambus_broker.telemetry.health import Health
+    from streambus_broker.status.reporter import StatusReporter
 
 _lazy = partial(Row, is_urgent=False)
 """Makes the row of an API whose requests may wait for a moment, and come seconds apart."""
@@ -86,7 +87,7 @@ def make_table(
     logins: Logins,
     schemas: Registry,
     conductor: Conductor,
-    health: Callable[[], Health],
+    status: StatusReporter,
 ) -> Iterable[Row]:
     """Give the row of each API.
 
@@ -100,11 +101,12 @@ def make_table(
         logins: Judges logins.
         schemas: The schema registry.
         conductor: The broker's role in backups.
-        health: Judges how the broker does.
+        status: Reports this broker's health.
     """
     produce, fetch = handlers
     topics = TopicsApi(node, quorum)
-    metadata = MetadataApi(node, quorum, topics, health)
+    metadata = MetadataApi(node, quorum, topics)
+    health, report = _answering(lambda _: status.health()), _answering(status.report)
     offsets = OffsetsApi(node)
     operations = OperationsApi(node, quorum)
     certificates = CertificatesApi(node, quorum)
@@ -119,7 +121,8 @@ def make_table(
     key = ApiKey
     rows = (
         Row(key.HANDSHAKE, metadata.handshake, anybody, describe, _nothing),
-        Row(key.HEALTH, metadata.health, anybody, describe, _nothing, shown=_health_shown),
+        Row(key.HEALTH, health, anybody, describe, _nothing, shown=_health_shown),
+        Row(key.BROKER_STATUS, report, client, describe, _cluster, shown=_status_shown),
         Row(key.METADATA, metadata.metadata, client, describe, _names, shown=_topics_shown),
         Row(key.PRODUCE, produce.handle, client, write, _partitions, encode_produced, produce.lane),
         Row(key.FETCH, fetch.handle, client, read, _partitions, encode_fetched, fetch.lane),
@@ -294,6 +297,10 @@ def _health_shown(answer: Any, shows: Callable[[Resource], bool]) -> Any:
     if shows(CLUSTER):
         return answer
     return answer._replace(components=tuple(one._replace(reason=None) for one in answer.components))
+
+
+def _status_shown(answer: Any, shows: Callable[[Resource], bool]) -> Any:
+    return redact_topics(answer, lambda topic: shows(Resource("topic", topic)))
 
 
 def _cluster(_: Any) -> Iterable[Resource]:

@@ -13,7 +13,7 @@ import anyio
 
 from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._aio._tasks import Tasks, current_loop, start_in
-from streambus_client._operations import Call, Look, Operation, Session
+from streambus_client._operations import Call, Look, Operation, Parallel, Session
 from streambus_client.errors import ClientClosedError, ClientError, OtherProcessError, unpicklable
 
 if TYPE_CHECKING:
@@ -97,8 +97,26 @@ class AsyncRunner:
                     )
                 except ClientError as error:
                     failure = error
+            elif isinstance(effect, Parallel):
+                reply = await self._run_all(effect.operations, pool)
             else:
                 await anyio.sleep(effect.seconds)
+
+    async def _run_all(
+        self, operations: list[Operation[T]], pool: AsyncConnectionPool
+    ) -> list[T | ClientError]:
+        results: dict[int, T | ClientError] = {}
+
+        async def run(index: int) -> None:
+            try:
+                results[index] = await self.run(operations[index], pool)
+            except ClientError as error:
+                results[index] = error
+
+        async with anyio.create_task_group() as group:
+            for index in range(len(operations)):
+                group.start_soon(run, index)
+        return [results[index] for index in range(len(operations))]
 
     async def _carry_out(self, look: Look, pool: AsyncConnectionPool) -> bool:
         return await self.run(look(), pool)

@@ -43,6 +43,7 @@ from streambus_client._group_admin import (
     list_groups,
     reset_offsets,
 )
+from streambus_client._health.survey import cluster_health
 from streambus_client._options import ClientOptions, wall_clock_ms
 from streambus_client._settings import alteration_text, config_text
 
@@ -58,6 +59,7 @@ if TYPE_CHECKING:
     from streambus_client._comparing import ReplicaDifference
     from streambus_client._copies import ClusterSetting, CopyProgress, ReplicaMove
     from streambus_client._group_admin import GroupInfo, GroupListing
+    from streambus_client._health.report import ClusterHealth
     from streambus_client._security import Security
     from streambus_client._types import (
         BrokerHealth,
@@ -248,6 +250,21 @@ class Admin(UserAdmin, TransactionAdmin, SchemaAdmin, BackupAdmin, LinkAdmin):
             BrokerUnreachableError: no broker answered in time.
         """
         return self._run(broker_health(self._session, self._deadline()))
+
+    def cluster_health(self, topics: Sequence[str] | None = None) -> ClusterHealth:
+        """Find out whether clients can write and read, and whether one broker may fail.
+
+        One responding broker is enough. A broker that is silent for three seconds counts as down.
+        Without the grant ``monitor``, only the caller's own topics are assessed.
+
+        Args:
+            topics: report only the problems of these topics, and those of the quorum.
+
+        Raises:
+            BrokerUnreachableError: no broker at all responded in time.
+            TopicNotFoundError: one of ``topics`` does not exist.
+        """
+        return self._run(cluster_health(self._session, topics, self._deadline()))
 
     def describe_cluster(self) -> ClusterDescription:
         """Give members and partitions that need attention, as the controller sees them.

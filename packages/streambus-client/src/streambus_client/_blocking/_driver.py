@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
 
 from streambus_client._blocking import _lifetime
 from streambus_client._blocking._pool import ConnectionPool
-from streambus_client._operations import Call, Look, Operation, Session
+from streambus_client._operations import Call, Look, Operation, Parallel, Session
 from streambus_client.errors import ClientClosedError, ClientError, unpicklable
 
 if TYPE_CHECKING:
@@ -72,8 +72,22 @@ class Runner:
                     )
                 except ClientError as error:
                     failure = error
+            elif isinstance(effect, Parallel):
+                reply = self._run_all(effect.operations)
             else:
                 time.sleep(effect.seconds)
+
+    def _run_all(self, operations: list[Operation[T]]) -> list[T | ClientError]:
+        from concurrent.futures import ThreadPoolExecutor  # few programs need it
+
+        def run(operation: Operation[T]) -> T | ClientError:
+            try:
+                return self.run(operation)
+            except ClientError as error:
+                return error
+
+        with ThreadPoolExecutor(max(1, len(operations)), "streambus-request") as threads:
+            return list(threads.map(run, operations))
 
     def look(self, look: Look) -> bool:
         """Find out whether an answer that is overdue need not be waited for."""

@@ -65,6 +65,8 @@ def remove(
 
     It must not hold partitions any more: see `streambus cluster replace`.
     """
+    with admin_of(brokers, timeout_s) as admin:
+        _warn_of_ca_key(admin, node)
     confirm(f"Remove broker {node} from the cluster?", yes=yes)
     _alter(node, "remove", "is removed", output, admin_of(brokers, timeout_s))
 
@@ -200,6 +202,7 @@ def replace(
             return
         moves = admin.replace_broker(old, new, dry_run=True)
         _show_moves(moves, output, begun=False)
+        _warn_of_ca_key(admin, old)
         if dry_run:
             return
         confirm(f"Replace broker {old} by {new}, and remove {old} at the end?", yes=yes)
@@ -208,6 +211,18 @@ def replace(
             _watch(admin, old)
         else:
             say(f"broker {old} is being replaced; see `streambus cluster copies`")
+
+
+def _warn_of_ca_key(admin: Admin, leaving: int) -> None:
+    """Warn if no broker that stays is known to be able to renew certificates."""
+    holders = admin.cluster_health().ca_key_holders
+    if holders is None or set(holders) - {leaving}:
+        return
+    fact = f"only broker {leaving} has ca.key" if holders else "no broker is known to have ca.key"
+    say(
+        f"WARNING: {fact}. Without it the brokers cannot renew their certificates: copy"
+        " security/ca.key into the data directory of a broker that stays"
+    )
 
 
 def _watch(admin: Admin, old: int) -> None:

@@ -49,6 +49,7 @@ class Look:
         leaders: (topic, partition) → who leads it.
         groups: Group → members, and how many records it is behind.
         topic_count: The number of all topics, sampled or not.
+        problem_count: The number of problems that ``cluster health`` reports.
     """
 
     time_s: float
@@ -57,6 +58,7 @@ class Look:
     leaders: Mapping[tuple[str, int], int]
     groups: Mapping[str, tuple[int, int]]
     topic_count: int
+    problem_count: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +92,8 @@ def take_look(admin: Admin, pattern: str) -> Look:
     for listed in admin.list_groups():
         with suppress(ClientError):
             groups[listed.name] = listed.member_count, admin.describe_group(listed.name).lag
-    return Look(time_s, cluster, ends, leaders, groups, len(names))
+    problems = admin.cluster_health().problems
+    return Look(time_s, cluster, ends, leaders, groups, len(names), len(problems))
 
 
 def compare(before: Look, now: Look) -> Screen:
@@ -126,11 +129,9 @@ def compare(before: Look, now: Look) -> Screen:
 
 
 def _summary(now: Look, rate: float) -> str:
-    troubles = sum(each.problem != "reassigning" for each in now.cluster.troubles)
-    away = sum(each.state == "fenced" for each in now.cluster.members)
     state = "nothing needs you"
-    if troubles or away:
-        state = f"{troubles} partition(s) and {away} broker(s) need you: streambus cluster check"
+    if now.problem_count:
+        state = f"{now.problem_count} problem(s) need you: streambus cluster health"
     looked = len({topic for topic, _ in now.ends})
     topics = f"{looked} of {now.topic_count} topics" if looked < now.topic_count else "all topics"
     return f"{rate:,.0f} records/s in {topics}; {state}"

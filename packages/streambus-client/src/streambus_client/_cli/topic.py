@@ -119,6 +119,8 @@ def describe(
         incomplete = moving or any(len(one.in_sync) < len(one.replicas) for one in topic.partitions)
         found = admin.copy_progress().copies if incomplete else ()
     copies = [each for each in found if each.partition.topic == name]
+    if any(one.latest < 0 for one in topic.partitions):
+        say("an offset of -1 is unknown at present; `streambus cluster health` says why")
     partitions = [
         {
             "partition": one.partition,

@@ -34,7 +34,7 @@ async def broker_page(visit: Visit) -> Context:
     is_here = record.broker_id == mine
     health, problem = None, ""
     try:
-        health = await health_of(visit, record.broker_id)
+        health = await _health_of(visit, record.broker_id)
     except PeerError as error:
         problem = str(error)
     cluster = await visit.visitor.ask(DescribeClusterRequest(), DescribeClusterResponse)
@@ -62,7 +62,7 @@ async def broker_page(visit: Visit) -> Context:
     }
 
 
-async def health_of(visit: Visit, broker_id: int) -> HealthResponse:
+async def _health_of(visit: Visit, broker_id: int) -> HealthResponse:
     """Ask a broker how it does, for a caller who may see the cluster.
 
     Raises:

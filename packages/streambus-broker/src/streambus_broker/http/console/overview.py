@@ -2,27 +2,22 @@
 
 from __future__ import annotations
 
-import asyncio
+from functools import partial
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.describe import troubles
-from streambus_broker.http.console.broker_page import health_of
+from streambus_broker.http.cluster_health import cluster_health
 from streambus_broker.http.console.group_page import group_command, verdict
 from streambus_broker.http.console.groups import described, with_progress
-from streambus_broker.http.console.wording import counted, shell_word
-from streambus_broker.network.peers import PeerError
 from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.http.console.groups import Group
     from streambus_broker.http.console.visit import Context, Visit
-    from streambus_protocol import ClusterMember, PartitionTrouble
+    from streambus_client import HealthProblem
+    from streambus_protocol import ClusterMember
 
 ROWS_MAX = 200
-_NAMED_MAX = 3
 
 
 class Worry(NamedTuple):
@@ -30,7 +25,7 @@ class Worry(NamedTuple):
 
     Attributes:
         problem: A description of the problem.
-        remedy: Advice for the operator.
+        remedy: Advice for the operator; commands stand between backticks.
         command: A command that helps; empty for none.
         topic: The topic that it is about; empty for none.
         group: The group that it is about; empty for none.
@@ -66,8 +61,6 @@ class TopicRow(NamedTuple):
 async def overview(visit: Visit) -> Context:
     """Gather the page's data."""
     broker, state = visit.broker, visit.broker.node.state
-    troubled = [each for each in troubles(state) if visit.may("describe", "topic", each.topic)]
-    names = {each.topic for each in troubled}
     wanted = visit.text("find").strip().lower()
     topics = [
         each
@@ -78,18 +71,29 @@ async def overview(visit: Visit) -> Context:
     fitting = [
         each for each in (topics if wanted.startswith("__") else own) if wanted in each.name.lower()
     ]
+    sees_cluster = visit.may("describe", "cluster")
+    chosen = None if sees_cluster else {each.name for each in topics}
+    health = await cluster_health(broker, partial(visit.may, "describe", "topic"), chosen)
+    names = {each.topic for each in health.troubles}
     known, problems = await described(visit)
     groups = await with_progress(visit, known)
     groups.sort(key=lambda each: (-each.lag, each.known.group))
-    worries = [*await _of_brokers(visit), *_of_partitions(troubled), *map(Worry, problems)]
+    worries = [_worry(each) for each in health.problems if sees_cluster or each.partitions]
+    worries += map(Worry, problems)
     worries += [_stall(each) for each in groups if each.is_stalled]
     members: tuple[ClusterMember, ...] = ()
-    if visit.may("describe", "cluster"):
+    if sees_cluster:
         request = DescribeClusterRequest()
         members = (await visit.visitor.ask(request, DescribeClusterResponse)).members
     return {
         "title": "Overview",
         "worries": worries,
+        "answers": {
+            "Can write": health.can_write,
+            "Can read": health.can_read,
+            **({"Can lose a broker": health.can_lose_broker} if sees_cluster else {}),
+        },
+        "warnings": [_worry(each) for each in health.warnings if sees_cluster or each.partitions],
         "calm": _calm(visit),
         "topics": [_row(visit, each, each.name in names) for each in fitting[:ROWS_MAX]],
         "topic_count": len(fitting),
@@ -133,94 +137,8 @@ def _calm(visit: Visit) -> str:
     return f"All {count} brokers are in sync; nothing needs you."
 
 
-async def _of_brokers(visit: Visit) -> list[Worry]:
-    """The problems of all brokers, the worst first; each broker knows only its own health."""
-    if not visit.may("describe", "cluster"):
-        return []
-    node = visit.broker.node
-    worries, asked = [], {node.config.node_id}
-    for broker in node.state.brokers.values():
-        if broker.fenced:
-            worries.append(
-                Worry(
-                    f"Broker {broker.broker_id} at {broker.host}:{broker.port} is away.",
-                    "Start it again. If it is lost, another one can take its place:",
-                    f"streambus cluster replace {broker.broker_id}",
-                )
-            )
-            continue
-        asked.add(broker.broker_id)
-        if broker.read_only:
-            worries.append(
-                Worry(
-                    f"Broker {broker.broker_id} takes no writes: its storage refuses them.",
-                    "Make room on its disk; it goes on by itself.",
-                )
-            )
-    ailing: dict[str, list[str]] = {}
-    answers = await asyncio.gather(*(_ailments(visit, each) for each in sorted(asked)))
-    for broker_id, ailments in zip(sorted(asked), answers, strict=True):
-        for each in ailments:
-            ailing.setdefault(each, []).append(str(broker_id))
-    for ailment, ids in ailing.items():
-        worries.append(Worry(f"Broker{'s' * (len(ids) > 1)} {', '.join(ids)}, {ailment}."))
-    return worries
-
-
-async def _ailments(visit: Visit, broker_id: int) -> list[str]:
-    """Name a broker's components that are not well, each with its reason."""
-    try:
-        health = await health_of(visit, broker_id)
-    except PeerError as error:
-        return [f"no answer: {error}"]
-    return [
-        f"{part.name.replace('_', ' ')}: {part.reason}"
-        for part in health.components
-        if part.status != "ok" and part.name != "partitions"
-    ]
-
-
-def _of_partitions(troubled: Iterable[PartitionTrouble]) -> Iterator[Worry]:
-    """The problems of partitions, the worst first."""
-    kinds: dict[str, list[PartitionTrouble]] = {}
-    for each in troubled:
-        kinds.setdefault(each.problem, []).append(each)
-    for problem, (is_one, are_many, remedy, command) in _PARTITIONS.items():
-        several = kinds.get(problem)
-        if several:
-            named = ", ".join(f"{each.topic}[{each.partition}]" for each in several[:_NAMED_MAX])
-            more = "" if len(several) <= _NAMED_MAX else f" and {len(several) - _NAMED_MAX} more"
-            what = is_one if len(several) == 1 else are_many
-            count = counted(len(several), "partition")
-            topic, partition = several[0].topic, several[0].partition
-            command = command.format(topic=shell_word(topic), partition=partition)
-            yield Worry(f"{count} {what}: {named}{more}.", remedy, command, topic)
-
-
-_PARTITIONS = {
-    "offline": (
-        "has no leader",
-        "have no leader",
-        "Start a broker that holds them. If none comes back, a replica with losses may lead:",
-        "streambus cluster elect-unclean {topic} {partition}",
-    ),
-    "under_min_in_sync": (
-        "takes no writes with acks=all",
-        "take no writes with acks=all",
-        "Too few replicas are in sync: bring back the brokers that are away.",
-        "streambus cluster members",
-    ),
-    "under_replicated": (
-        "lacks a replica that is in sync",
-        "lack a replica that is in sync",
-        "They catch up by themselves once their brokers are back.",
-        "streambus cluster copies",
-    ),
-    "reassigning": (
-        "is being moved",
-        "are being moved",
-        "This takes its time and needs nobody.",
-        "streambus cluster copies",
-    ),
-}
-"""Problem → for one partition, for several, remedy, command."""
+def _worry(found: HealthProblem) -> Worry:
+    sentence = f"{found.message[0].upper()}{found.message[1:]}."
+    return Worry(
+        sentence, found.remedy, topic=found.partitions[0].topic if found.partitions else ""
+    )

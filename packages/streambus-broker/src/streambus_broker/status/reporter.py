@@ -1,0 +1,135 @@
+"""BROKER_STATUS: what this broker observes, and its copy of the cluster's layout."""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker._version import __version__
+from streambus_broker.controller.election import min_in_sync_of
+from streambus_broker.quorum.describe import describe_cluster
+from streambus_protocol import (
+    BrokerCondition,
+    BrokerStatusResponse,
+    ClusterLayout,
+    ComponentHealth,
+    HealthResponse,
+    PartitionName,
+    PartitionPlacement,
+)
+from streambus_storage import DiskFullError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from streambus_broker.controller.state import ClusterState
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.metadata import MetadataQuorum
+    from streambus_broker.status.stalls import Stalls
+    from streambus_broker.telemetry.health import Health
+    from streambus_protocol import BrokerStatusRequest
+
+_SLOW_SYNC_S = 1.0
+
+
+class StatusReporter:
+    """Builds this broker's status from memory.
+
+    Args:
+        node: This broker.
+        quorum: The metadata quorum.
+        stalls: Watches the partitions that this broker leads.
+        health: Gives this broker's components.
+    """
+
+    def __init__(
+        self, node: Node, quorum: MetadataQuorum, stalls: Stalls, health: Callable[[], Health]
+    ) -> None:
+        self.stalls = stalls
+        self._node = node
+        self._quorum = quorum
+        self._health = health
+
+    def health(self) -> HealthResponse:
+        """The response to HEALTH."""
+        live, ready, uptime_ms, components = self._health()
+        parts = tuple(ComponentHealth(*each) for each in components)
+        return HealthResponse(self._node.config.node_id, live, ready, uptime_ms, parts, __version__)
+
+    def report(self, request: BrokerStatusRequest) -> BrokerStatusResponse:
+        """The response to BROKER_STATUS."""
+        node, credentials = self._node, self._node.server.credentials
+        own = (BrokerCondition(code, detail, (), -1) for code, detail in self._of_machine())
+        return BrokerStatusResponse(
+            self.health(),
+            node.me is not None and not node.lapsed() and not node.closing,
+            None if credentials is None else credentials.has_authority,
+            (*own, *self._of_peers(), *self.stalls.conditions()),
+            self._layout() if request.with_layout else None,
+        )
+
+    def _layout(self) -> ClusterLayout:
+        state, quorum = self._node.state, self._quorum
+        cluster = describe_cluster(state, quorum)
+        voters = () if cluster.error else tuple(sorted(quorum.membership.voters))
+        return ClusterLayout(
+            quorum.cluster_id, cluster.controller, cluster.applied, voters, cluster.members,
+            _placements(state), bool(state.links),
+        )  # fmt: skip
+
+    def _of_machine(self) -> Iterator[tuple[str, str]]:
+        node, credentials = self._node, self._node.server.credentials
+        refusal = node.disk.problem()
+        if isinstance(refusal or node.storage.error, DiskFullError):
+            yield "disk_full", str(refusal or node.storage.error)
+        elif refusal is not None:
+            yield "directory_vanished", str(refusal)
+        if (sync_s := node.durability.recent_sync_s()) >= _SLOW_SYNC_S:
+            yield "slow_disk", f"a sync of records took {sync_s:.1f} s"
+        elif self._quorum.slow_sync:
+            yield "slow_disk", self._quorum.slow_sync
+        if credentials is not None and (expiry := credentials.problem(node.clock_ms())):
+            yield "certificate_expiring", expiry
+
+    def _of_peers(self) -> Iterator[BrokerCondition]:
+        transport = self._quorum.transport
+        for peer, problem in sorted(transport.problems.items()):
+            address = transport.address_of(peer)
+            if address is None:
+                continue
+            if transport.is_other_cluster[peer]:
+                yield BrokerCondition("second_cluster", f"{address[0]}:{address[1]}", (), peer)
+            else:
+                yield BrokerCondition("brokers_disconnected", f"broker {peer}: {problem}", (), peer)
+
+
+def _placements(state: ClusterState) -> tuple[PartitionPlacement, ...]:
+    grouped: dict[PartitionPlacement, list[PartitionName]] = {}
+    for topic in state.topics.values():
+        for number, each in enumerate(topic.partitions):
+            placement = PartitionPlacement(
+                each.leader, each.replicas, each.in_sync, each.unproven, each.adding, each.removing,
+                min_in_sync_of(each, topic.overrides), (),
+            )  # fmt: skip
+            grouped.setdefault(placement, []).append(PartitionName(topic.name, number))
+    return tuple(each._replace(partitions=tuple(names)) for each, names in grouped.items())
+
+
+def redact_topics(
+    status: BrokerStatusResponse, may_describe: Callable[[str], bool]
+) -> BrokerStatusResponse:
+    """Blank the names of topics that a caller may not describe; their partitions still count."""
+    is_shown, hidden = cache(may_describe), PartitionName("", -1)
+
+    def redacted(groups: tuple[Any, ...]) -> tuple[Any, ...]:
+        return tuple(
+            group._replace(
+                partitions=tuple(e if is_shown(e.topic) else hidden for e in group.partitions)
+            )
+            for group in groups
+        )
+
+    layout = status.layout
+    if layout is not None:
+        layout = layout._replace(placements=redacted(layout.placements))
+    return status._replace(conditions=redacted(status.conditions), layout=layout)

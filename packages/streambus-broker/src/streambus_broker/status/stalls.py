@@ -1,0 +1,81 @@
+"""Finds partitions that have a leader here, and still make no progress."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.errors import RefusedError
+from streambus_protocol import COORDINATION_TOPIC, BrokerCondition, PartitionName
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_broker.coordinators.office import Coordinators
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
+
+LOOK_S = 2.0
+STALL_S = 5.0
+"""Commits, failovers and the loading of a coordinator normally take much less."""
+LONG_TRANSACTION_S = 15.0
+_ABORT_S = 10.0
+"""The time for an expired transaction to be aborted, and for its markers to be committed."""
+
+
+class Stalls:
+    """Measures how long the partitions led here have been waiting at the same offset.
+
+    Args:
+        node: This broker.
+        coordinators: This broker's coordinators.
+    """
+
+    def __init__(self, node: Node, coordinators: Coordinators) -> None:
+        self._node = node
+        self._coordinators = coordinators
+        self._since_s: dict[tuple[Replica, str, int], float] = {}
+
+    def look(self) -> None:
+        """Note new waits, and forget those that have ended."""
+        now_s, before = self._node.loop.time(), self._since_s
+        self._since_s = {wait: before.get(wait, now_s) for wait in self._waits()}
+
+    def conditions(self) -> list[BrokerCondition]:
+        """The waits that have lasted too long."""
+        self.look()
+        now_s = self._node.loop.time()
+        found: dict[str, list[PartitionName]] = {}
+        for (replica, kind, _), since_s in self._since_s.items():
+            if code := self._code(replica, kind, now_s - since_s):
+                found.setdefault(code, []).append(PartitionName(replica.topic, replica.partition))
+        return [BrokerCondition(code, "", tuple(names), -1) for code, names in found.items()]
+
+    def _code(self, replica: Replica, kind: str, waited_s: float) -> str | None:
+        if kind == "transaction_open":
+            if waited_s >= self._node.config.transaction_timeout_ms / 1000 + _ABORT_S:
+                return "stable_offset_stuck"
+            return kind if waited_s >= LONG_TRANSACTION_S else None
+        assert replica.leading is not None
+        if self._node.living_in_sync(replica) < replica.leading.min_in_sync:
+            # Waiting cannot help, and the metadata already explains the other stalls.
+            return kind if kind == "records_hidden" else None
+        return kind if waited_s >= STALL_S else None
+
+    def _waits(self) -> Iterator[tuple[Replica, str, int]]:
+        if self._node.lapsed():
+            return
+        for replica in self._node.replicas.values():
+            leading, log = replica.leading, replica.stored.log
+            if leading is None:
+                continue
+            if leading.followers and leading.high_watermark < leading.epoch_start:
+                yield replica, "records_hidden", leading.high_watermark
+            if log.high_watermark < log.next_offset:
+                yield replica, "commit_stalled", log.high_watermark
+            if log.transactions.matters and log.stable_offset < log.high_watermark:
+                yield replica, "transaction_open", log.stable_offset
+            if replica.topic == COORDINATION_TOPIC:
+                try:
+                    self._coordinators.at(replica.partition)
+                except RefusedError:
+                    yield replica, "coordinator_unavailable", 0

@@ -1,0 +1,158 @@
+"""``streambus cluster health`` and ``check``: both print ``Admin.cluster_health``."""
+
+from dataclasses import asdict
+from typing import Annotated
+
+import typer
+
+from streambus_client import Admin, ClusterHealth, HealthProblem, TopicPartition
+from streambus_client._cli._admin import admin_of
+from streambus_client._cli._options import DEFAULT_BROKERS, Brokers, Output, OutputOption, TimeoutS
+from streambus_client._cli._output import sized, write_one, write_rows
+from streambus_client._cli._running import ExitCode, say
+from streambus_client._cli._waiting import told
+
+_CONTACT_S = 10.0
+"""How long `check` waits for any broker; its long timeout is for comparing records."""
+
+
+def health(
+    output: OutputOption = Output.table,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = 10.0,
+) -> None:
+    """Can I write, read, and lose a broker?
+
+    Exits with code 8 if there is a problem, and describes it with its remedy on standard error.
+    Warnings, such as a lack of redundancy, do not change the exit code.
+    """
+    with admin_of(brokers, timeout_s) as admin:
+        found = admin.cluster_health()
+    rows: list[dict[str, object]] = [
+        {
+            "node_id": one.node_id,
+            "component": e.name,
+            "status": e.status,
+            "reason": e.reason or None,
+        }
+        for one in found.brokers
+        for e in one.components
+    ]
+    if output is Output.table:
+        write_rows(rows, output)
+    else:
+        document = {
+            "healthy": found.healthy,
+            "can_write": found.can_write,
+            "can_read": found.can_read,
+            "can_lose_broker": found.can_lose_broker,
+            "problems": [each.message for each in found.problems],
+            "findings": [
+                *(_finding(each, "problem") for each in found.problems),
+                *(_finding(each, "warning") for each in found.warnings),
+            ],
+            "components": rows,
+        }
+        write_one(document, output)
+    _report(found)
+    if not found.healthy:
+        raise typer.Exit(int(ExitCode.CHECK_FAILED))
+    say(f"healthy: {len(found.brokers)} broker(s), {found.partition_count} partition(s)")
+
+
+def check(
+    topic: Annotated[
+        list[str] | None,
+        typer.Option("--topic", "-t", metavar="TOPIC", help="Only this; repeatable."),
+    ] = None,
+    quick: Annotated[
+        bool, typer.Option("--quick", help="Do not compare the replicas' records.")
+    ] = False,
+    output: OutputOption = Output.table,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = 600.0,
+) -> None:
+    """List troubled partitions, compare replicas.
+
+    Reports what `cluster health` does, then compares the committed records of all replicas byte by
+    byte. Exits with code 8 if there is a problem, or if replicas differ.
+    """
+    with admin_of(brokers, min(timeout_s, _CONTACT_S)) as admin:
+        found = admin.cluster_health(topic or None)
+        if any(each.code == "limited_view" for each in found.warnings):
+            admin.describe_cluster()  # raises the refusal that names the missing grant
+    _report(found)
+    differences = []
+    if not quick:
+        with admin_of(brokers, timeout_s) as admin:
+            differences = _compare(admin, found, topic)
+    rows = [{**asdict(each), "broker": None, "offset": None} for each in found.troubles]
+    write_rows(rows + differences, output)
+    count = len(found.problems) + len(differences)
+    moving = sum(bool(each.adding or each.removing) for each in found.troubles)
+    moved = f"; {moving} partition(s) are being moved" if moving else ""
+    say((f"{count} problem(s)" if count else "no problems") + moved)
+    if count:
+        raise typer.Exit(int(ExitCode.CHECK_FAILED))
+
+
+def _finding(problem: HealthProblem, severity: str) -> dict[str, object]:
+    partitions = [each._asdict() for each in problem.partitions]
+    return {"severity": severity, **asdict(problem), "partitions": partitions}
+
+
+def _report(found: ClusterHealth) -> None:
+    for prefix, several in (("", found.problems), ("warning: ", found.warnings)):
+        for each in several:
+            say(f"{prefix}{each.message}")
+            say(f"  remedy: {each.remedy}")
+    answers = {
+        "can write": found.can_write,
+        "can read": found.can_read,
+        "can lose a broker": found.can_lose_broker,
+    }
+    say("; ".join(f"{question}: {'yes' if holds else 'no'}" for question, holds in answers.items()))
+
+
+def _compare(
+    admin: Admin, found: ClusterHealth, topics: list[str] | None
+) -> list[dict[str, object]]:
+    """Compare the responding replicas; leave out what would wait for a quorum or a leader."""
+    if any(
+        each.code in ("no_quorum", "no_controller", "second_cluster") for each in found.problems
+    ):
+        say("replicas were not compared")
+        return []
+    down = {node for e in found.problems if e.code == "broker_down" for node in e.brokers}
+    unserved = {
+        where.topic
+        for each in found.problems
+        if each.code in ("leader_unavailable", "records_hidden")
+        for where in each.partitions
+    }
+    rows: list[dict[str, object]] = []
+    compared, compared_bytes = 0, 0
+    for name in topics or [each.name for each in admin.list_topics()]:
+        if name in unserved:
+            say(f"the replicas of topic {name!r} were not compared")
+            continue
+        for place in admin.describe_topic(name).partitions:
+            where = TopicPartition(name, place.partition)
+            replicas = [each for each in place.in_sync if each not in down]
+            with told(f"comparing the replicas of {where}"):
+                size_bytes, differences = admin.compare_replicas(where, replicas)
+            compared += len(replicas) > 1
+            compared_bytes += size_bytes
+            rows += [
+                {
+                    "topic": name, "partition": place.partition, "problem": one.problem,
+                    "leader": place.leader, "replicas": place.replicas,
+                    "in_sync": place.in_sync, "adding": (), "removing": (),
+                    "broker": one.node_id, "offset": one.offset,
+                }
+                for one in differences
+            ]  # fmt: skip
+    say(f"replicas of {compared} partition(s) compared, {sized(compared_bytes)} of each")
+    if rows:
+        say("remedy for a replica that differs: move it with `streambus topic alter --assignment`")
+    return rows

@@ -1,0 +1,284 @@
+"""Assesses the health of a cluster from gathered facts. Pure.
+
+Rules:
+    1. A broker counts only if it has responded. The metadata alone may be stale: without a quorum,
+       nobody is fenced.
+    2. An answer is "no" exactly if a finding prevents it. So every "no" comes with a remedy.
+    3. A lack of redundancy is a warning, because it may be intended. Its causes can be problems.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_client._cluster_operations import PartitionTrouble
+from streambus_client._health.codes import KINDS, LOSE_BROKER, READ, WRITE, describe, name_brokers
+from streambus_client._health.report import ClusterHealth
+from streambus_client._types import BrokerHealth, ComponentStatus, TopicPartition
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    BrokerCondition,
+    BrokerStatusResponse,
+    HealthResponse,
+    replication_problem,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+
+    from streambus_client._health.report import ClusterFacts, HealthProblem
+    from streambus_protocol import PartitionName, PartitionPlacement
+
+    _Statuses = Mapping[int, BrokerStatusResponse]
+
+_RANKS = {code: rank for rank, code in enumerate(KINDS)}
+_COMPONENT_CODES = {
+    "storage": "storage_failed",
+    "records": "records_damaged",
+    "transactions": "markers_overdue",
+    "backup": "backup_failing",
+    "links": "link_failing",
+}
+_EXPLAINED_COMPONENTS = {
+    "disk_full": ("storage", "cluster"),
+    "directory_vanished": ("storage", "cluster"),
+    "certificate_expiring": ("security",),
+}
+"""A condition replaces the less specific findings of these components."""
+_OF_EVERY_TOPIC = ("second_cluster", "no_quorum", "no_controller", "link_failing")
+
+
+class _Able(NamedTuple):
+    """The brokers that serve reads, and those of them that also store records."""
+
+    serving: set[int]
+    writing: set[int]
+
+
+def assess_cluster(facts: ClusterFacts) -> ClusterHealth:
+    """Decide whether clients can write and read, and whether one broker may fail.
+
+    ``Admin.cluster_health`` gathers the facts and calls this function.
+
+    Cost: linear in the number of partitions.
+    """
+    statuses = {node: as_status(each) for node, each in sorted(facts.statuses.items())}
+    able = _able_brokers(facts, statuses)
+    of_partitions, troubles = _of_partitions(facts, statuses, able)
+    found = [
+        *_of_quorum(facts, able),
+        *_of_addresses(facts, statuses),
+        *_of_links(facts),
+        *of_partitions,
+    ]
+    for node, status in statuses.items():
+        found += _of_broker(facts, node, status)
+    if facts.topics is not None:
+        found = [
+            each
+            for each in found
+            if each.partitions or each.code in _OF_EVERY_TOPIC or KINDS[each.code].is_warning
+        ]
+    found.sort(key=lambda each: _RANKS[each.code])
+    prevented = {what for each in found for what in each.prevents}
+    keys = {node: each.has_ca_key for node, each in statuses.items() if each.has_ca_key is not None}
+    return ClusterHealth(
+        can_write=WRITE not in prevented,
+        can_read=READ not in prevented,
+        can_lose_broker=prevented.isdisjoint((WRITE, READ, LOSE_BROKER)),
+        problems=tuple(each for each in found if not KINDS[each.code].is_warning),
+        warnings=tuple(each for each in found if KINDS[each.code].is_warning),
+        brokers=tuple(sorted(_components(facts, statuses), key=lambda each: each.node_id)),
+        troubles=tuple(sorted(troubles, key=lambda each: (each.topic, each.partition))),
+        partition_count=sum(len(_chosen(facts, e.partitions)) for e in facts.layout.placements),
+        ca_key_holders=tuple(node for node in keys if keys[node]) if keys else None,
+    )
+
+
+def as_status(response: BrokerStatusResponse | HealthResponse) -> BrokerStatusResponse:
+    """Derive a status from the components of a broker that gave nothing else."""
+    if not isinstance(response, HealthResponse):
+        return response
+    failed = _failed(response)
+    # A broker with failed storage also fails the component "cluster", but keeps its lease.
+    has_lease = "network" not in failed and ("cluster" not in failed or "storage" in failed)
+    conditions = tuple(
+        BrokerCondition("certificate_expiring", each.reason, (), -1)
+        for each in response.components
+        if each.name == "security" and each.reason and "certificate" in each.reason
+    )
+    return BrokerStatusResponse(response, has_lease, None, conditions, None)
+
+
+def _failed(health: HealthResponse) -> set[str]:
+    return {each.name for each in health.components if each.status == "failed"}
+
+
+def _able_brokers(facts: ClusterFacts, statuses: _Statuses) -> _Able:
+    able = _Able(set(), set())
+    for member in facts.layout.members:
+        status = statuses.get(member.broker_id)
+        if status is not None and status.has_lease and member.state != "fenced":
+            able.serving.add(member.broker_id)
+            if member.state != "read_only" and "storage" not in _failed(status.health):
+                able.writing.add(member.broker_id)
+    return able
+
+
+def _chosen(facts: ClusterFacts, names: Iterable[PartitionName]) -> list[PartitionName]:
+    return [each for each in names if facts.topics is None or each.topic in facts.topics]
+
+
+def _of_quorum(facts: ClusterFacts, able: _Able) -> Iterator[HealthProblem]:
+    layout, voters = facts.layout, set(facts.layout.voters)
+    majority, missing = len(voters) // 2 + 1, voters - set(facts.statuses)
+    is_single = len(layout.members) == len(voters) == 1
+    if voters and len(voters - missing) < majority:
+        detail = f"it needs {majority} of {len(voters)} voters, and lacks {name_brokers(missing)}"
+        yield describe("no_quorum", detail, missing)
+    elif not able.serving or (layout.controller < 0 and not is_single):
+        yield describe("no_controller")
+    elif is_single:
+        yield describe("single_broker")
+    elif voters and len(working := voters & able.serving) <= majority:
+        detail = f"{len(working)} of {len(voters)} voter(s) work, and the quorum needs {majority}"
+        yield describe("too_few_voters", detail, working)
+    if facts.is_limited:
+        yield describe("limited_view")
+
+
+def _of_addresses(facts: ClusterFacts, statuses: _Statuses) -> Iterator[HealthProblem]:
+    """Members that are down, and addresses that another cluster has taken."""
+    conditions = (each for status in statuses.values() for each in status.conditions)
+    foreign = {each.detail for each in conditions if each.code == "second_cluster"}
+    for address in sorted(foreign.union(facts.foreign)):
+        yield describe("second_cluster", address)
+    for member in facts.layout.members:
+        node, address = member.broker_id, f"{member.host}:{member.port}"
+        if member.state == "fenced" or node not in statuses:
+            reason = facts.silent.get(node, "it runs, but the controller has fenced it")
+            if member.state == "fenced" and node not in statuses:
+                reason = "nothing is heard of it"
+            yield describe("broker_down", f"{address} is away: {reason}", [node])
+
+
+def _of_links(facts: ClusterFacts) -> Iterator[HealthProblem]:
+    if facts.links is None:
+        yield describe("link_failing", "the brokers did not report the state of links in time")
+    for link in facts.links or ():
+        copies = [e for e in link.copies if facts.topics is None or e.topic in facts.topics]
+        if link.problem and (copies or facts.topics is None):
+            yield describe("link_failing", f"link {link.name!r}: {link.problem}")
+        for each in copies:
+            if each.problem:
+                detail = f"link {link.name!r}: topic {each.topic!r}: {each.problem}"
+                yield describe("link_failing", detail)
+
+
+def _of_broker(
+    facts: ClusterFacts, node: int, status: BrokerStatusResponse
+) -> Iterator[HealthProblem]:
+    """What a broker reports about itself, and about the partitions that it leads."""
+    explained = {"partitions"}
+    if facts.topics is not None or any(_of_links(facts)):
+        explained.add("links")
+    for code, detail, names, peer in status.conditions:
+        explained.update(_EXPLAINED_COMPONENTS.get(code, ()))
+        partitions = [TopicPartition(*each) for each in _chosen(facts, names)]
+        is_covered = code == "second_cluster" or (peer >= 0 and peer not in facts.statuses)
+        if code not in KINDS:  # from a later release
+            yield describe("broker_degraded", f"{code}: {detail}", [node])
+        elif not is_covered and (partitions or not names):
+            yield describe(code, detail, [node], partitions)
+    if not status.health.live:
+        yield describe("broker_not_ready", "its event loop has stalled", [node])
+    for name, state, reason in status.health.components:
+        if state == "ok" or name in explained:
+            continue
+        detail = reason or f"the component {name} reports {state}"
+        if name in _COMPONENT_CODES:
+            yield describe(_COMPONENT_CODES[name], detail, [node])
+        elif state == "failed":
+            yield describe("broker_not_ready", detail, [node])
+        else:
+            yield describe("broker_degraded", f"{name.replace('_', ' ')}: {detail}", [node])
+
+
+def _of_partitions(
+    facts: ClusterFacts, statuses: _Statuses, able: _Able
+) -> tuple[list[HealthProblem], list[PartitionTrouble]]:
+    """One finding for all partitions that have the same problem because of the same brokers."""
+    # Coordinators may write below the floor of free space.
+    full = {n for n in able.serving if any(e.code == "disk_full" for e in statuses[n].conditions)}
+    coordinating = able._replace(writing=able.writing | full)
+    grouped: dict[tuple[str, frozenset[int]], list[TopicPartition]] = defaultdict(list)
+    troubles = []
+    for placement in facts.layout.placements:
+        names = _chosen(facts, placement.partitions)
+        for is_internal, brokers in ((False, able), (True, coordinating)):
+            own = [each for each in names if (each.topic == COORDINATION_TOPIC) == is_internal]
+            findings = dict(_of_placement(placement, brokers)) if own else {}
+            if is_internal and any(WRITE in KINDS[code].prevents for code in findings):
+                findings["coordinator_unavailable"] = set()
+            if len(facts.layout.members) == 1:  # "single_broker" says it
+                findings.pop("at_min_in_sync", None)
+            for code, nodes in findings.items():
+                grouped[code, frozenset(nodes)] += (TopicPartition(*each) for each in own)
+        troubles += _troubles(placement, names, able.serving)
+    found = [describe(code, "", nodes, several) for (code, nodes), several in grouped.items()]
+    return found, troubles
+
+
+def _of_placement(placement: PartitionPlacement, able: _Able) -> Iterator[tuple[str, set[int]]]:
+    """The codes that apply to a placement, each with the brokers that cause it."""
+    leader, in_sync = placement.leader, _in_sync(placement, able.writing)
+    problem = _replication(placement, in_sync)
+    if problem == "offline":
+        yield "partition_offline", set(placement.in_sync) - able.serving or set(placement.in_sync)
+    elif leader not in able.serving:
+        yield "leader_unavailable", {leader}
+    elif leader not in able.writing:
+        yield "leader_read_only", {leader}
+    else:
+        if problem is not None:
+            yield problem, set(placement.replicas).difference(in_sync, placement.adding)
+        if len(in_sync) == placement.min_in_sync:
+            yield "at_min_in_sync", set()
+
+
+def _in_sync(placement: PartitionPlacement, working: set[int]) -> tuple[int, ...]:
+    return tuple(e for e in placement.in_sync if e in working and e not in placement.unproven)
+
+
+def _replication(placement: PartitionPlacement, in_sync: tuple[int, ...]) -> str | None:
+    return replication_problem(
+        placement.leader,
+        len(in_sync),
+        placement.min_in_sync,
+        len(placement.replicas) - len(placement.adding),
+        is_moving=bool(placement.adding or placement.removing),
+    )
+
+
+def _troubles(
+    placement: PartitionPlacement, names: Iterable[PartitionName], serving: set[int]
+) -> list[PartitionTrouble]:
+    in_sync = _in_sync(placement, serving)
+    problem = _replication(placement, in_sync)
+    if problem is None:
+        return []
+    replicas = (placement.replicas, in_sync, placement.adding, placement.removing)
+    return [PartitionTrouble(*each, problem, placement.leader, *replicas) for each in names]
+
+
+def _components(facts: ClusterFacts, statuses: _Statuses) -> Iterator[BrokerHealth]:
+    for node, (health, *_) in statuses.items():
+        parts = tuple(ComponentStatus(e.name, e.status, e.reason or "") for e in health.components)
+        yield BrokerHealth(
+            node, health.live, health.ready, health.uptime_ms, parts, release=health.release
+        )
+    for member in facts.layout.members:
+        if member.broker_id not in statuses and member.state != "fenced":
+            lost = ComponentStatus("connection", "failed", facts.silent.get(member.broker_id, ""))
+            yield BrokerHealth(member.broker_id, False, False, 0, (lost,))

@@ -1,0 +1,221 @@
+"""Every problem code with its consequence, its message and its remedy, the worst first."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_client._health.report import HealthProblem
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_client._types import TopicPartition
+
+WRITE, READ, LOSE_BROKER = "write", "read", "lose_broker"
+_NAMED_MAX = 5
+
+
+class Kind(NamedTuple):
+    """One kind of problem. `describe` fills the placeholders of its texts."""
+
+    message: str
+    remedy: str
+    prevents: tuple[str, ...] = ()
+    is_warning: bool = False
+
+
+KINDS = {
+    "second_cluster": Kind(
+        "another cluster responds at {detail}",
+        "Correct the address, or stop that broker: clients may write to the wrong cluster. To add"
+        " it to this cluster, start it with a new data directory and --join.",
+    ),
+    "no_quorum": Kind(
+        "the metadata quorum has no majority: {detail}",
+        "Start the missing voters, or repair the network. If their disks are lost, run"
+        " `streambus recover` on the surviving data directories.",
+        (WRITE, READ),
+    ),
+    "no_controller": Kind(
+        "the cluster has no working controller",
+        "An election takes seconds. If this lasts, check the voters' disks and the network between"
+        " them.",
+        (WRITE, READ),
+    ),
+    "partition_offline": Kind(
+        "{partitions} {has} no leader; the election waits for {brokers}",
+        "Bring back {brokers}. If that is impossible, accept the loss of records with"
+        " `streambus cluster elect-unclean {topic} {partition}`.",
+        (WRITE, READ),
+    ),
+    "leader_unavailable": Kind(
+        "{partitions} {is} led by {brokers}, which does not serve clients",
+        "Bring back {brokers}. With a quorum, another in-sync replica takes over within seconds.",
+        (WRITE, READ),
+    ),
+    "coordinator_unavailable": Kind(
+        "consumer groups and transactions have no working coordinator in {partitions}",
+        "Restore the replicas of these partitions, or finish a running restore. If they are in"
+        " sync, their leader's log says why it cannot load them.",
+        (WRITE, READ),
+    ),
+    "records_hidden": Kind(
+        "the new leader of {partitions}, {brokers}, cannot serve the latest records until enough"
+        " replicas confirm them",
+        "Bring back the missing replicas, or accept less durability with"
+        " `streambus topic alter {topic} --config min_insync_replicas=1`.",
+        (READ,),
+    ),
+    "under_min_in_sync": Kind(
+        "{partitions} {has} fewer in-sync replicas than min_insync_replicas, without {brokers}",
+        "Bring back {brokers}, or, if one is lost, run `streambus cluster replace {broker} NEW`.",
+        (WRITE,),
+    ),
+    "leader_read_only": Kind(
+        "{partitions} {is} led by {brokers}, whose storage takes no writes",
+        "Repair the storage of {brokers}, or free space on it.",
+        (WRITE,),
+    ),
+    "commit_stalled": Kind(
+        "{brokers} cannot commit records in {partitions}",
+        "Check the disks of the in-sync replicas, and the network between them and the leader.",
+        (WRITE,),
+    ),
+    "stable_offset_stuck": Kind(
+        "a transaction has blocked the readers of {partitions} beyond transaction_timeout_ms",
+        "Find it with `streambus transaction list`, and end it with `streambus transaction abort`.",
+        (READ,),
+    ),
+    "markers_overdue": Kind(
+        "{brokers}: {detail}",
+        "Restore the leader and the in-sync replicas of that partition.",
+        (READ,),
+    ),
+    "records_damaged": Kind(
+        "{brokers}: records failed: {detail}",
+        "Bring back another replica to repair from. Without one, stop the broker and run"
+        " `streambus storage repair`.",
+        (READ,),
+    ),
+    "broker_down": Kind(
+        "{brokers} at {detail}",
+        "Start it, or repair the network. If it is lost, run"
+        " `streambus cluster replace {broker} NEW`.",
+    ),
+    "directory_vanished": Kind(
+        "{brokers}: storage failed: {detail}",
+        "Keep the broker running until other brokers have its records:"
+        " `streambus cluster replace {broker} NEW`.",
+    ),
+    "disk_full": Kind(
+        "{brokers}: storage failed: {detail}",
+        "Delete topics, shorten their retention, or enlarge the disk. Writing resumes by itself.",
+    ),
+    "storage_failed": Kind(
+        "{brokers}: storage failed: {detail}",
+        "Check the disk and restart the broker, or run `streambus cluster replace {broker} NEW`.",
+    ),
+    "broker_not_ready": Kind(
+        "{brokers} is not ready: {detail}",
+        "Resolve the problems above first. Then check the broker's log, and its network.",
+    ),
+    "under_replicated": Kind(
+        "{partitions} {is} under-replicated, without {brokers}",
+        "Replicas catch up once their brokers work; `streambus cluster copies` shows the progress.",
+    ),
+    "certificate_expiring": Kind(
+        "{brokers}: {detail}",
+        "Run that command where ca.key is. Brokers renew their own certificates only while one of"
+        " them has ca.key.",
+    ),
+    "backup_failing": Kind(
+        "the backup: {detail}", "Remove the cause, then check `streambus backup status`."
+    ),
+    "link_failing": Kind("{detail}", "Remove the cause, then check `streambus link status`."),
+    "broker_degraded": Kind(
+        "{brokers}, {detail}",
+        "Check the broker's log and load; `streambus diagnose` collects the details.",
+        is_warning=True,
+    ),
+    "slow_disk": Kind(
+        "{brokers} has a slow disk: {detail}",
+        "Take other load off the disk, or move to a faster one.",
+        is_warning=True,
+    ),
+    "transaction_open": Kind(
+        "readers of {partitions} wait for a long transaction",
+        "It is aborted at its timeout; `streambus transaction list` shows its client.",
+        is_warning=True,
+    ),
+    "brokers_disconnected": Kind(
+        "{brokers} cannot connect to {detail}",
+        "Check the network between them, and their advertised addresses.",
+        (LOSE_BROKER,),
+        is_warning=True,
+    ),
+    "single_broker": Kind(
+        "a single broker has no redundancy",
+        "To survive its loss, start two more with `streambus serve --join`, and give topics three"
+        " replicas.",
+        (LOSE_BROKER,),
+        is_warning=True,
+    ),
+    "too_few_voters": Kind(
+        "the cluster stops if a voter fails: {detail}",
+        "Keep at least three voters running; `streambus cluster add` gives a broker a vote.",
+        (LOSE_BROKER,),
+        is_warning=True,
+    ),
+    "at_min_in_sync": Kind(
+        "{partitions} {has} no in-sync replica to spare",
+        "Keep more replicas in sync than min_insync_replicas: bring back missing ones, or add some"
+        " with `streambus topic alter {topic} --replication-factor N`.",
+        (LOSE_BROKER,),
+        is_warning=True,
+    ),
+    "reassigning": Kind(
+        "{partitions} {is} being moved",
+        "Wait; `streambus cluster copies` shows the progress.",
+        is_warning=True,
+    ),
+    "limited_view": Kind(
+        "only your own topics were checked, and not the voters, links or transactions",
+        "Ask an administrator for `streambus grant USER monitor`.",
+        (LOSE_BROKER,),
+        is_warning=True,
+    ),
+}
+
+
+def describe(
+    code: str,
+    detail: str = "",
+    brokers: Iterable[int] = (),
+    partitions: Iterable[TopicPartition] = (),
+) -> HealthProblem:
+    """Build a problem of a kind in `KINDS`."""
+    kind, nodes = KINDS[code], tuple(sorted(brokers))
+    # Users' topics come first, then internal ones, then those that the observer may not see.
+    found = sorted(partitions, key=lambda each: (not each.topic, each.topic[:2] == "__", each))
+    named = [each for each in found[:_NAMED_MAX] if each.topic]
+    listed, is_one = ", ".join(map(str, named)), len(found) == 1
+    if len(named) < len(found):
+        listed += f" and {len(found) - len(named)} more" if named else "(hidden)"
+    values = {
+        "detail": detail,
+        "broker": nodes[0] if nodes else "ID",
+        "brokers": name_brokers(nodes),
+        "partitions": f"{'partition' if is_one else 'partitions'} {listed}",
+        "topic": named[0].topic if named else "TOPIC",
+        "partition": named[0].partition if named else "PARTITION",
+        "has": "has" if is_one else "have",
+        "is": "is" if is_one else "are",
+    }
+    message, remedy = kind.message.format_map(values), kind.remedy.format_map(values)
+    return HealthProblem(code, message, remedy, kind.prevents, nodes, tuple(found))
+
+
+def name_brokers(node_ids: Iterable[int]) -> str:
+    """Name brokers in a sentence."""
+    names = [str(each) for each in sorted(node_ids)]
+    return f"broker{'s' * (len(names) > 1)} {', '.join(names)}" if names else "a complete replica"

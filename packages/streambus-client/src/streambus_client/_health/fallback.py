@@ -1,0 +1,105 @@
+"""Assembles a broker's status from other requests than BROKER_STATUS.
+
+That is needed for brokers of earlier releases, and for users who may not describe the cluster.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._admin_operations import min_in_sync
+from streambus_client._health.assessment import as_status
+from streambus_client.errors import BrokerError, NotAllowedError
+from streambus_protocol import (
+    LATEST,
+    BrokerCondition,
+    ClusterLayout,
+    ClusterMember,
+    DescribeClusterRequest,
+    DescribeTopicsRequest,
+    ErrorCode,
+    HealthRequest,
+    ListOffsetsRequest,
+    MetadataRequest,
+    OffsetQuery,
+    PartitionName,
+    PartitionPlacement,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping, Sequence
+
+    from streambus_client._operations import Operation
+    from streambus_protocol import BrokerStatusResponse, MetadataResponse, PartitionTrouble
+
+    _Ask = Callable[[tuple[Any, ...]], Operation[Any]]
+
+
+def assemble_status(ask: _Ask) -> Operation[tuple[BrokerStatusResponse, bool]]:
+    """Return the status of the broker behind ``ask``, and whether permissions have limited it."""
+    status = as_status((yield from ask(HealthRequest())))
+    metadata = yield from ask(MetadataRequest(None))
+    try:
+        cluster = yield from ask(DescribeClusterRequest())
+        members, applied, troubles = cluster.members, cluster.applied, cluster.trouble
+    except NotAllowedError:
+        cluster, applied, troubles = None, 0, ()
+        members = tuple(
+            ClusterMember(each.broker_id, each.host, each.port, each.rack, 0, "alive", "none", 0, 0)
+            for each in metadata.brokers
+        )
+    configs = yield from _configs(ask, tuple(each.name for each in metadata.topics))
+    placements = tuple(_placements(metadata, configs, troubles))
+    voters = tuple(each.broker_id for each in members if each.role == "voter")
+    layout = ClusterLayout(
+        metadata.cluster_id, metadata.controller, applied, voters, members, placements,
+        has_links=cluster is not None,
+    )  # fmt: skip
+    hidden = yield from _hidden(ask, [e for e in placements if e.leader == status.health.broker_id])
+    return status._replace(conditions=status.conditions + hidden, layout=layout), cluster is None
+
+
+def _configs(ask: _Ask, topics: tuple[str, ...]) -> Operation[dict[str, dict[str, str]]]:
+    """The settings of topics, if the broker gives them."""
+    with suppress(BrokerError):
+        response = yield from ask(DescribeTopicsRequest(topics))
+        return {
+            name: {setting.name: setting.value for setting in topic.settings}
+            for name, topic in zip(topics, response.topics, strict=False)
+        }
+    return {}
+
+
+def _placements(
+    metadata: MetadataResponse,
+    configs: Mapping[str, Mapping[str, str]],
+    troubles: Sequence[PartitionTrouble],
+) -> Iterator[PartitionPlacement]:
+    moves = {(each.topic, each.partition): (each.adding, each.removing) for each in troubles}
+    for topic in metadata.topics:
+        for each in topic.partitions:
+            name = PartitionName(topic.name, each.partition)
+            adding, removing = moves.get(name, ((), ()))
+            count = len(each.replicas) - max(len(adding), len(removing))
+            minimum = min_in_sync(configs.get(topic.name, {}), count)
+            # METADATA omits fenced members, so an election may be waiting for any replica.
+            in_sync = each.in_sync if each.leader >= 0 else each.replicas
+            unproven = tuple(node for node in in_sync if node not in each.in_sync)
+            yield PartitionPlacement(
+                each.leader, each.replicas, in_sync, unproven, adding, removing, minimum, (name,)
+            )
+
+
+def _hidden(ask: _Ask, led: Sequence[PartitionPlacement]) -> Operation[tuple[BrokerCondition, ...]]:
+    """Find the partitions whose leader lacks the replicas to confirm its end offset."""
+    names = [name for e in led if len(e.in_sync) < e.min_in_sync for name in e.partitions]
+    if not names:
+        return ()
+    response = yield from ask(ListOffsetsRequest(tuple(OffsetQuery(*e, LATEST) for e in names)))
+    hidden = tuple(
+        name
+        for name, found in zip(names, response.partitions, strict=False)
+        if found.error == ErrorCode.OFFSET_NOT_AVAILABLE
+    )
+    return (BrokerCondition("records_hidden", "", hidden, -1),) if hidden else ()

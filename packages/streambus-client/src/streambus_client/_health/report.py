@@ -1,0 +1,95 @@
+"""The input and the result of a health assessment."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping, Sequence
+
+    from streambus_client._cluster_operations import PartitionTrouble
+    from streambus_client._types import BrokerHealth, TopicPartition
+    from streambus_protocol import (
+        BrokerStatusResponse,
+        ClusterLayout,
+        HealthResponse,
+        LinkDescription,
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterFacts:
+    """What an observer has gathered about a cluster.
+
+    Attributes:
+        layout: the newest metadata that a broker gave.
+        statuses: the responses by node id; a `HealthResponse` from a broker of an earlier release.
+        silent: why a broker did not respond, by node id.
+        foreign: known addresses at which another cluster responds.
+        links: the cluster's links; None if their state could not be fetched.
+        is_limited: whether the observer lacks the permission to describe the cluster.
+        topics: the only topics to assess; None for all.
+    """
+
+    layout: ClusterLayout
+    statuses: Mapping[int, BrokerStatusResponse | HealthResponse]
+    silent: Mapping[int, str] = field(default_factory=dict)
+    foreign: Collection[str] = ()
+    links: Sequence[LinkDescription] | None = ()
+    is_limited: bool = False
+    topics: Collection[str] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class HealthProblem:
+    """One finding about a cluster.
+
+    Attributes:
+        code: its kind, such as ``partition_offline``; stable across releases.
+        message: what is wrong, for people.
+        remedy: what to do about it. Commands stand between backticks.
+        prevents: which of ``write``, ``read`` and ``lose_broker`` it rules out.
+        brokers: the node ids concerned; for an offline partition, those that its election awaits.
+        partitions: the partitions concerned.
+    """
+
+    code: str
+    message: str
+    remedy: str
+    prevents: tuple[str, ...] = ()
+    brokers: tuple[int, ...] = ()
+    partitions: tuple[TopicPartition, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterHealth:
+    """The health of a cluster.
+
+    Attributes:
+        can_write: whether every partition accepts records with ``acks="all"``.
+        can_read: whether every acknowledged record can be read, by consumer groups too.
+        can_lose_broker: whether both would still hold after the loss of any one broker.
+        problems: faults that need an operator, the worst first.
+        warnings: findings that may be intended or pass by themselves, such as a single broker.
+        brokers: the components of each broker, except fenced brokers that do not respond.
+        troubles: the replicas of each partition that needs attention or is being reassigned.
+        partition_count: how many partitions were assessed.
+        ca_key_holders: the responding brokers that have ``ca.key``; None if no broker is known to
+            use certificates.
+    """
+
+    can_write: bool
+    can_read: bool
+    can_lose_broker: bool
+    problems: tuple[HealthProblem, ...]
+    warnings: tuple[HealthProblem, ...]
+    brokers: tuple[BrokerHealth, ...]
+    troubles: tuple[PartitionTrouble, ...]
+    partition_count: int
+    ca_key_holders: tuple[int, ...] | None
+
+    @property
+    def healthy(self) -> bool:
+        """Whether there are no problems; there may be warnings."""
+        return not self.problems

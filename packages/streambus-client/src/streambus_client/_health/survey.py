@@ -1,0 +1,177 @@
+"""Gathers the facts about a cluster's health. Operations, as in ``_operations``.
+
+All brokers are asked at the same time, and no request needs a controller or a leader. So a broken
+cluster costs one timeout for the known addresses, and one for the brokers that these name.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from streambus_client._addresses import Address
+from streambus_client._arguments import texts_of
+from streambus_client._health.assessment import assess_cluster
+from streambus_client._health.fallback import assemble_status
+from streambus_client._health.report import ClusterFacts
+from streambus_client._operations import Parallel, Patience, ask_one
+from streambus_client.errors import (
+    BrokerUnreachableError,
+    CertificateRefusedError,
+    ClientError,
+    NotAllowedError,
+    ProtocolViolationError,
+    WrongClusterError,
+    error_for,
+)
+from streambus_protocol import (
+    BrokerInfo,
+    BrokerStatusRequest,
+    DescribeLinksRequest,
+    ErrorCode,
+    MetadataResponse,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streambus_client._health.report import ClusterHealth
+    from streambus_client._operations import Operation, Session
+    from streambus_protocol import BrokerStatusResponse, ClusterLayout, LinkDescription
+
+RESPONSE_S = 3.0
+"""A broker that takes longer to respond counts as down."""
+
+
+class _Report(NamedTuple):
+    """One broker's response."""
+
+    address: Address
+    status: BrokerStatusResponse
+    layout: ClusterLayout
+    is_limited: bool
+
+
+def cluster_health(
+    session: Session, topics: Sequence[str] | None, deadline: float
+) -> Operation[ClusterHealth]:
+    """Ask every broker, and assess the responses."""
+    chosen = None if topics is None else frozenset(texts_of("topics", topics))
+    survey = _Survey(session)
+    yield from survey.reach_any(deadline)
+    while unasked := survey.unasked():
+        yield from survey.ask(unasked)
+    newest = survey.newest()
+    layout = newest.layout
+    living = tuple(BrokerInfo(*each[:4]) for each in layout.members if each.state != "fenced")
+    metadata = MetadataResponse(layout.cluster_id, layout.controller, living, ())
+    session.cluster.apply(metadata, (), newest.address, session.clock())
+    if chosen and layout.controller >= 0:
+        known = {name.topic for each in layout.placements for name in each.partitions}
+        if unknown := chosen - known:
+            raise error_for(ErrorCode.UNKNOWN_TOPIC, f"topic {min(unknown)!r}")
+    links = (yield from survey.links(newest.address)) if layout.has_links else ()
+    statuses, silent = survey.by_node(layout)
+    return assess_cluster(
+        ClusterFacts(layout, statuses, silent, survey.foreign, links, newest.is_limited, chosen)
+    )
+
+
+class _Survey:
+    """The responses so far. The client's cluster, or else the first to be named, is assessed."""
+
+    def __init__(self, session: Session) -> None:
+        self.foreign: set[str] = set()
+        self._session = session
+        self._cluster_id = session.cluster.cluster_id
+        self._timeout_s = min(RESPONSE_S, session.options.request_timeout_s)
+        self._reports: dict[Address, _Report] = {}
+        self._errors: dict[Address, ClientError] = {}
+
+    def reach_any(self, deadline: float) -> Operation[None]:
+        """Ask all known addresses until one responds; raise as `ask_any` does."""
+        with Patience(self._session, "a broker", deadline) as patience:
+            while True:
+                self._errors = errors = {}
+                yield from self.ask(self._session.cluster.candidates())
+                if self._reports:
+                    return
+                for address, error in errors.items():
+                    if not error.retriable:
+                        raise error
+                    if getattr(error, "is_refused", False):
+                        raise CertificateRefusedError({str(address): self._reason(address)})
+                reasons = {str(address): self._reason(address) for address in errors}
+                yield patience.pause(BrokerUnreachableError(reasons))
+
+    def ask(self, addresses: Sequence[Address]) -> Operation[None]:
+        """Ask brokers at the same time, and keep the results."""
+        results = yield Parallel([self._report(each) for each in addresses])
+        for address, result in zip(addresses, results, strict=True):
+            if isinstance(result, ClientError):
+                self._errors[address] = result
+            else:
+                cluster_id = result.layout.cluster_id
+                self._cluster_id = self._cluster_id or cluster_id
+                if cluster_id in ("", self._cluster_id):
+                    self._reports[address] = result
+                else:
+                    detail = f"it belongs to cluster {cluster_id}"
+                    self._errors[address] = error_for(ErrorCode.WRONG_CLUSTER, str(address), detail)
+            if isinstance(self._errors.get(address), WrongClusterError):
+                self.foreign.add(str(address))
+            self._session.cluster.note_answer(address, came=address in self._reports)
+
+    def newest(self) -> _Report:
+        """The report with the most current metadata."""
+        return max(
+            self._reports.values(),
+            key=lambda e: (e.layout.controller >= 0, e.layout.applied, e.status.has_lease),
+        )
+
+    def unasked(self) -> list[Address]:
+        """The members' advertised addresses that have not been tried."""
+        members = dict.fromkeys(Address(e.host, e.port) for e in self.newest().layout.members)
+        return [each for each in members if each not in self._reports and each not in self._errors]
+
+    def by_node(
+        self, layout: ClusterLayout
+    ) -> tuple[dict[int, BrokerStatusResponse], dict[int, str]]:
+        """The statuses, and why the others lack. Clients need a member's advertised address."""
+        statuses = {each.status.health.broker_id: each.status for each in self._reports.values()}
+        silent = {}
+        for member in layout.members:
+            address = Address(member.host, member.port)
+            if address in self._errors:
+                silent[member.broker_id] = self._reason(address)
+            elif (found := self._reports[address].status.health.broker_id) != member.broker_id:
+                silent[member.broker_id] = f"broker {found} responds there"
+        # A removed broker may still run at a bootstrap address.
+        own = {*layout.voters, *(each.broker_id for each in layout.members)} or set(statuses)
+        return {n: each for n, each in statuses.items() if n in own and n not in silent}, silent
+
+    def links(self, address: Address) -> Operation[Sequence[LinkDescription] | None]:
+        """The cluster's links; None if the broker does not describe them in time."""
+        request = DescribeLinksRequest()
+        try:
+            response = yield from ask_one(self._session, address, request, self._timeout_s)
+        except ProtocolViolationError:  # a release without links
+            return ()
+        except ClientError:
+            return None
+        return tuple(response.links)
+
+    def _report(self, address: Address) -> Operation[_Report]:
+        def ask(request: tuple[Any, ...]) -> Operation[Any]:
+            return ask_one(self._session, address, request, self._timeout_s)
+
+        try:
+            status, is_limited = (yield from ask(BrokerStatusRequest(with_layout=True))), False
+        except (ProtocolViolationError, NotAllowedError):
+            status, is_limited = yield from assemble_status(ask)
+        if status.layout is None:
+            raise ProtocolViolationError(f"{address} left the layout out of its status")
+        return _Report(address, status, status.layout, is_limited)
+
+    def _reason(self, address: Address) -> str:
+        error = self._errors[address]
+        return str(getattr(error, "reason", error)).removeprefix(f"{address} ")

@@ -1,0 +1,97 @@
+"""BROKER_STATUS: the facts from which the health of a cluster is assessed."""
+
+from streambus_protocol._cluster_messages import ClusterMember
+from streambus_protocol._messages import HealthResponse
+from streambus_protocol._shape import Int32, Int64
+from streambus_protocol._tuples import NamedTuple
+
+
+class BrokerStatusRequest(NamedTuple):
+    """Ask a broker what it observes. It responds without waiting for any other broker."""
+
+    with_layout: bool
+
+
+class PartitionName(NamedTuple):
+    """A partition. ``topic`` is empty if the caller may not describe the topic."""
+
+    topic: str
+    partition: Int32
+
+
+class BrokerCondition(NamedTuple):
+    """Something unusual that only this broker can observe.
+
+    ``code`` is a problem code of the health guide. ``peer`` is the other broker concerned, or -1.
+    """
+
+    code: str
+    detail: str
+    partitions: tuple[PartitionName, ...]
+    peer: Int32
+
+
+class PartitionPlacement(NamedTuple):
+    """Partitions with the same leader and replicas.
+
+    ``in_sync`` includes fenced brokers. Its ``unproven`` members have started without a clean stop,
+    and have not caught up since.
+    """
+
+    leader: Int32
+    replicas: tuple[Int32, ...]
+    in_sync: tuple[Int32, ...]
+    unproven: tuple[Int32, ...]
+    adding: tuple[Int32, ...]
+    removing: tuple[Int32, ...]
+    min_in_sync: Int32
+    partitions: tuple[PartitionName, ...]
+
+
+class ClusterLayout(NamedTuple):
+    """A broker's copy of the metadata, up to the log index ``applied``.
+
+    ``controller`` is -1 while the broker knows none.
+    """
+
+    cluster_id: str
+    controller: Int32
+    applied: Int64
+    voters: tuple[Int32, ...]
+    members: tuple[ClusterMember, ...]
+    placements: tuple[PartitionPlacement, ...]
+    has_links: bool
+
+
+class BrokerStatusResponse(NamedTuple):
+    """A broker's status. It serves records only while it ``has_lease``.
+
+    ``has_ca_key``: whether it can sign certificates; nil if it runs without certificates.
+    """
+
+    health: HealthResponse
+    has_lease: bool
+    has_ca_key: bool | None
+    conditions: tuple[BrokerCondition, ...]
+    layout: ClusterLayout | None
+
+
+def replication_problem(
+    leader: int, in_sync_count: int, min_in_sync: int, replica_count: int, *, is_moving: bool
+) -> str | None:
+    """Classify a partition as in `PartitionTrouble`; None if it needs no attention.
+
+    Args:
+        leader: Its leader; negative for none.
+        in_sync_count: The number of its working in-sync replicas.
+        min_in_sync: The min_insync_replicas in force.
+        replica_count: The number of its replicas, without those that a reassignment adds.
+        is_moving: Whether it is being reassigned.
+    """
+    if leader < 0:
+        return "offline"
+    if in_sync_count < min_in_sync:
+        return "under_min_in_sync"
+    if in_sync_count < replica_count:
+        return "under_replicated"
+    return "reassigning" if is_moving else None

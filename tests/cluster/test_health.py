@@ -1,0 +1,161 @@
+"""`cluster_health` on simulated clusters: its answers match what clients experience."""
+
+import asyncio
+
+import pytest
+
+from streambus_broker.testing import SimulatedCluster
+from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
+from streambus_client.errors import BrokerUnreachableError, ClientError, TopicNotFoundError
+
+
+def run(cluster, scenario, **topic):
+    async def program():
+        async with (
+            AsyncAdmin(cluster.address, random=cluster.random) as admin,
+            AsyncProducer(
+                cluster.address, delivery_timeout_ms=20_000, random=cluster.random
+            ) as producer,
+        ):
+            await admin.create_topic("t", partitions=1, **topic)
+            await producer.send("t", b"first")
+            await asyncio.sleep(3)
+            await scenario(admin, producer, (await admin.describe_topic("t")).partitions[0])
+
+    cluster.run(program)
+
+
+def answers(health):
+    return health.can_write, health.can_read, health.can_lose_broker
+
+
+def by_code(health):
+    return {each.code: each for each in (*health.problems, *health.warnings)}
+
+
+@pytest.mark.parametrize(
+    ("brokers", "replicas", "warnings"),
+    [
+        (1, 1, {"single_broker"}),
+        (2, 2, {"too_few_voters", "at_min_in_sync"}),
+        (3, 1, {"at_min_in_sync"}),
+        (3, 2, {"at_min_in_sync"}),
+        (3, 3, set()),
+    ],
+)
+def test_a_lack_of_redundancy_is_only_a_warning(brokers, replicas, warnings):
+    async def scenario(admin, _producer, _place):
+        health = await admin.cluster_health()
+        assert health.healthy
+        assert set(by_code(health)) == warnings
+        assert answers(health) == (True, True, not warnings)
+
+    run(SimulatedCluster(1, brokers=brokers), scenario, replication_factor=replicas)
+
+
+@pytest.mark.parametrize(
+    ("fault", "code"), [("kill", "no_quorum"), ("pause", "no_quorum"), ("isolate", "no_controller")]
+)
+def test_one_failure_costs_the_margin_and_a_second_the_service(fault, code):
+    cluster = SimulatedCluster(1)
+
+    async def scenario(admin, producer, _place):
+        getattr(cluster, fault)(1)
+        await asyncio.sleep(10)
+        health = await admin.cluster_health()
+        assert answers(health) == (True, True, False)
+        assert by_code(health)["broker_down"].brokers == (1,)
+        await producer.send("t", b"second")
+        getattr(cluster, fault)(2)
+        await asyncio.sleep(10)
+        began_s = cluster.now_s
+        async with AsyncAdmin(cluster.address, random=cluster.random) as fresh:
+            health = await fresh.cluster_health()
+        assert cluster.now_s - began_s < 4
+        assert answers(health) == (False, False, False)
+        assert health.problems[0].code == code
+
+    run(cluster, scenario)
+
+
+def test_a_cluster_without_any_broker_is_unreachable():
+    cluster = SimulatedCluster(1, brokers=1)
+
+    async def scenario(admin, _producer, _place):
+        cluster.kill(1)
+        with pytest.raises(BrokerUnreachableError):
+            await admin.cluster_health()
+
+    run(cluster, scenario)
+
+
+def test_an_offline_partition_names_the_broker_that_its_election_awaits():
+    cluster = SimulatedCluster(1)
+
+    async def scenario(admin, _producer, place):
+        cluster.kill(place.leader)
+        await asyncio.sleep(10)
+        health = await admin.cluster_health()
+        assert answers(health) == (False, False, False)
+        offline = by_code(health)["partition_offline"]
+        assert (offline.brokers, offline.partitions) == ((place.leader,), (TopicPartition("t", 0),))
+        assert "elect-unclean t 0" in offline.remedy
+        await admin.create_topic("other", replication_factor=2)
+        assert (await admin.cluster_health(["other"])).healthy
+        with pytest.raises(TopicNotFoundError):
+            await admin.cluster_health(["none"])
+        cluster.start(place.leader)
+        await asyncio.sleep(10)
+        assert (await admin.cluster_health()).healthy
+
+    run(cluster, scenario, replication_factor=1)
+
+
+def test_a_new_leader_without_enough_replicas_reports_its_hidden_records():
+    cluster = SimulatedCluster(1)
+
+    async def scenario(admin, producer, place):
+        await producer.send("t", b"acknowledged")
+        cluster.kill(place.leader)
+        await asyncio.sleep(5)
+        health = await admin.cluster_health()
+        assert answers(health) == (False, False, False)
+        assert {"records_hidden", "under_min_in_sync"} <= set(by_code(health))
+        assert (await admin.describe_topic("t")).partitions[0].latest == -1
+        await admin.alter_topic("t", config={"min_insync_replicas": 1})  # the remedy
+        await asyncio.sleep(5)
+        assert answers(await admin.cluster_health()) == (True, True, False)
+        assert (await admin.describe_topic("t")).partitions[0].latest == 2
+
+    run(cluster, scenario, replication_factor=2)
+
+
+def test_replicas_that_reach_only_the_controller_cannot_commit():
+    cluster = SimulatedCluster(1)
+
+    async def scenario(admin, producer, _place):
+        others = sorted({1, 2, 3} - {(await admin.cluster()).controller})
+        await admin.reassign({TopicPartition("t", 0): others})
+        await asyncio.sleep(5)
+        cluster.partition(*others)
+        with pytest.raises(ClientError):
+            await producer.send("t", b"stalls")
+        health = await admin.cluster_health()
+        assert answers(health) == (False, True, False)
+        assert {"commit_stalled", "brokers_disconnected"} <= set(by_code(health))
+
+    run(cluster, scenario)
+
+
+def test_a_second_cluster_among_the_addresses_is_a_problem():
+    cluster = SimulatedCluster(1, brokers=1)
+    other = SimulatedCluster(brokers=1, beside=cluster)
+
+    async def scenario(_admin, _producer, _place):
+        async with AsyncAdmin([cluster.address, other.address], random=cluster.random) as admin:
+            for _ in range(2):  # before and after the client has learnt its cluster's id
+                (problem,) = (await admin.cluster_health()).problems
+                assert problem.code == "second_cluster"
+                assert other.address in problem.message
+
+    run(cluster, scenario)
