@@ -28,6 +28,7 @@ from streambus_protocol import (
     BackupRequest,
     BrokerStatusRequest,
     CommitOffsetsRequest,
+    CountMarkersRequest,
     CreateTopicsRequest,
     DeleteTopicsRequest,
     DescribeClusterRequest,
@@ -50,6 +51,7 @@ from streambus_protocol import (
     LinkFetchRequest,
     LinkPosition,
     ListOffsetsRequest,
+    MarkerQuery,
     MetadataRequest,
     NewTokenRequest,
     NewTopic,
@@ -148,6 +150,7 @@ TABLE: dict[ApiKey, tuple[Any, tuple[str, ...]]] = {
     ApiKey.RESTORE: (RestoreRequest("", b""), ("admin",)),
     ApiKey.DESCRIBE_REPLICAS: (DescribeReplicasRequest(()), ("monitor",)),
     ApiKey.BROKER_STATUS: (BrokerStatusRequest(with_layout=True), ("monitor",)),
+    ApiKey.COUNT_MARKERS: (CountMarkersRequest((MarkerQuery("t", 0, 0, 1, ()),)), ("read t",)),
     ApiKey.REPLICA_DIGEST: (ReplicaDigestRequest("t", 0, 0, 0, 1), ("monitor",)),
     ApiKey.ALTER_GRANTS: (AlterGrantsRequest("", (), ()), ("admin",)),
     ApiKey.ALTER_QUOTA: (AlterQuotaRequest("", {}), ("operate",)),
@@ -184,7 +187,7 @@ DESCRIBING = {
     ApiKey.METADATA, ApiKey.LIST_OFFSETS, ApiKey.OFFSET_FOR_LEADER_EPOCH, ApiKey.DESCRIBE_TOPICS,
     ApiKey.DESCRIBE_GROUPS, ApiKey.DESCRIBE_CLUSTER, ApiKey.DESCRIBE_REPLICAS,
     ApiKey.REPLICA_DIGEST, ApiKey.DESCRIBE_TRANSACTIONS, ApiKey.SCHEMAS, ApiKey.DESCRIBE_LINKS,
-    ApiKey.BROKER_STATUS,
+    ApiKey.BROKER_STATUS, ApiKey.COUNT_MARKERS,
 }  # fmt: skip
 
 

@@ -109,6 +109,9 @@ def test_a_broker_whose_files_vanish_refuses_records_and_serves_reads(tmp_path, 
             assert time.monotonic() < deadline_s
             time.sleep(0.05)
         assert not running.broker.health().ready
+        health = admin.cluster_health()
+        assert not health.can_write
+        assert "directory_vanished" in {each.code for each in health.problems}
         with (
             Producer(running.address, delivery_timeout_ms=300) as producer,
             pytest.raises(ClientError),

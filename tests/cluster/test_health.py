@@ -1,6 +1,7 @@
 """`cluster_health` on simulated clusters: its answers match what clients experience."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -53,10 +54,8 @@ def test_a_lack_of_redundancy_is_only_a_warning(brokers, replicas, warnings):
     run(SimulatedCluster(1, brokers=brokers), scenario, replication_factor=replicas)
 
 
-@pytest.mark.parametrize(
-    ("fault", "code"), [("kill", "no_quorum"), ("pause", "no_quorum"), ("isolate", "no_controller")]
-)
-def test_one_failure_costs_the_margin_and_a_second_the_service(fault, code):
+@pytest.mark.parametrize("fault", ["kill", "pause", "isolate"])
+def test_one_failure_costs_the_margin_and_a_second_the_service(fault):
     cluster = SimulatedCluster(1)
 
     async def scenario(admin, producer, _place):
@@ -73,9 +72,75 @@ def test_one_failure_costs_the_margin_and_a_second_the_service(fault, code):
             health = await fresh.cluster_health()
         assert cluster.now_s - began_s < 4
         assert answers(health) == (False, False, False)
-        assert health.problems[0].code == code
+        assert health.problems[0].code == "no_quorum"
+        assert "streambus recover" in health.problems[0].remedy
 
     run(cluster, scenario)
+
+
+def test_brokers_that_reach_only_the_client_have_no_controller():
+    cluster = SimulatedCluster(1)
+
+    async def scenario(admin, _producer, _place):
+        for pair in ((1, 2), (1, 3), (2, 3)):
+            cluster.partition(*pair)
+        await asyncio.sleep(10)
+        health = await admin.cluster_health()
+        assert answers(health) == (False, False, False)
+        assert health.problems[0].code == "no_controller"
+        cluster.heal()
+        await asyncio.sleep(20)
+        assert answers(await admin.cluster_health()) == (True, True, True)
+
+    run(cluster, scenario)
+
+
+def test_a_full_disk_prevents_writing_but_not_reading():
+    cluster = SimulatedCluster(1, brokers=1, disk_free_bytes_min=4 << 20)
+
+    async def scenario(admin, _producer, _place):
+        await admin.reset_group("g", {TopicPartition("t", 0): 0})
+        disk = cluster.machines[1].disk
+        disk.capacity_bytes = disk.used_bytes + (2 << 20)
+        await asyncio.sleep(5)
+        health = await admin.cluster_health()
+        assert answers(health) == (False, True, False)
+        assert [each.code for each in health.problems] == ["leader_read_only", "disk_full"]
+
+    run(cluster, scenario)
+
+
+def test_a_transaction_without_its_coordinator_blocks_readers():
+    cluster = SimulatedCluster(1, brokers=5, transaction_timeout_ms=25_000)
+
+    async def scenario(admin, producer, place):
+        others = sorted(set(cluster.machines) - {place.leader})[:3]
+        await admin.reset_group("g", {TopicPartition("t", 0): 0})
+        shards = (await admin.describe_topic("__coordination")).partitions
+        await admin.reassign(
+            {TopicPartition("__coordination", e.partition): others for e in shards}
+        )
+        await asyncio.sleep(5)
+        with suppress(ClientError):  # it expires
+            async with producer.transaction() as transaction:
+                for _ in range(3):  # only full batches leave before the end
+                    await transaction.send("t", bytes(600_000))
+                await asyncio.sleep(20)
+                young = await admin.cluster_health()
+                for each in others[1:]:
+                    cluster.kill(each)
+                await asyncio.sleep(20)
+                old = await admin.cluster_health()
+                for each in others[1:]:
+                    cluster.start(each)
+        assert young.healthy
+        assert "transaction_open" in by_code(young)
+        assert by_code(old)["stable_offset_stuck"].partitions == (TopicPartition("t", 0),)
+        assert "coordinator_unavailable" in by_code(old)
+        await asyncio.sleep(30)
+        assert (await admin.cluster_health()).healthy
+
+    run(cluster, scenario, replication_factor=1)
 
 
 def test_a_cluster_without_any_broker_is_unreachable():

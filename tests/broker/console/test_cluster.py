@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.http.console import reading
 from streambus_broker.http.console.positions import NAMED_MAX
 from streambus_client import Admin, Consumer, Producer, TopicPartition
 from tests.broker.conftest import config_for
@@ -147,7 +146,7 @@ def test_the_overview_names_the_problem_of_another_broker(tmp_path: Path) -> Non
             folder.rename(tmp_path / "unmounted")
             folder.touch()
             wait_until(lambda: "is no folder" in site.get("broker", id=1).text)
-            assert "Broker 1, backup: " in site.get("").text
+            assert re.search("The backup: .* is no folder", site.get("").text)
 
 
 def test_a_topic_does_not_look_unread_while_its_coordinator_is_away(tmp_path: Path) -> None:
@@ -165,10 +164,7 @@ def test_a_topic_does_not_look_unread_while_its_coordinator_is_away(tmp_path: Pa
     assert re.search("Some groups have no coordinator|Groups of broker 1 are missing", page.text)
 
 
-def test_a_page_that_has_waited_for_a_silent_broker_refreshes_soon(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(reading, "_TIMEOUT_S", 1.0)
+def test_a_page_that_has_waited_for_a_silent_broker_refreshes_soon(tmp_path: Path) -> None:
     config = config_for(tmp_path / "1", http="127.0.0.1:0", broker_timeout_ms=60_000)
     with EmbeddedBroker(config) as first:
         site = Site(str(first.http_address))
@@ -179,6 +175,6 @@ def test_a_page_that_has_waited_for_a_silent_broker_refreshes_soon(
             page = site.get("")
         finally:
             second.end(signal.SIGKILL)
-    assert "Broker 2, no answer" in page.text
+    assert re.search(r"Broker 2 at \S+ is away", page.text)
     [pace_s] = re.findall(r'hx-trigger="every (\d+)s"', page.source)
-    assert int(pace_s) < 50, "the second of waiting counts as work"
+    assert int(pace_s) < 50, "the waiting counts as work"

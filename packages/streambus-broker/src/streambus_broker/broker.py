@@ -68,6 +68,9 @@ from streambus_broker.requests.tracing import trace_requests
 from streambus_broker.schemas.registry import Registry
 from streambus_broker.scrubbing.rounds import Scrubber, scrub
 from streambus_broker.security.loading import load_credentials
+from streambus_broker.status.reporter import StatusReporter
+from streambus_broker.status.stalls import LOOK_S as STALLS_S
+from streambus_broker.status.stalls import Stalls
 from streambus_broker.system import require_supported_system
 from streambus_broker.telemetry import check_tracing
 from streambus_broker.telemetry.health import Facts, judge
@@ -120,6 +123,7 @@ class Broker(BrokerAliases):
         schemas: The schema registry.
         conductor: The broker's role in backups.
         links: The service that runs links between clusters.
+        status: Reports this broker's share of the cluster's health.
         jobs: The background work.
         history: Its recent metrics; present while HTTP is on.
         failed: Set when the broker cannot continue and must be stopped.
@@ -147,6 +151,7 @@ class Broker(BrokerAliases):
     schemas: Registry
     conductor: Conductor
     links: LinksApi
+    status: StatusReporter
     history: History
     scrubber: Scrubber | None = None
     data_tree: LSMTree
@@ -328,6 +333,7 @@ class Broker(BrokerAliases):
             node, quorum, self.coordinators.commits, self._doors.object_store
         )
         self.links = LinksApi(node, quorum, self.coordinators, self.schemas, self._doors)
+        self.status = StatusReporter(node, quorum, Stalls(node, self.coordinators), self.health)
         table = make_table(
             self.handlers,
             node,
@@ -338,7 +344,7 @@ class Broker(BrokerAliases):
             self.logins,
             self.schemas,
             self.conductor,
-            self.health,
+            self.status,
         )
         self.pipeline = Pipeline(server, (*table, *link_rows(self.links, node)))
         set_rules(node, quorum, self.pipeline, self.logins)
@@ -371,6 +377,7 @@ class Broker(BrokerAliases):
         jobs.every(EXPIRE_S, "expire_groups", self.coordinators.expire)
         jobs.every(ASK_S, "group_lag", self.ends.ask)
         jobs.every(LOOK_S, "watch_storage", storage.look)
+        jobs.every(STALLS_S, "watch_stalls", self.status.stalls.look)
         jobs.every(STAMP_S, "stamp_directory", node.stamps.look)
         jobs.every(COMPARE_S, "compare_logs", LogComparison(node, quorum).look)
         jobs.begin(stamp_periodically(node, quorum))

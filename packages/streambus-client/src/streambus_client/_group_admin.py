@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -20,6 +21,7 @@ from streambus_client._operations import (
     Operation,
     Pause,
     Session,
+    ask_one,
     at_leader,
     leader,
     refresh,
@@ -39,12 +41,15 @@ from streambus_protocol import (
     NO_OFFSET,
     OFFSET_EXPIRED,
     AlterGroupRequest,
+    BatchFlags,
+    CountMarkersRequest,
     DescribeGroupsRequest,
     ErrorCode,
     FetchPartition,
     FetchRequest,
     GroupDescription,
     GroupOffset,
+    MarkerQuery,
     decode_columns,
     iterate_batches,
 )
@@ -55,6 +60,7 @@ if TYPE_CHECKING:
     from streambus_protocol import FetchResponse
 
 STALLED_MS = 60_000
+_SKIPPED_MARKERS_MAX = 32
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +124,7 @@ class GroupPartitionInfo:
         committed_ms: when the offset was stored last; None for never.
         moving: whether its member was asked to give it back.
         lag_ms: the age of the first record that is not done; 0 for none, None for unknown.
+        markers: unfinished offsets that hold transaction markers instead of records.
     """
 
     topic: str
@@ -130,13 +137,14 @@ class GroupPartitionInfo:
     committed_ms: int | None
     moving: bool
     lag_ms: int | None
+    markers: int = 0
 
     @property
     def lag(self) -> int | None:
         """How many records are left to be done; None where that is not known."""
         if self.offset is None or self.latest is None:
             return None
-        return max(self.latest - self.offset - self.finished_beyond, 0)
+        return max(self.latest - self.offset - self.finished_beyond - self.markers, 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -232,12 +240,13 @@ def describe_group(
         ends = yield from list_offsets(session, queries, deadline)
     except BrokerError:  # a topic was deleted meanwhile: its offsets go, too
         ends = {}
+    markers = yield from _count_markers(session, group, ends, deadline)
     ages_ms: dict[TopicPartition, int | None] = {}
     for each in group.partitions:
         where = TopicPartition(each.topic, each.partition)
         if where in ends and each.offset >= 0:
             ages_ms[where] = 0
-            if each.offset + each.finished_count < ends[where]:
+            if each.offset + each.finished_count + markers.get(where, 0) < ends[where]:
                 first_ms = yield from _timestamp_at(session, where, each.offset, deadline)
                 ages_ms[where] = None if first_ms is None else max(now_ms - first_ms, 0)
     return GroupInfo(
@@ -264,6 +273,7 @@ def describe_group(
                 finished_beyond=each.finished_count,
                 committed_ms=None if each.committed_ms < 0 else each.committed_ms,
                 moving=each.moving,
+                markers=markers.get(TopicPartition(each.topic, each.partition), 0),
                 lag_ms=ages_ms.get(TopicPartition(each.topic, each.partition)),
             )
             for each in group.partitions
@@ -341,22 +351,46 @@ def delete_group(session: Session, name: str, deadline: float, *, dry_run: bool)
     yield from at_coordinator(session, name, request, deadline)
 
 
+def _count_markers(
+    session: Session, group: GroupDescription, ends: Mapping[TopicPartition, int], deadline: float
+) -> Operation[dict[TopicPartition, int]]:
+    """Have the leaders count the markers ahead of a group; brokers of earlier releases cannot."""
+    by_leader: dict[Address, dict[TopicPartition, MarkerQuery]] = {}
+    for each in group.partitions:
+        where = TopicPartition(each.topic, each.partition)
+        if 0 <= each.offset < ends.get(where, 0) and (each.finished or not each.finished_count):
+            address = yield from leader(session, where, deadline)
+            query = MarkerQuery(*where, each.offset, ends[where], each.finished)
+            by_leader.setdefault(address, {})[where] = query
+    counts: dict[TopicPartition, int] = {}
+    for address, queries in by_leader.items():
+        with suppress(ClientError):  # the lag is then an upper bound
+            request = CountMarkersRequest(tuple(queries.values()))
+            left_s = max(deadline - session.clock(), 0.001)
+            response = yield from ask_one(session, address, request, left_s)
+            counts.update(zip(queries, response.counts, strict=False))
+    return counts
+
+
 def _timestamp_at(
     session: Session, where: TopicPartition, offset: int, deadline: float
 ) -> Operation[int | None]:
     """The time of the first record from an offset on; None if it cannot be had."""
-    wanted = FetchPartition(where.topic, where.partition, offset, -1, 1)
-    request = FetchRequest(0, 1, 1, (wanted,))
     try:
-        answer = yield from at_leader(
-            session, where, request, _fetched_code, deadline, repeatable=True
-        )
-        for _, view in iterate_batches(answer.partitions[0].batches):
-            columns = decode_columns(view)
-            deltas = columns.timestamp_deltas or [0] * len(columns.values)
-            for place, delta in zip(columns.offsets, deltas, strict=True):
-                if place >= offset:
-                    return columns.header.base_timestamp_ms + delta
+        for _ in range(_SKIPPED_MARKERS_MAX):
+            request = FetchRequest(0, 1, 1, (FetchPartition(*where, offset, -1, 1),))
+            answer = yield from at_leader(
+                session, where, request, _fetched_code, deadline, repeatable=True
+            )
+            if not answer.partitions[0].batches:
+                break
+            for header, view in iterate_batches(answer.partitions[0].batches):
+                if not header.flags & BatchFlags.CONTROL:
+                    columns = decode_columns(view)
+                    for place, time_ms in zip(columns.offsets, columns.timestamps_ms, strict=True):
+                        if place >= offset:
+                            return time_ms
+                offset = header.next_offset
     except (ClientError, BatchError):  # it was deleted meanwhile, say
         pass
     return None

@@ -124,6 +124,8 @@ from streambus_protocol._group_messages import (
     ClaimResult,
     CommitOffsetsRequest,
     CommitOffsetsResponse,
+    CountMarkersRequest,
+    CountMarkersResponse,
     DescribeGroupsRequest,
     DescribeGroupsResponse,
     GroupClaim,
@@ -133,6 +135,7 @@ from streambus_protocol._group_messages import (
     GroupMember,
     GroupOffset,
     GroupPartition,
+    MarkerQuery,
     OffsetRange,
 )
 from streambus_protocol._link_messages import (
@@ -386,6 +389,8 @@ __all__ = [
     "CommitOffsetsResponse",
     "ComponentHealth",
     "CopyDescription",
+    "CountMarkersRequest",
+    "CountMarkersResponse",
     "CreateTopicsRequest",
     "CreateTopicsResponse",
     "DeleteTopicsRequest",
@@ -462,6 +467,7 @@ __all__ = [
     "ListOffsetsResponse",
     "LogEnd",
     "LoneRecord",
+    "MarkerQuery",
     "MetadataRequest",
     "MetadataResponse",
     "NamedTuple",

@@ -60,6 +60,7 @@ class ApiKey(IntEnum):
     COMMIT_OFFSETS = 31
     DESCRIBE_GROUPS = 32
     ALTER_GROUP = 33
+    COUNT_MARKERS = 34
     END_TRANSACTION = 40
     DESCRIBE_TRANSACTIONS = 41
     ABORT_TRANSACTION = 42
@@ -170,8 +171,9 @@ APIS: dict[int, Api] = {
         Api(ApiKey.BROKER_STATUS, 0, 0, sm.BrokerStatusRequest, sm.BrokerStatusResponse),
         Api(ApiKey.GROUP_HEARTBEAT, 0, 1, gm.GroupHeartbeatRequest, gm.GroupHeartbeatResponse),
         Api(ApiKey.COMMIT_OFFSETS, 0, 0, gm.CommitOffsetsRequest, gm.CommitOffsetsResponse),
-        Api(ApiKey.DESCRIBE_GROUPS, 0, 1, gm.DescribeGroupsRequest, gm.DescribeGroupsResponse),
+        Api(ApiKey.DESCRIBE_GROUPS, 0, 2, gm.DescribeGroupsRequest, gm.DescribeGroupsResponse),
         Api(ApiKey.ALTER_GROUP, 0, 0, gm.AlterGroupRequest, gm.AlterGroupResponse),
+        Api(ApiKey.COUNT_MARKERS, 0, 0, gm.CountMarkersRequest, gm.CountMarkersResponse),
         Api(ApiKey.END_TRANSACTION, 0, 0, tm.EndTransactionRequest, tm.EndTransactionResponse),
         Api(
             ApiKey.DESCRIBE_TRANSACTIONS,

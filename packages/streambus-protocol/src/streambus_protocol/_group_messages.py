@@ -175,6 +175,7 @@ class GroupPartition(NamedTuple):
     ``finished_count``: offsets beyond it that are done. ``committed_ms``: when, -1 for never.
     ``moving``: its member was asked to give it back. ``epoch`` is -1 where a member of one of
     Kafka's classic groups is assigned the partition, and the group has no offset for it yet.
+    ``finished``: the ranges that ``finished_count`` counts.
     """
 
     topic: str
@@ -186,6 +187,32 @@ class GroupPartition(NamedTuple):
     finished_count: Int64
     committed_ms: Int64
     moving: bool
+    finished: Annotated[tuple[OffsetRange, ...], Since(2)] = ()
+
+
+class MarkerQuery(NamedTuple):
+    """The offsets from ``start`` up to ``stop``, without the ascending ranges ``finished``."""
+
+    topic: str
+    partition: Int32
+    start: Int64
+    stop: Int64
+    finished: tuple[OffsetRange, ...]
+
+
+class CountMarkersRequest(NamedTuple):
+    """Ask a replica how many offsets hold control batches, which are no part of a lag."""
+
+    partitions: tuple[MarkerQuery, ...]
+
+
+class CountMarkersResponse(NamedTuple):
+    """The markers found, in the request's order; 0 for a partition that the broker lacks.
+
+    One request reads a limited amount. So a long range may need several until all are found.
+    """
+
+    counts: tuple[Int64, ...]
 
 
 class GroupDescription(NamedTuple):

@@ -6,8 +6,6 @@ from typing import TYPE_CHECKING
 
 from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 
-from streambus_broker.http.lag import lag_of
-
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -36,7 +34,7 @@ def group_metrics(broker: BrokerView) -> Iterator[Metric]:
                 continue
             key = [group.name, claim.topic, str(claim.partition)]
             offsets.add_metric(key, claim.offset)
-            lag = lag_of(broker.ends, claim)
+            lag = broker.ends.lag(group.name, claim)
             if lag is None:
                 unknown.add(claim.topic)
             else:

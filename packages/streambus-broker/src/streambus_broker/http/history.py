@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING
 
-from streambus_broker.http.lag import lag_of
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -86,7 +85,9 @@ class History:
     def _lag(self) -> int:
         ends = self._broker.ends
         groups = self._broker.coordinators.groups()
-        return sum(lag_of(ends, claim) or 0 for each in groups for claim in each.claims.values())
+        return sum(
+            ends.lag(each.name, claim) or 0 for each in groups for claim in each.claims.values()
+        )
 
     def _totals(self) -> _Totals:
         produce, fetch = self._broker.handlers

@@ -23,6 +23,7 @@ from streambus_broker.log.keys import (
     TOTALS,
     partition_prefix,
 )
+from streambus_broker.log.marker_index import MarkerIndex
 from streambus_broker.log.producers import ProducerStates
 from streambus_broker.log.rewrite import rewrite_for
 from streambus_broker.log.transactions import PartitionTransactions
@@ -70,6 +71,7 @@ class PartitionLog:
         compaction: The compaction state.
         rewrite: The changes that the settings require in a batch before it is appended.
         clock_ms: The wall clock. It is asked once an hour, unless timestamps are ahead or missing.
+        markers: Which of its offsets hold markers instead of records.
         prefix: The key prefix of its batches.
     """
 
@@ -93,6 +95,7 @@ class PartitionLog:
     compaction: Compaction = NO_COMPACTION
     clock_ms: Callable[[], int] = field(default=_WALL_CLOCK_MS, repr=False)
     rewrite: Callable[[bytes, BatchHeader, int], bytes] | None = field(init=False, repr=False)
+    markers: MarkerIndex = field(default_factory=MarkerIndex, init=False, repr=False)
     prefix: bytes = field(init=False, repr=False)
     _believed_ms: int = field(default=-1, init=False, repr=False)  # timestamps up to here
     _arrived_ms: int = field(default=-1, init=False, repr=False)  # when the clock was asked last
@@ -175,6 +178,7 @@ class PartitionLog:
         """Record that everything from ``next_offset`` on was truncated."""
         self.setbacks += next_offset < self.high_watermark
         self.next_offset = next_offset
+        self.markers.truncate(next_offset)
         self.end_position = end_position
         self.max_timestamp_ms = max_timestamp_ms
         self.compaction = self.compaction.cut(next_offset)
@@ -185,6 +189,7 @@ class PartitionLog:
     def begin_at(self, offset: int) -> None:
         """Record that the log is empty and restarts at ``offset``."""
         self.setbacks += 1
+        self.markers = MarkerIndex()
         self.log_start_offset = self.next_offset = self.high_watermark = offset
         self.start_position = self.end_position = 0
         self.max_timestamp_ms = -1

@@ -23,6 +23,7 @@ from streambus_broker.log.keys import (
     partition_prefix,
     state_key,
 )
+from streambus_broker.log.marker_index import MarkerIndex
 from streambus_broker.log.producers import ProducerStates
 from streambus_broker.log.transactions import CONTROL, TRANSACTIONAL, is_last_of_id, is_marker
 from streambus_protocol import read_batch_header
@@ -90,12 +91,14 @@ def load_mark(tree: LSMTree, log: PartitionLog) -> tuple[int, int] | None:
     if known_to > log.next_offset:  # the log lost its tail: the mark is ahead of it
         _forget(log)
         known_to = log.log_start_offset
+    log.markers = MarkerIndex(known_to)
     return watermark, known_to
 
 
 def _forget(log: PartitionLog) -> None:
     log.producers.clear()
     log.transactions.clear()
+    log.markers = MarkerIndex()
 
 
 def learn_producers(tree: LSMTree, log: PartitionLog, offset: int) -> None:
@@ -126,10 +129,12 @@ def learn(
         log.producers.appended(header, base_offset)
         log.transactions.wrote(producer_id, base_offset)
     elif is_marker(header):
+        log.markers.add(base_offset)
         log.transactions.ended(header, base_offset)
         if is_last_of_id(header):
             log.producers.ended(producer_id)
     else:
+        log.markers.add(base_offset)
         take_mark(log, value)
 
 

@@ -243,7 +243,7 @@ class MetadataQuorum:
         self.another_votes: Callable[[], None] = lambda: None
         self._storage = storage = TreeLogStorage(tree, random)
         self._logger = logger
-        self._slow_sync = ""
+        self.slow_sync = ""
         storage.clock, storage.synced_in = steady_s, self._synced_in
         self._loop = asyncio.get_running_loop()
         self.storage_id = storage.state().storage_id
@@ -270,10 +270,10 @@ class MetadataQuorum:
 
     def _synced_in(self, took_s: float) -> None:
         """Log a slow sync of the metadata log; called by the thread that syncs."""
-        self._slow_sync = ""
+        self.slow_sync = ""
         if took_s >= SLOW_SYNC_S:
-            self._slow_sync = f"a sync of the metadata log took {took_s:.1f} s"
-            event = f"slow disk: {self._slow_sync}; elections and metadata changes wait for it"
+            self.slow_sync = f"a sync of the metadata log took {took_s:.1f} s"
+            event = f"slow disk: {self.slow_sync}; elections and metadata changes wait for it"
             warn = partial(self._logger.warning, "sync", event, category="storage", sparse=True)
             with contextlib.suppress(RuntimeError):  # the event loop has ended
                 self._loop.call_soon_threadsafe(warn)
@@ -354,7 +354,7 @@ class MetadataQuorum:
         }
         if not missing or 2 * len(missing) < len(voters):  # a majority can be reached
             return "; ".join(
-                filter(None, ("no leader of the metadata quorum is known", self._slow_sync))
+                filter(None, ("no leader of the metadata quorum is known", self.slow_sync))
             )
         reasons = "; ".join(f"broker {each}: {problem}" for each, problem in missing.items())
         return f"no majority of the voters can be reached: {reasons}"

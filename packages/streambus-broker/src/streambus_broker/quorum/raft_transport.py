@@ -85,6 +85,7 @@ class RaftTransport:
     ) -> None:
         self.metrics = TransportMetrics()
         self.problems: dict[int, str] = {}
+        self.is_other_cluster: dict[int, bool] = {}  # for each entry of `problems`
         self.reached_at: dict[int, str] = {}
         self.was_removed = False
         self.superseded: Callable[[SupersededError], None] = lambda _error: None
@@ -272,6 +273,7 @@ class RaftTransport:
                     self._complain(node_id, str(error))
                     if isinstance(error, SupersededError):
                         self.superseded(error)
+                self.is_other_cluster[node_id] = error.code == ErrorCode.WRONG_CLUSTER
                 self.was_removed |= error.code == ErrorCode.UNKNOWN_BROKER
                 if broke and error.refused:
                     broke = False

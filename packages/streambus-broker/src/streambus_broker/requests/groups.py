@@ -28,6 +28,7 @@ from streambus_protocol import (
     GroupHeartbeatRequest,
     GroupMember,
     GroupPartition,
+    OffsetRange,
 )
 
 if TYPE_CHECKING:
@@ -217,6 +218,7 @@ def _partitions(
             finished_count=sum(stop - start for start, stop in claim.finished),
             committed_ms=claim.committed_ms,
             moving=claim.epoch in asked_back,
+            finished=tuple(map(OffsetRange._make, claim.finished)),
         )
         for claim in claims
     ]

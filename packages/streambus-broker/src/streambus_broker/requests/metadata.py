@@ -1,4 +1,4 @@
-"""HANDSHAKE, METADATA and HEALTH: this broker's identity, the cluster's topics, and health."""
+"""HANDSHAKE and METADATA: this broker's identity, and the cluster's topics."""
 
 from __future__ import annotations
 
@@ -16,12 +16,9 @@ from streambus_protocol import (
     COORDINATION_TOPIC,
     ApiRange,
     BrokerInfo,
-    ComponentHealth,
     ErrorCode,
     HandshakeRequest,
     HandshakeResponse,
-    HealthRequest,
-    HealthResponse,
     MetadataRequest,
     MetadataResponse,
     PartitionInfo,
@@ -30,14 +27,13 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Coroutine
 
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.requests.topics import TopicsApi
-    from streambus_broker.telemetry.health import Health
 
 FRESH_S = 2.0
 """How long a client that asks for unknown topics waits for metadata that is up to date."""
@@ -52,16 +48,12 @@ class MetadataApi:
         node: This broker.
         quorum: The metadata quorum.
         topics: Creates topics on demand.
-        health: Judges how the broker does.
     """
 
-    def __init__(
-        self, node: Node, quorum: MetadataQuorum, topics: TopicsApi, health: Callable[[], Health]
-    ) -> None:
+    def __init__(self, node: Node, quorum: MetadataQuorum, topics: TopicsApi) -> None:
         self._node = node
         self._quorum = quorum
         self._topics = topics
-        self._health = health
         self._ranges: tuple[ApiRange, ...] = ()
         self._listing = asyncio.Lock()
 
@@ -199,19 +191,3 @@ class MetadataApi:
             for number, record in enumerate(topic.partitions)
         )
         return TopicInfo(0, topic.name, topic.topic_id, partitions)
-
-    def health(self, call: Call, request: HealthRequest) -> HealthResponse:
-        """Say how this broker does."""
-        del call, request
-        health = self._health()
-        components = tuple(
-            ComponentHealth(part.name, part.status, part.reason) for part in health.components
-        )
-        return HealthResponse(
-            self._node.config.node_id,
-            health.live,
-            health.ready,
-            health.uptime_ms,
-            components,
-            __version__,
-        )

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.settings import LEVEL
 from streambus_broker.liveness.log_comparison import tell_ends
+from streambus_broker.partitions.marker_counts import count_markers
 from streambus_broker.requests.audit import AuditApi
 from streambus_broker.requests.backup import BackupApi
 from streambus_broker.requests.certificates import CertificatesApi
@@ -108,6 +109,7 @@ def make_table(
     metadata = MetadataApi(node, quorum, topics)
     health, report = _answering(lambda _: status.health()), _answering(status.report)
     offsets = OffsetsApi(node)
+    markers = _answering(partial(count_markers, node))
     operations = OperationsApi(node, quorum)
     certificates = CertificatesApi(node, quorum)
     groups = GroupsApi(node, coordinators)
@@ -128,6 +130,7 @@ def make_table(
         Row(key.FETCH, fetch.handle, client, read, _partitions, encode_fetched, fetch.lane),
         Row(key.LIST_OFFSETS, offsets.find, client, describe, _partitions),
         Row(key.OFFSET_FOR_LEADER_EPOCH, offsets.epoch_ends, client, describe, _partitions),
+        Row(key.COUNT_MARKERS, markers, client, describe, _partitions),
         Row(key.INIT_PRODUCER_ID, ProducersApi(node, quorum).init, client, write, _writable),
         Row(key.CREATE_TOPICS, topics.create, client, manage, _topics),
         Row(key.ALTER_TOPICS, topics.alter, client, manage, _topics),

@@ -63,7 +63,7 @@ KINDS = {
         "the new leader of {partitions}, {brokers}, cannot serve the latest records until enough"
         " replicas confirm them",
         "Bring back the missing replicas, or accept less durability with"
-        " `streambus topic alter {topic} --config min_insync_replicas=1`.",
+        " `streambus topic alter TOPIC --config min_insync_replicas=1`.",
         (READ,),
     ),
     "under_min_in_sync": Kind(

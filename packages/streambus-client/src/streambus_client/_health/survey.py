@@ -13,7 +13,7 @@ from streambus_client._arguments import texts_of
 from streambus_client._health.assessment import assess_cluster
 from streambus_client._health.fallback import assemble_status
 from streambus_client._health.report import ClusterFacts
-from streambus_client._operations import Parallel, Patience, ask_one
+from streambus_client._operations import Parallel, Patience, Pause, ask_one
 from streambus_client.errors import (
     BrokerUnreachableError,
     CertificateRefusedError,
@@ -40,6 +40,9 @@ if TYPE_CHECKING:
 
 RESPONSE_S = 3.0
 """A broker that takes longer to respond counts as down."""
+_SETTLE_S, _PAUSE_S = 2.0, 0.5
+_SETTLING = ("no_controller", "broker_not_ready")
+"""An election or a registration under way gets `_SETTLE_S` to finish before it is reported."""
 
 
 class _Report(NamedTuple):
@@ -56,6 +59,18 @@ def cluster_health(
 ) -> Operation[ClusterHealth]:
     """Ask every broker, and assess the responses."""
     chosen = None if topics is None else frozenset(texts_of("topics", topics))
+    settled_at = min(deadline, session.clock() + _SETTLE_S)
+    while True:
+        health = yield from _assess(session, chosen, deadline)
+        is_settling = any(each.code in _SETTLING for each in health.problems)
+        if not is_settling or session.clock() + _PAUSE_S >= settled_at:
+            return health
+        yield Pause(_PAUSE_S)
+
+
+def _assess(
+    session: Session, chosen: frozenset[str] | None, deadline: float
+) -> Operation[ClusterHealth]:
     survey = _Survey(session)
     yield from survey.reach_any(deadline)
     while unasked := survey.unasked():

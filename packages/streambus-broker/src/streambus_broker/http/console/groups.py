@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from functools import cache, partial
 from typing import TYPE_CHECKING
 
@@ -15,8 +16,11 @@ from streambus_protocol import (
     NO_OFFSET,
     OFFSET_EXPIRED,
     BatchFlags,
+    CountMarkersRequest,
+    CountMarkersResponse,
     DescribeGroupsRequest,
     DescribeGroupsResponse,
+    MarkerQuery,
     NamedTuple,
     ProtocolError,
     coordination_partition,
@@ -227,17 +231,46 @@ async def with_progress(
         if record is not None:
             for one in await visit.reader.extents(record, numbers):
                 ends[name, one.partition] = one
+    markers = await _markers(visit, (e for _, partitions in chosen for e in partitions), ends)
     found = []
     for group, partitions in chosen:
         if topic is None or partitions:
             members = {each.member_id: each for each in group.members}
             rows = [
-                _progress(each, ends, members, _unused_ms(visit, group, each.topic))
+                _progress(each, ends, markers, members, _unused_ms(visit, group, each.topic))
                 for each in partitions
             ]
             rows.sort(key=lambda row: (-(row.lag or 0), row.known.topic, row.known.partition))
             found.append(Group(group, tuple(rows)))
     return await _with_ages(visit, found, ends)
+
+
+def _marker_queries(known: GroupPartition, extent: Extent) -> tuple[MarkerQuery, MarkerQuery]:
+    """The offsets that a group has left, and those that an open transaction holds back."""
+    end = extent.stop + extent.held_count
+    ahead = MarkerQuery(known.topic, known.partition, known.offset, end, known.finished)
+    return ahead, ahead._replace(start=extent.stop, finished=())
+
+
+async def _markers(
+    visit: Visit, partitions: Iterable[GroupPartition], ends: dict[tuple[str, int], Extent]
+) -> dict[MarkerQuery, int]:
+    """Have the leaders count markers; those of earlier releases cannot."""
+    by_leader: dict[int, list[MarkerQuery]] = {}
+    for each in partitions:
+        extent = ends.get((each.topic, each.partition))
+        if extent is None or extent.problem or (each.finished_count and not each.finished):
+            continue
+        for query in _marker_queries(each, extent):
+            if query.start < query.stop:
+                by_leader.setdefault(extent.leader, []).append(query)
+    counts: dict[MarkerQuery, int] = {}
+    for leader, queries in by_leader.items():
+        with suppress(PeerError, RefusedError):
+            request = CountMarkersRequest(tuple(queries))
+            response = await visit.ask_at(leader, request, CountMarkersResponse)
+            counts.update(zip(queries, response.counts, strict=True))
+    return counts
 
 
 def _unused_ms(visit: Visit, group: GroupDescription, topic: str) -> int | None:
@@ -250,6 +283,7 @@ def _unused_ms(visit: Visit, group: GroupDescription, topic: str) -> int | None:
 def _progress(
     known: GroupPartition,
     ends: dict[tuple[str, int], Extent],
+    markers: dict[MarkerQuery, int],
     members: dict[str, GroupMember],
     unused_ms: int | None,
 ) -> Progress:
@@ -258,10 +292,12 @@ def _progress(
     if extent is None or extent.problem:
         return unknown
     end, offset = extent.stop + extent.held_count, max(known.offset, extent.start)
-    lag = max(0, end - offset - known.finished_count)
+    ahead, held = (markers.get(each, 0) for each in _marker_queries(known, extent))
+    lag = max(0, end - offset - known.finished_count - ahead)
     if lag and known.offset == NO_OFFSET and unknown.holder is not None:
         return unknown._replace(end=end)  # only Kafka's client knows where it has begun
-    held_count = min(lag, extent.held_count) if offset <= extent.stop else 0  # it reads uncommitted
+    # A group beyond the stable offset reads uncommitted records.
+    held_count = min(lag, extent.held_count - held) if offset <= extent.stop else 0
     return unknown._replace(end=end, lag=lag, lag_ms=None if lag else 0, held_count=held_count)
 
 

@@ -73,7 +73,12 @@ async def overview(visit: Visit) -> Context:
     ]
     sees_cluster = visit.may("describe", "cluster")
     chosen = None if sees_cluster else {each.name for each in topics}
+    began_s = broker.node.loop.time()
     health = await cluster_health(broker, partial(visit.may, "describe", "topic"), chosen)
+    if any(each.code == "broker_down" for each in health.problems) or not all(
+        each.live for each in health.brokers
+    ):
+        visit.reader.lost_s += broker.node.loop.time() - began_s  # waiting is no load
     names = {each.topic for each in health.troubles}
     known, problems = await described(visit)
     groups = await with_progress(visit, known)

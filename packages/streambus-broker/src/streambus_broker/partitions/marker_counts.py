@@ -1,0 +1,65 @@
+"""COUNT_MARKERS: how many of the offsets that a consumer has left are not records."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from streambus_broker.log.compaction import is_control
+from streambus_broker.log.marker_index import unfinished
+from streambus_broker.network.calls import Turn
+from streambus_protocol import CountMarkersResponse, ProtocolError
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    from streambus_broker.log.partition import PartitionLog
+    from streambus_broker.partitions.node import Node
+    from streambus_protocol import CountMarkersRequest, MarkerQuery
+
+_REQUEST_BYTES = 32 << 20
+"""The most that one request reads. The next request continues where this one has stopped."""
+_SLICE_BYTES = 1 << 20
+_BATCH_BYTES_MIN = 1 << 10
+"""A smaller batch takes as long to read as one of this size."""
+
+
+def known_markers(log: PartitionLog, query: MarkerQuery) -> int:
+    """Count from the index alone; markers in parts that were never read are missing."""
+    return sum(log.markers.count(*each) for each in _ranges(log, query))
+
+
+async def count_markers(node: Node, request: CountMarkersRequest) -> CountMarkersResponse:
+    """Count in this broker's replicas, and read the batch headers that the index lacks."""
+    turn, left_bytes = Turn(node.server, node.steady_s), _REQUEST_BYTES
+    counts = [0] * len(request.partitions)
+    # Short ranges come first, so that one long backlog does not use up the limit for all.
+    for index, query in sorted(enumerate(request.partitions), key=lambda e: e[1].stop - e[1].start):
+        log = node.logs.get((query.topic, query.partition))
+        if log is None:
+            continue
+        for start, stop in _ranges(log, query):
+            await turn.wait_if_over()
+            with suppress(StorageError, ProtocolError):  # fetches and the scrubber report damage
+                while left_bytes > 0 and (unknown := log.markers.first_unknown(start, stop)):
+                    left_bytes -= _read_slice(node, log, *unknown)
+                    await turn.wait_if_over()
+            counts[index] += log.markers.count(start, stop)
+    return CountMarkersResponse(tuple(counts))
+
+
+def _ranges(log: PartitionLog, query: MarkerQuery) -> list[tuple[int, int]]:
+    start, stop = max(query.start, log.earliest_offset), min(query.stop, log.next_offset)
+    return unfinished(start, stop, query.finished)
+
+
+def _read_slice(node: Node, log: PartitionLog, start: int, stop: int) -> int:
+    """Index the beginning of a range; return the cost in bytes."""
+    count, size_bytes = 0, _BATCH_BYTES_MIN
+    for header in node.store.headers(log, start, stop):
+        count += is_control(header)
+        size_bytes += max(header.length, _BATCH_BYTES_MIN)
+        if size_bytes >= _SLICE_BYTES:
+            stop = min(stop, header.next_offset)
+            break
+    log.markers.fill(start, stop, count)
+    return size_bytes
