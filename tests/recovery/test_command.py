@@ -6,8 +6,10 @@ import shutil
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.log.keys import partition_prefix
 from streambus_broker.quorum.identity import RECOVERING_KEY
-from streambus_storage import LSMTree
+from streambus_client import Producer
+from streambus_storage import LSMTree, repair
 from tests.broker.conftest import config_for
 from tests.recovery.support import command, recovered
 from tests.releases import samples
@@ -93,3 +95,28 @@ def test_machines_with_the_same_survey_files_make_the_same_cluster(folder):
     with LSMTree.open("2/meta") as meta:  # as after a crash before the last step
         meta.put(RECOVERING_KEY, b"")
     assert recovered("2") == second
+
+
+def test_records_of_lost_topics_stay_at_level_2(folder):
+    with LSMTree.open("1/data") as data:
+        key, batch = data.last()
+        unknown = partition_prefix(5000) + key[8:]
+        data.put(unknown, batch)
+    assert "lost topics stay on disk" in recovered("1")["warnings"][1]
+    with EmbeddedBroker(config_for(folder / "cluster-kill" / "1")) as embedded:
+        node = embedded.broker.node
+        assert node.state.cluster.level == 2
+        node.loop.call_soon_threadsafe(node.remove_unknown)
+    with LSMTree.open("1/data") as data:
+        assert data.get(unknown) == batch
+
+
+def test_a_damaged_survivor_is_refused_until_it_is_repaired(folder):
+    path = folder / "cluster-kill" / "1"
+    table = min((path / "data").glob("*.sst"))
+    table.write_bytes(table.read_bytes()[:-100])
+    assert "`streambus storage repair`" in command(path, "--yes").stderr
+    repair(path / "data")
+    assert {each["status"] for each in recovered(path)["partitions"]} == {"possibly_behind"}
+    with EmbeddedBroker(config_for(path)) as broker, Producer(broker.address) as producer:
+        assert producer.send("orders", b"new", partition=0).offset > 0
