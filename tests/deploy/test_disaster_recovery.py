@@ -22,6 +22,7 @@ def test_the_drill_brings_every_record_back(tmp_path: Path) -> None:
     for number, address in enumerate(local_addresses(3), 1):
         script = script.replace(f"127.0.0.1:909{number}", address)
     variables = {"HOME": str(tmp_path), "PATH": f"{Path(sys.executable).parent}:{os.defpath}"}
+    variables["PYTHONPATH"] = os.environ.get("PYTHONPATH", "")
     with subprocess.Popen(
         ["sh", "-eux", "-c", script], cwd=tmp_path, env=variables, start_new_session=True
     ) as shell:
@@ -30,4 +31,4 @@ def test_the_drill_brings_every_record_back(tmp_path: Path) -> None:
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(shell.pid, signal.SIGKILL)
-    assert len((tmp_path / "after-the-deletion").read_text().split()) == 1000
+    assert len((tmp_path / "after-the-deletion").read_text().split()) == 1100
