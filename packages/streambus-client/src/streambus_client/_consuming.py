@@ -205,6 +205,7 @@ class ConsumerCore:
             if failure is None:
                 self.fetcher.topic_is_well(topic)
             else:
+                self.fetcher.note_offline(topic)
                 self.fetcher.metadata_failed([topic], failure, self.session.clock())
 
     def _failure_of(self, topic: str) -> ClientError | None:

@@ -92,7 +92,7 @@ class Consumption:
                 detail = "another member reads it by now"
                 raise PartitionLostError(ErrorCode.CLAIM_LOST, str(claim.where), detail)
         self._stored = {claim: claim.progress.after(each) for claim, each in spans.items()}
-        epoch_of = group.session.cluster.leader_epoch
+        epoch_of = membership.leader_epoch_of
         claims = tuple(
             claim_offset(claim, stored, epoch_of(claim.where))
             for claim, stored in self._stored.items()

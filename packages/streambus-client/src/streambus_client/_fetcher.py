@@ -12,6 +12,8 @@ Rules:
     5. A partition is read from its leader, or where that sends the consumer on (``_read_place``).
        One request per broker is in flight at a time. Paused partitions are not fetched. Their
        buffered records stay, and take no room from other partitions.
+    6. A fetch names the leader epoch in which its offset was read. A later leader refuses it once,
+       and says whether the log has lost records since (KIP-320: consumers detect truncation).
 """
 
 from __future__ import annotations
@@ -127,7 +129,7 @@ class Fetcher(Taking):
     def rewind(self, reader: PartitionReader, offset: int) -> None:
         """Read a partition again from an offset; ``recover`` does not undo that."""
         self.undo = [each for each in self.undo if each[0] is not reader]
-        reader.begin(offset)
+        reader.go_back(offset)
         self.changes += 1
 
     def go_on_from(self, other: Fetcher) -> None:
@@ -150,7 +152,7 @@ class Fetcher(Taking):
         self._turn = deque(self._readers.values())
         for reader in self._turn:
             if reader.start is None:
-                reader.begin(reader.position)
+                reader.go_back(reader.position)
             else:
                 reader.begin_at(reader.start)
         self.changes += 1
@@ -162,6 +164,15 @@ class Fetcher(Taking):
             for where, reader in self._readers.items()
             if reader.start is None
         }
+
+    def leader_epoch(self, where: TopicPartition) -> int:
+        """The leader epoch of the log that a partition's position refers to; -1 for unknown."""
+        reader, newest = self._readers.get(where), self._session.cluster.leader_epoch(where)
+        return (
+            newest
+            if reader is None or reader.leader_epoch < 0
+            else min(newest, reader.leader_epoch)
+        )
 
     def unresolved(self, now: float) -> list[PartitionReader]:
         """Partitions whose start is not an offset yet."""
@@ -274,6 +285,8 @@ class Fetcher(Taking):
 
     def took(self, reader: PartitionReader, high_watermark: int, batches: bytes) -> None:
         """Process the answer for a lone partition."""
+        if reader.leader_epoch < 0:
+            reader.leader_epoch = self.leader_epoch(reader.where)
         reader.high_watermark = high_watermark
         if batches:
             self._keep(reader, batches)
@@ -287,6 +300,8 @@ class Fetcher(Taking):
             self.took(reader, high_watermark, batches)
             return None
         offset, timestamp_ms, key, value = record
+        if reader.leader_epoch < 0:
+            reader.leader_epoch = self.leader_epoch(reader.where)
         reader.high_watermark = high_watermark
         self.undo.append((reader, reader.position))
         reader.position = reader.fetch_offset = offset + 1
@@ -324,7 +339,7 @@ class Fetcher(Taking):
                 reader.where.topic,
                 reader.where.partition,
                 reader.fetch_offset,
-                self._session.cluster.leader_epoch(reader.where),
+                self.leader_epoch(reader.where),
                 options.partition_bytes_max,
             )
             for reader in readers
@@ -366,16 +381,21 @@ class Fetcher(Taking):
             )
             self.failed(call, violation, now)
             return
-        for (reader, generation), result in zip(call.readers, answer.partitions, strict=True):
+        rows = zip(call.readers, call.request.partitions, answer.partitions, strict=True)
+        for (reader, generation), asked, result in rows:
             if reader.generation != generation:
                 continue
             reader.under_way = False
+            is_fenced = result.error == ErrorCode.FENCED_LEADER_EPOCH
+            if is_fenced and self._validate(reader, result.next_offset, now):
+                continue
             if result.error != ErrorCode.NONE:
                 if reader.place.replica == call.node_id:
                     self._leave(reader, result.error, now)
                 else:
                     self._refused(reader, result, now)
                 continue
+            reader.leader_epoch = asked.leader_epoch
             reader.backoff.succeeded()
             reader.place.served()
             reader.high_watermark = result.high_watermark
@@ -428,6 +448,12 @@ class Fetcher(Taking):
                 trouble.told_until = now + REMINDER_S
                 self._failure = error
 
+    def note_offline(self, topic: str) -> None:
+        """Tie positions to the epochs of fresh metadata: an unclean election may follow."""
+        for where, reader in self._readers.items():
+            if where.topic == topic and reader.start is None:
+                reader.leader_epoch = self.leader_epoch(where)
+
     def topic_is_well(self, topic: str) -> None:
         """Its metadata is there, and every partition has a leader."""
         if self._troubles.pop(topic, None) is not None:
@@ -477,6 +503,34 @@ class Fetcher(Taking):
         except BatchError as error:
             self._failure = ProtocolViolationError(f"{reader.where}: {error}")
             self._failure.__cause__ = error
+
+    def _validate(self, reader: PartitionReader, lost_from: int, now: float) -> bool:
+        """Take a position into a later leader epoch; False if the metadata does not show one."""
+        cluster = self._session.cluster
+        newest = cluster.leader_epoch(reader.where)
+        if not 0 <= reader.leader_epoch < newest:
+            return False
+        if not 0 <= lost_from < reader.fetch_offset:
+            reader.leader_epoch = newest
+            cluster.changes += 1  # prepared requests name the epoch
+            return True
+        self._calm = False
+        reader.blocked_until = now + reader.backoff.next_wait_s()
+        if reader.batches or (self._open is not None and self._open[0] is reader):
+            return True  # the caller takes the fetched records first
+        loss = f"the log has lost its records from offset {lost_from} on"
+        cluster.changes += 1
+        if self._options.out_of_range == "error":
+            detail = f"{loss}: seek there to read the records that replace them"
+            self._failure = OffsetOutOfRangeError(
+                ErrorCode.OFFSET_OUT_OF_RANGE, str(reader.where), detail
+            )
+            return True
+        self._session.warn(f"{reader.where}: {loss}; reading continues there")
+        if self.in_group:
+            self.set_back.append(reader.where)
+        self.rewind(reader, lost_from)
+        return True
 
     def _refused(self, reader: PartitionReader, result: FetchedPartition, now: float) -> None:
         self._calm = False

@@ -160,7 +160,7 @@ def commit(
         return
     membership.committing = True
     try:
-        epoch_of = session.cluster.leader_epoch
+        epoch_of = membership.leader_epoch_of
         offsets = tuple(
             claim_offset(claim, stored, epoch_of(claim.where)) for claim, stored in ready
         )

@@ -107,6 +107,7 @@ class GroupCore:
             rack=core.options.client_rack,
             draw_id=draw_id,
             handler_timeout_s=options.handler_timeout_s,
+            leader_epoch_of=core.fetcher.leader_epoch,
         )
         core.membership, core.fetcher.in_group = self.membership, True
 

@@ -136,6 +136,7 @@ class Membership:
         rack: The consumer's rack, or None.
         draw_id: Gives random text, another one each time.
         handler_timeout_s: How long the program may be at one record.
+        leader_epoch_of: Gives the leader epoch in which a partition was read; commits name it.
 
     Attributes:
         topics: The subscription: names, and patterns with ``*``.
@@ -158,7 +159,9 @@ class Membership:
         rack: str | None,
         draw_id: Callable[[], str],
         handler_timeout_s: float,
+        leader_epoch_of: Callable[[TopicPartition], int] = lambda _: -1,
     ) -> None:
+        self.leader_epoch_of = leader_epoch_of
         self.group = group
         self.topics: tuple[str, ...] = ()
         self.name = name

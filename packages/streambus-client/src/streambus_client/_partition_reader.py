@@ -19,6 +19,7 @@ class PartitionReader:
         start: where to begin; None once there is a position.
         position: offset of the next record for the caller.
         fetch_offset: the offset at which the next request starts.
+        leader_epoch: the epoch in which a broker last accepted the fetch offset; -1 for none.
         generation: see rule 3 of ``_fetcher``.
         paused: not asked for, not handed out.
         high_watermark: offset behind the last readable record, as last heard; -1 before.
@@ -37,6 +38,7 @@ class PartitionReader:
         "fetch_offset",
         "generation",
         "high_watermark",
+        "leader_epoch",
         "paused",
         "place",
         "position",
@@ -54,6 +56,7 @@ class PartitionReader:
         self.position = -1
         self.fetch_offset = -1
         self.generation = 0
+        self.leader_epoch = -1
         self.paused = False
         self.high_watermark = -1
         self.blocked_until = 0.0
@@ -71,6 +74,12 @@ class PartitionReader:
         self.start = None
         self.position = self.fetch_offset = offset
 
+    def go_back(self, offset: int) -> None:
+        """As `begin`, for an offset that was read in the same log."""
+        leader_epoch = self.leader_epoch
+        self.begin(offset)
+        self.leader_epoch = leader_epoch
+
     def begin_at(self, start: Start) -> None:
         """Read on from a place that has yet to be resolved to an offset."""
         self._drop()
@@ -85,6 +94,7 @@ class PartitionReader:
 
     def _drop(self) -> None:
         self.generation += 1
+        self.leader_epoch = -1
         self.under_way = False
         self.batches.clear()
         self.buffered_bytes = 0

@@ -183,6 +183,9 @@ class FetchedPartition(NamedTuple):
     With a ``preferred_read_replica`` there are none: read from that broker instead. With -1, keep
     reading here. ``next_offset``: the next fetch offset, after records that were left out; -1 means
     after the last batch. ``high_watermark``: the end of what this reader may see.
+
+    With FENCED_LEADER_EPOCH, ``next_offset`` is the offset from which the log of the request's
+    leader epoch was lost, by an unclean election or a repair; -1 for no loss.
     """
 
     error: UInt16

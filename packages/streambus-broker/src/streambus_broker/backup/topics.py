@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import DamagedObjectError, PackedObjects
+from streambus_broker.backup.later_moments import narrow_access, skip_ids
 from streambus_broker.backup.reading import history
 from streambus_broker.backup.restoring import restore_records
 from streambus_broker.config.table import parse_setting, setting_text
@@ -77,8 +78,12 @@ async def restore_cluster(
     admin: AsyncAdmin,
     importer: AsyncImporter,
     told: Callable[[int], None],
-) -> None:
-    """Restore a whole backup into an empty cluster.
+    now_ms: int = 0,
+) -> list[str]:
+    """Restore a whole backup into an empty cluster, at the time ``now_ms``.
+
+    Returns:
+        The users, grants and ACLs that have changed since the moment, and what became of them.
 
     Raises:
         ClientError: The cluster is not empty, or refuses the data. The call may be repeated.
@@ -87,31 +92,30 @@ async def restore_cluster(
     """
     saved = ClusterState()
     saved.load(plan.metadata)
-    await _skip_later_ids(place, saved)
+    newest, newest_ms = await _newest_moment(place, plan)
+    skip_ids(saved, newest, (await admin.cluster()).cluster_id, (now_ms - newest_ms) // 1000)
+    notes = narrow_access(saved, newest)
     await admin.begin_restore(marked(saved, plan.time_ms))
     names = {part.topic: part.topic for part in plan.parts.values()}
     await restore_records(place, plan, importer, names, whole=True, told=told)
     await admin.end_restore(plan.metadata)
+    return notes
 
 
-async def _skip_later_ids(place: Place, saved: ClusterState) -> None:
-    """Raise the counters of ids and leader epochs to those of the backup's newest moment.
-
-    The controller adds a fixed margin. An old moment, or an import of schemas, can exceed it.
-    """
-    encoded = b""
+async def _newest_moment(place: Place, plan: Plan) -> tuple[ClusterState, int]:
+    """The metadata and the time of the newest readable moment, which may be the plan's."""
+    encoded, time_ms = b"", plan.time_ms
     with suppress(DamagedObjectError, OSError):  # later damage must not prevent this restore
         async for manifest, _ in history(place, volumes_max=1):
             if manifest.standing is not None:
                 encoded = manifest.standing.state or encoded
             for moment in manifest.moments:
                 encoded = moment.state or encoded
-    if encoded:
-        newest = ClusterState()
-        newest.load(encoded)
-        saved.index = max(saved.index, newest.index)
-        saved.next_producer_id = max(saved.next_producer_id, newest.next_producer_id)
-        saved.schemas.next_id = max(saved.schemas.next_id, newest.schemas.next_id)
+                time_ms = max(time_ms, moment.time_ms)
+    planned, newest = ClusterState(), ClusterState()
+    planned.load(plan.metadata)
+    newest.load(encoded or plan.metadata)
+    return (newest if newest.index > planned.index else planned), time_ms
 
 
 async def restore_topics(

@@ -20,7 +20,7 @@ from streambus_broker.backup.topics import (
 from streambus_broker.commands.backup import Key, open_backup, reading, when
 from streambus_broker.commands.certificates import SERVERS, Brokers, TimeoutS
 from streambus_broker.commands.confirmation import confirm
-from streambus_broker.doors import event_loop
+from streambus_broker.doors import event_loop, wall_clock_ms
 from streambus_broker.errors import BackupError
 from streambus_client import AsyncAdmin, AsyncImporter, Security
 from streambus_client.inputs import options
@@ -177,4 +177,5 @@ async def _restore(
         if names:
             await restore_topics(place, plan, admin, importer, names, told)
         else:
-            await restore_cluster(place, plan, admin, importer, told)
+            for note in await restore_cluster(place, plan, admin, importer, told, wall_clock_ms()):
+                typer.echo(note, err=True)

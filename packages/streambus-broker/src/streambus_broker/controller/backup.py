@@ -115,6 +115,12 @@ def marked(state: ClusterState, time_ms: int) -> bytes:
     return marked.encode()
 
 
+def is_restoring(state: ClusterState) -> bool:
+    """Whether a cluster that had groups is being restored; its logs do not end yet."""
+    topic = state.topics.get(COORDINATION_TOPIC)
+    return topic is not None and bool(topic.overrides.get("importing"))
+
+
 def spare_partition_id(state: ClusterState) -> int:
     """The first partition id for a coordination log that is the first topic; else 0."""
     if state.cluster.level < _SPARE_LEVEL or state.cluster.next_partition_id > 1:

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.records import ClusterRecord, PartitionRecord, TopicRecord
     from streambus_broker.controller.state import ClusterState
     from streambus_broker.controller.topic_defaults import TopicDefaults
+    from streambus_broker.controller.truncations import Truncations
     from streambus_broker.controller.users import Users
 
 
@@ -50,6 +51,7 @@ class Changes(NamedTuple):
         backup: The backup of the cluster, or nothing where it has none; None where unchanged.
         backup_writers: The writer ids of each backup's place; None where unchanged.
         links: The links to other clusters, by name; None where unchanged.
+        truncations: The possible losses of all partitions; None where unchanged.
         answer: The result for the proposer; any value that msgpack can encode.
         warnings: Sentences that an operator must see.
     """
@@ -74,6 +76,7 @@ class Changes(NamedTuple):
     backup: tuple[BackupRecord, ...] | None = None
     backup_writers: dict[str, tuple[bytes, ...]] | None = None
     links: dict[str, LinkRecord] | None = None
+    truncations: Truncations | None = None
     restored: ClusterState | None = None
     answer: Any = None
     warnings: tuple[str, ...] = ()

@@ -60,6 +60,7 @@ class RegisterBroker:
         stamp: A stamp to note, as by `NoteStamp`; 0 for none.
         unknown_id_max: The highest partition id in its data directory, if the metadata has not
             given that id out; else 0.
+        repaired_ends: (partition id, end offset) of the repaired logs of a cluster's only broker.
     """
 
     broker_id: int
@@ -78,6 +79,7 @@ class RegisterBroker:
     stopped_cleanly: bytes = field(default=b"", metadata={"level": 3})
     stamp: int = field(default=0, metadata={"level": 3})
     unknown_id_max: int = field(default=0, metadata={"level": 3})
+    repaired_ends: tuple[tuple[int, int], ...] = field(default=(), metadata={"level": 3})
 
 
 @_kind(26, level=2)
@@ -189,11 +191,13 @@ class ElectLeaders:
             acknowledged records may be lost.
         fullest: (topic, partition, broker id) of the replicas that an unclean election takes.
             If it names any, other partitions get only clean elections.
+        log_ends: The end offset of each log in ``fullest``.
     """
 
     partitions: tuple[tuple[str, int], ...] | None
     unclean: bool
     fullest: tuple[tuple[str, int, int], ...] = field(default=(), metadata={"level": 2})
+    log_ends: tuple[int, ...] = field(default=(), metadata={"level": 3})
 
 
 @_kind(27, level=3)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller import election, level_2, levels
 from streambus_broker.controller.brokers import NOBODY, BrokerRecord
 from streambus_broker.controller.changes import Changes
+from streambus_broker.controller.truncations import with_truncations
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
 
@@ -98,8 +99,16 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
                 f" ids up to {last}, which it never gave out; they stay on disk, unreadable"
             ),
         )
+    ends = dict(command.repaired_ends)
+    lost = with_truncations(state.truncations, state.topics.values(), ends) if ends else None
     return Changes(
-        topics, cluster=cluster, brokers=(broker,), stamps=stamps, answer=index, warnings=warnings
+        topics,
+        cluster=cluster,
+        truncations=lost,
+        brokers=(broker,),
+        stamps=stamps,
+        answer=index,
+        warnings=warnings,
     )
 
 

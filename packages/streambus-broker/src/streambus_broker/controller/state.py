@@ -43,6 +43,7 @@ from streambus_broker.controller.link_records import LinkRecord
 from streambus_broker.controller.records import ClusterRecord, PartitionRecord, TopicRecord
 from streambus_broker.controller.schemas import Schemas
 from streambus_broker.controller.topic_defaults import NO_DEFAULTS, TopicDefaults
+from streambus_broker.controller.truncations import Truncation, with_truncations
 from streambus_broker.controller.users import Users
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, NamedTuple
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from streambus_broker.controller.commands import Command
+    from streambus_broker.controller.truncations import Truncations
 
 SNAPSHOT_VERSION = 1
 
@@ -88,6 +90,7 @@ class ClusterState:
         backup: Where the cluster is backed up to; None for nowhere.
         backup_writers: For each place of a backup, the recent ids under which this cluster wrote.
         links: The links by which this cluster copies topics of others, by name.
+        truncations: Where partitions may have lost committed records, by partition id.
         index: Position in the log of the last command.
         changed_index: As ``index``, but stamps and refused commands do not count.
     """
@@ -110,6 +113,7 @@ class ClusterState:
     backup: BackupRecord | None = None
     backup_writers: dict[str, tuple[bytes, ...]] = field(default_factory=dict)
     links: dict[str, LinkRecord] = field(default_factory=dict)
+    truncations: Truncations = field(default_factory=dict)
     acls: Acls = field(default_factory=Acls)
     index: int = 0
     changed_index: int = field(default=0, compare=False)
@@ -282,6 +286,8 @@ class ClusterState:
             self.revoked = changes.revoked
         if changes.audited is not None:
             self.audited = changes.audited
+        if changes.truncations is not None:
+            self.truncations = changes.truncations
         if changes.stamps is not None:
             self.stamps = changes.stamps
         if changes.users is not None:
@@ -335,6 +341,8 @@ class ClusterState:
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         warnings: list[str] = []
         elected = 0
+        reported = dict(zip(fullest, command.log_ends, strict=False))
+        ends: dict[int, int] = {}
 
         def change(placed: Placed) -> PartitionRecord:
             nonlocal elected
@@ -350,6 +358,8 @@ class ClusterState:
                 leader = next((each for each in ranked if each in living), -1)
                 if leader >= 0:
                     record = record._replace(in_sync=(leader,), unproven=())
+                    if (name, placed.number) in reported:
+                        ends[record.partition_id] = reported[name, placed.number]
                     warnings.append(
                         f"unclean election: broker {leader} leads {name}[{placed.number}] although"
                         " it was not in sync; acknowledged records may be lost"
@@ -365,7 +375,8 @@ class ClusterState:
             return reassignment.finish(led, electable, placed.topic.overrides)
 
         changed = self.each_partition(change)
-        return Changes(changed, answer=elected, warnings=tuple(warnings))
+        lost = with_truncations(self.truncations, self.topics.values(), ends) if ends else None
+        return Changes(changed, truncations=lost, answer=elected, warnings=tuple(warnings))
 
     def _take_ids(self, command: c.TakeProducerIds) -> Changes:
         first = self.next_producer_id
@@ -453,6 +464,7 @@ class ClusterState:
                 self.backup_writers,
                 self.topic_defaults,
                 list(self.acls),
+                self.truncations,
             ]
         )
         return packed
@@ -499,6 +511,8 @@ class ClusterState:
             self.backup_writers = {url: tuple(each) for url, each in writers.items()}
             self.topic_defaults = TopicDefaults.from_row(row[19]) if len(row) > 19 else NO_DEFAULTS
             self.acls = Acls(map(Acl._make, row[20] if len(row) > 20 else ()))
+            lost = row[21] if len(row) > 21 else {}
+            self.truncations = {key: tuple(map(Truncation._make, lost[key])) for key in lost}
         except (TypeError, ValueError, IndexError, msgpack.UnpackException) as exc:
             raise ValueError(f"not a snapshot of the metadata: {exc}") from exc
         self.index, self.changed_index, self.next_producer_id = index, index, next_producer_id

@@ -17,7 +17,7 @@ import math
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.coordinators import claims, groups
+from streambus_broker.coordinators import claims, groups, recovery
 from streambus_broker.coordinators.answers import Answers
 from streambus_broker.coordinators.attendance import BROKEN_S, SESSION_S, Attendance
 from streambus_broker.coordinators.entries import Kind, encode_entry
@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable, Iterable, Sequence
 
+    from streambus_broker.controller.truncations import Truncations
     from streambus_broker.coordinators.claims import NewOffset
     from streambus_broker.coordinators.entries import ClaimValue, Entry, Key
     from streambus_broker.coordinators.groups import Catalogue
@@ -98,6 +99,7 @@ class Coordinator:
         self._playback = playback
         self._catalogue = catalogue
         self._seen = catalogue()
+        self._truncations: Truncations = {}
         self._attendance: dict[str, Attendance] = {}
         self._nothing_new = GroupHeartbeatResponse(
             0, None, int(INTERVAL_S * 1000), int(SESSION_S * 1000), *NO_NEWS, ()
@@ -133,6 +135,22 @@ class Coordinator:
         self._looked_s = now_s
         self.loaded = True
         return True
+
+    def handle_truncations(self) -> None:
+        """Correct offsets and transactions, if partitions have lost records since the last call.
+
+        Raises:
+            RefusedError: Not all corrections were stored; serve no request until they are.
+        """
+        known = self._node.state.truncations
+        if known is self._truncations:
+            return
+        if ends := recovery.unhandled(self.shard, known):
+            for entry in recovery.set_back(self.shard, ends):
+                self._write([entry])
+            self.transactor.abort_truncated(ends)
+            self._write([recovery.handled(known)])
+        self._truncations = known
 
     def end(self, code: ErrorCode, detail: str) -> None:
         """Refuse all held heartbeats: this broker is no longer the coordinator."""
@@ -227,6 +245,7 @@ class Coordinator:
         entries, results = claims.commit(
             group, request.member_id, request.claims, now_ms, self._end_of
         )
+        entries = recovery.without_lost(entries, self._truncations)
         self._write(self.overwriting(request.group, entries, claims.partitions_of(entries)))
         self._answer(Later(call), CommitOffsetsResponse(0, None, tuple(results)))
 
@@ -320,6 +339,7 @@ class Coordinator:
         """
         self._notice_sleep(now_s)
         self._looked_s = now_s
+        self.handle_truncations()
         catalogue = self._catalogue()
         topics_changed, self._seen = catalogue is not self._seen, catalogue
         for name in self._attendance.keys() - self.shard.groups.keys():

@@ -11,15 +11,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.coordinators.claims import Kept
+from streambus_broker.coordinators.claims import Kept, keep_round
 from streambus_broker.coordinators.entries import Entry, Key, Kind, encode_entry
 from streambus_broker.coordinators.named_producers import fence_all
+from streambus_broker.coordinators.recovery import set_back
 from streambus_protocol import encode_batch
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-    from streambus_broker.coordinators.entries import ClaimValue
     from streambus_broker.coordinators.shard import Shard
 
 _ENTRIES_MAX = 500
@@ -34,12 +34,11 @@ def corrections(shard: Shard, ends: Mapping[int, int], now_ms: int) -> list[Entr
         ends: The end offset of every partition, by id.
         now_ms: The time of the aborts.
     """
-    entries = [
-        Entry(Key(Kind.CLAIM, name, partition_id), within)
-        for name, group in shard.groups.items()
-        for partition_id, claim in group.claims.items()
-        if partition_id in ends and (within := _claim_within(claim, ends[partition_id])) != claim
-    ]
+    entries = set_back(shard, ends)
+    # Members of classic groups have to join again, and then read the corrected offsets.
+    for name, group in shard.groups.items():
+        if group.classic and group.value:
+            entries += keep_round(group, name, group.value.kind, None, now_ms)
     for (name, transaction_id), value in shard.transactions.pending.items():
         offsets = tuple(_held_within(Kept(*each), ends) for each in value.offsets)
         if offsets != value.offsets:
@@ -54,13 +53,6 @@ def batches_of(entries: Sequence[Entry], offset: int, now_ms: int) -> Iterator[t
         keys, values = zip(*map(encode_entry, entries[first : first + _ENTRIES_MAX]), strict=True)
         batch = encode_batch(values, keys, base_timestamp_ms=now_ms, base_offset=offset + first)
         yield batch, len(keys)
-
-
-def _claim_within(claim: ClaimValue, end: int) -> ClaimValue:
-    if claim.offset > end:
-        claim = claim._replace(offset=end, leader_epoch=-1)
-    finished = tuple((start, min(stop, end)) for start, stop in claim.finished if start < end)
-    return claim._replace(finished=finished)
 
 
 def _held_within(held: Kept, ends: Mapping[int, int]) -> Kept:

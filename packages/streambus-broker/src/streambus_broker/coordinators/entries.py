@@ -30,6 +30,7 @@ class Kind(StrEnum):
     TRANSACTION = "t"
     PRODUCER = "n"
     PENDING = "p"
+    RECOVERY = "r"
 
 
 class Key(NamedTuple):
@@ -105,6 +106,13 @@ class ClaimValue(NamedTuple):
     finished: tuple[tuple[int, int], ...] = ()
     committed_ms: int = -1
     metadata: str = ""
+
+    def within(self, end: int) -> ClaimValue:
+        """The claim without its progress beyond an offset."""
+        finished = tuple((start, min(stop, end)) for start, stop in self.finished if start < end)
+        if self.offset > end:  # the record before ``end`` may be of another leader epoch
+            return self._replace(offset=end, leader_epoch=-1, finished=finished)
+        return self._replace(finished=finished)
 
 
 class ClassicMember(NamedTuple):
@@ -239,9 +247,19 @@ class PendingValue(NamedTuple):
     written: tuple[int, ...] = ()
 
 
+class RecoveryValue(NamedTuple):
+    """The truncations of partitions that a coordinator has handled: see `recovery`.
+
+    Attributes:
+        handled: (partition id, leader epoch) of the latest one of each partition.
+    """
+
+    handled: tuple[tuple[int, int], ...] = ()
+
+
 Value: TypeAlias = (
     GroupValue | MemberValue | ClaimValue | ClassicValue | TransactionValue | ProducerValue
-    | PendingValue
+    | PendingValue | RecoveryValue
 )  # fmt: skip
 _VALUES: dict[str, type[Value]] = {
     Kind.GROUP: GroupValue,
@@ -251,6 +269,7 @@ _VALUES: dict[str, type[Value]] = {
     Kind.TRANSACTION: TransactionValue,
     Kind.PRODUCER: ProducerValue,
     Kind.PENDING: PendingValue,
+    Kind.RECOVERY: RecoveryValue,
 }
 
 

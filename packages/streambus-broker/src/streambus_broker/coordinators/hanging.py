@@ -86,8 +86,10 @@ class HangingTransactions:
             self._seen |= self._open_in(replica)
         idle: dict[int, list[OpenTransaction]] = {}
         for each, last_write in self._seen.items():
-            if before.get(each) == last_write:
-                idle.setdefault(transaction_coordinator(each.transaction_id), []).append(each)
+            number = transaction_coordinator(each.transaction_id)
+            may_be_lost = topic.partitions[number].partition_id in self._node.state.truncations
+            if may_be_lost or before.get(each) == last_write:
+                idle.setdefault(number, []).append(each)
         for number, several in idle.items():
             for first in range(0, len(several), _ASKED_MAX):
                 await self._check(topic.partitions[number].leader, several[first:][:_ASKED_MAX])

@@ -91,6 +91,7 @@ class Coordinators:
             raise RefusedError(
                 ErrorCode.OFFSET_NOT_AVAILABLE, "the coordinator is reading its log; ask again"
             )
+        coordinator.handle_truncations()
         return coordinator
 
     async def loaded(self, number: int) -> Coordinator:

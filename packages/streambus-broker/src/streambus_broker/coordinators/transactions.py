@@ -26,6 +26,7 @@ from streambus_broker.coordinators.entries import (
     Participant,
     PendingValue,
     ProducerValue,
+    RecoveryValue,
     State,
     TransactionValue,
 )
@@ -50,7 +51,7 @@ KEEP_NAME_MS = 7 * 24 * KEEP_MS
 """How long a name is kept that no producer uses."""
 EPOCHS_END = 2**15 - 1
 """No producer gets this epoch: it is kept for fencing all before it."""
-OF_TRANSACTIONS = frozenset({Kind.TRANSACTION, Kind.PRODUCER, Kind.PENDING})
+OF_TRANSACTIONS = frozenset({Kind.TRANSACTION, Kind.PRODUCER, Kind.PENDING, Kind.RECOVERY})
 """The kinds of entries that belong to transactions."""
 
 
@@ -83,6 +84,7 @@ class Transactions:
         producers: Those of Kafka's clients, by name.
         names: The names of these, by the id that counts.
         pending: Offsets that wait for the end of a transaction, by group and transaction.
+        recovery: The truncations after which transactions and offsets were corrected.
         outcome_usage: Counts the entries of ``by_id``.
         open_usage: Counts the entries of ``unsettled``.
         name_usage: Counts the entries of ``producers``.
@@ -98,6 +100,7 @@ class Transactions:
         "outcome_usage",
         "pending",
         "producers",
+        "recovery",
         "unsettled",
     )
 
@@ -108,13 +111,16 @@ class Transactions:
         self.names: dict[int, str] = {}
         self.pending: dict[tuple[str, int], PendingValue] = {}
         self.outcome_usage, self.open_usage, self.name_usage = Usage(), Usage(), Usage()
+        self.recovery = RecoveryValue()
         self._latest: dict[int, int] = {}
         self._reserved: dict[int, int] = {}
 
     def apply(self, entry: Entry) -> None:
         """Make an entry part of the state."""
         (kind, name, part), value = entry
-        if kind == Kind.PRODUCER:
+        if isinstance(value, RecoveryValue):
+            self.recovery = value
+        elif kind == Kind.PRODUCER:
             before = self.producers.pop(name, None)
             if before is not None:
                 del self.names[before.transaction_id]
@@ -156,8 +162,10 @@ class Transactions:
         else:
             self.unsettled.pop(transaction_id, None)
 
-    def value_of(self, key: Key) -> TransactionValue | ProducerValue | PendingValue:
+    def value_of(self, key: Key) -> TransactionValue | ProducerValue | PendingValue | RecoveryValue:
         """The value stored under a key."""
+        if key.kind == Kind.RECOVERY:
+            return self.recovery
         if not isinstance(key.part, int):
             return self.producers[key.group]
         if key.kind == Kind.PENDING:

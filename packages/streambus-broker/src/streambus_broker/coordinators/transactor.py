@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.controller.grants import SOME_TOPIC
-from streambus_broker.coordinators import claims, named_producers, reserving, transactions
+from streambus_broker.coordinators import claims, named_producers, recovery, reserving, transactions
 from streambus_broker.coordinators.entries import (
     Key,
     Kind,
@@ -22,6 +22,7 @@ from streambus_broker.coordinators.entries import (
     State,
     TransactionValue,
 )
+from streambus_broker.coordinators.hanging import CHECK_S
 from streambus_broker.coordinators.limits import charge, owner_of
 from streambus_broker.coordinators.shard import Group
 from streambus_broker.errors import RefusedError
@@ -36,7 +37,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from streambus_broker.coordinators.claims import Kept
     from streambus_broker.coordinators.coordinator import Coordinator
@@ -66,6 +67,7 @@ class Transactor:
         self._markers = markers
         self._reservations = reserving.Reservations()
         self._expires_s: dict[int, float] = {}
+        self._commits_from_s = -math.inf
         self._telling: set[int] = set()  # transactions whose markers are in flight
         self._told: dict[int, set[int]] = {}  # which partitions have been; not stored yet
 
@@ -141,6 +143,9 @@ class Transactor:
                 then it stays open, and nothing is stored.
         """
         now_ms, commit = self._node.own_time_ms(), request.commit
+        if commit and self._node.loop.time() < self._commits_from_s:
+            detail = "the coordinator has lost records, and is collecting open transactions"
+            raise RefusedError(ErrorCode.TOO_BUSY, detail)
         entries = transactions.end(
             self.known, request.transaction_id, now_ms, commit=commit, wrote=request.wrote
         )
@@ -152,7 +157,8 @@ class Transactor:
                 if result.error:
                     raise RefusedError(ErrorCode(result.error), result.detail or "")
             moved = claims.partitions_of(offsets.entries)
-            entries += self._coordinator.overwriting(name, offsets.entries, moved)
+            kept = recovery.without_lost(offsets.entries, self._node.state.truncations)
+            entries += self._coordinator.overwriting(name, kept, moved)
         if entries and commit and self._node.state.cluster.level >= reserving.LEVEL:
             now_s = self._node.loop.time()
             entries += self._reservations.reserve(self.known, request.transaction_id, now_s, now_ms)
@@ -169,6 +175,21 @@ class Transactor:
             raise RefusedError(ErrorCode.TRANSACTION_ENDED, detail)
         now_ms = self._node.own_time_ms()
         self._store(transactions.abort(self.known, transaction_id, now_ms))
+
+    def abort_truncated(self, ends: Mapping[int, int]) -> None:
+        """Carry out `recovery.aborts`.
+
+        A truncated coordination log lacks transactions that are open in partitions. Commits wait
+        until the leaders have reported these (`hanging`); else only their later parts would count.
+
+        Raises:
+            RefusedError: A decision could not be stored.
+        """
+        own_id = self._coordinator.replica.partition_id
+        if own_id in ends:
+            self._commits_from_s = self._node.loop.time() + 2 * CHECK_S
+        for entries in recovery.aborts(self.known, ends, own_id, self._node.own_time_ms()):
+            self._store(entries)
 
     def recover(self, asked: OpenTransaction) -> State:
         """Carry out `transactions.recover`; the result counts once the state is committed.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.controller.backup import is_restoring
 from streambus_broker.kafka.offsets_topic import FETCH_BYTES_MAX, OffsetRecords
 from streambus_broker.kafka.successors import Successors
 from streambus_broker.kafka.translation import READ_COMMITTED, Translation, kafka_code
@@ -90,7 +91,8 @@ class FetchTranslation(Translation):
                     records = b""
                     if batches:
                         records, room_bytes = kafka_records(batches, room_bytes)
-                    if next_offset >= 0 and room_bytes > 0:  # else batches may be omitted
+                    # Without room, batches may be omitted.
+                    if next_offset >= 0 and room_bytes > 0 and not error:
                         records += kafka_records(_skip_to(next_offset))[0]
                 except BatchError as damage:
                     error, records = damage.code, b""
@@ -99,6 +101,8 @@ class FetchTranslation(Translation):
                     code = kafka_code(error) if topic.topic else KafkaErrorCode.UNKNOWN_TOPIC_ID
                     leader = successors.of(topic.topic, one.partition, code)
                     code = _CODES.get(code, code)
+                    if code == KafkaErrorCode.OFFSET_OUT_OF_RANGE and is_restoring(self.node.state):
+                        code = KafkaErrorCode.NOT_LEADER_OR_FOLLOWER  # retry, and do not reset
                 else:
                     log = self.node.logs.get((topic.topic, one.partition))
                     if log is not None and log.transactions.matters:

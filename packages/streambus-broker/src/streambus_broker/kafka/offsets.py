@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.controller.backup import is_restoring
 from streambus_broker.kafka.translation import READ_COMMITTED, Translation, kafka_code
 from streambus_protocol import (
     ApiKey,
@@ -105,6 +106,8 @@ class EpochEndsTranslation(Translation):
             answers = []
             for one in topic.partitions:
                 error, _, epoch, end_offset = next(outcomes)
+                if not error and is_restoring(self.node.state):
+                    error, epoch, end_offset = ErrorCode.NOT_LEADER, -1, -1
                 if not error and epoch < 0 <= one.leader_epoch:
                     epoch, end_offset = one.leader_epoch, self._start(topic.topic, one.partition)
                 answers.append(

@@ -12,7 +12,6 @@ from streambus_protocol import LinkProgressRequest, LinkProgressResponse, NamedT
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from streambus_broker.doors import Doors
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.schemas.registry import Registry
@@ -42,14 +41,12 @@ class Local(NamedTuple):
         node: This broker.
         quorum: The metadata quorum.
         registry: The schema registry.
-        doors: The outside world.
         serve: Answers a request between brokers on this broker.
     """
 
     node: Node
     quorum: MetadataQuorum
     registry: Registry
-    doors: Doors
     serve: Callable[[Any], Awaitable[Any]]
 
     async def ask(

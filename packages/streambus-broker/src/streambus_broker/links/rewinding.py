@@ -10,32 +10,21 @@ copies those common records again. They are saved, too, in case the new source i
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import os
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.table import MIB
 from streambus_broker.controller.link_commands import CutCopy
 from streambus_broker.controller.link_records import Cut
 from streambus_broker.errors import RefusedError
 from streambus_broker.links.continuity import QuietPoint, common_offset, why_broken
-from streambus_broker.log.transactions import CONTROL, committed_only, is_marker
-from streambus_client import Record, record_as_json
-from streambus_protocol import ErrorCode, decode_columns, iterate_batches
-from streambus_storage import RealFileSystem
+from streambus_broker.log.transactions import is_marker
+from streambus_broker.partitions.cut_records import CutRecords
+from streambus_protocol import ErrorCode, iterate_batches
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from streambus_broker.doors import Doors
     from streambus_broker.links.planning import Link
     from streambus_broker.links.pulling import LedCopy
     from streambus_broker.partitions.node import Node
     from streambus_protocol import LinkData
-    from streambus_storage import AppendFile
-
-FOLDER = "cut-records"
 
 
 class Rewinding:
@@ -43,17 +32,14 @@ class Rewinding:
 
     Args:
         node: This broker.
-        doors: Its file system and threads.
         copy: The partition.
     """
 
-    def __init__(self, node: Node, doors: Doors, copy: LedCopy) -> None:
+    def __init__(self, node: Node, copy: LedCopy) -> None:
         self._node = node
-        self._aside = doors.aside
-        self._files = doors.file_system or RealFileSystem()
         self._copy = copy
-        self._home = os.path.abspath(node.config.data_dir)
         self._log = copy.replica.stored.log
+        self._records = CutRecords(node, self._log, self._check_led)
 
     async def run(self, link: Link, source: LinkData) -> None:
         """Save the tail, and have it cut. After a failure the log is unchanged, or cut.
@@ -78,8 +64,10 @@ class Rewinding:
             epochs = self._copy.replica.stored.epochs
             common = common_offset(epochs, log.next_offset, topic.copy.forks[log.partition])
         offset = await self._cut_offset(common, source)
-        count, file = await self._save(common, log.next_offset, "jsonl")
-        _, common_file = await self._save(max(offset, source.log_start_offset), common, "common")
+        count, file = await self._records.save(common, log.next_offset, "jsonl")
+        _, common_file = await self._records.save(
+            max(offset, source.log_start_offset), common, "common"
+        )
         cut = Cut(offset, epoch + 1, common, offset < log.next_offset, count, file, common_file)
         await node.propose(
             CutCopy(link.name, link.record.revision, log.topic, topic.topic_id, log.partition, cut)
@@ -89,7 +77,7 @@ class Rewinding:
         log, offset = self._log, common
         if await self._has_marker(common):
             quiet = QuietPoint(min(common, log.log_start_offset))
-            async for batches in self._slices(0, common):
+            async for batches in self._records.slices(0, common):
                 for header, _ in iterate_batches(batches):
                     quiet.take(header)
             offset = quiet.offset
@@ -103,63 +91,10 @@ class Rewinding:
 
     async def _has_marker(self, start: int) -> bool:
         found = False
-        async for batches in self._slices(start, self._log.next_offset):
+        async for batches in self._records.slices(start, self._log.next_offset):
             found = found or any(is_marker(header) for header, _ in iterate_batches(batches))
         return found
-
-    async def _slices(self, start: int, stop: int) -> AsyncIterator[bytes]:
-        """Read a part of the log; other work has its turn between the slices."""
-        log, position = self._log, max(start, self._log.log_start_offset)
-        while position < stop and (
-            batches := self._node.store.read(log, position, MIB, stop_offset=stop)
-        ):
-            position = max(header.next_offset for header, _ in iterate_batches(batches))
-            yield batches
-            await asyncio.sleep(0)
-            self._check_led()
 
     def _check_led(self) -> None:
         if not self._copy.is_led:
             raise RefusedError(ErrorCode.NOT_LEADER, "the partition has another leader")
-
-    async def _save(self, start: int, stop: int, suffix: str) -> tuple[int, str]:
-        """Sync the committed records between two offsets to a file; give their count and place."""
-        if start >= stop:
-            return 0, ""
-        node, log, files = self._node, self._log, self._files
-        name = f"partition-{log.partition}-offset-{start}-epoch-{log.leader_epoch}.{suffix}"
-        path = os.path.join(self._home, FOLDER, log.topic, name)
-        draft, count = f"{path}.part", 0
-        files.make_directory(os.path.dirname(path))
-        with contextlib.suppress(FileNotFoundError):
-            files.unlink(draft)
-        with contextlib.closing(files.create(draft)) as file:
-            async for batches in self._slices(start, stop):
-                kept = committed_only(log.transactions, batches, log.next_offset).batches
-                count += await self._aside(self._write, file, kept)
-            await self._aside(file.sync)
-        if not count:
-            files.unlink(draft)
-            return 0, ""
-        files.rename(draft, path)
-        for folder in (os.path.dirname(path), os.path.join(self._home, FOLDER), self._home):
-            await self._aside(files.sync_directory, folder)
-        return count, f"broker {node.config.node_id}: {path}"
-
-    def _write(self, file: AppendFile, batches: bytes) -> int:
-        """Append records as `streambus consume -o jsonl` prints them; give their count."""
-        log, count = self._log, 0
-        for header, batch in iterate_batches(batches):
-            if not header.flags & CONTROL:
-                columns = decode_columns(batch)
-                keys = columns.keys or [None] * header.record_count
-                rows = zip(
-                    columns.offsets, columns.timestamps_ms, keys, columns.values, strict=True
-                )
-                records = (
-                    Record(log.topic, log.partition, *row, columns.headers(index))
-                    for index, row in enumerate(rows)
-                )
-                file.append("".join(f"{record_as_json(each)}\n" for each in records).encode())
-                count += header.record_count
-        return count

@@ -221,6 +221,6 @@ class RunningLink:
                     continue
                 try:
                     ends = await listing.ends(client, [(listing.topics[name], number)])
-                    await Rewinding(node, self._local.doors, led).run(link, ends[name, number])
+                    await Rewinding(node, led).run(link, ends[name, number])
                 except (*FAILURES, StorageError, ProtocolError, OSError) as error:
                     led.problem = str(error)

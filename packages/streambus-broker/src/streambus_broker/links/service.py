@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.coordinators.coordinator import Coordinator
     from streambus_broker.coordinators.office import Coordinators
-    from streambus_broker.doors import Doors
     from streambus_broker.jobs import Jobs
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
@@ -51,7 +50,6 @@ class LinkService:
         quorum: The metadata quorum.
         coordinators: Those of this broker.
         registry: The schema registry.
-        doors: The outside world.
         jobs: Runs the links' tasks.
 
     Attributes:
@@ -64,14 +62,13 @@ class LinkService:
         quorum: MetadataQuorum,
         coordinators: Coordinators,
         registry: Registry,
-        doors: Doors,
         jobs: Jobs,
     ) -> None:
         self.running: dict[str, RunningLink] = {}
         self._node = node
         self._coordinators = coordinators
         self._jobs = jobs
-        self._local = Local(node, quorum, registry, doors, self._serve_broker)
+        self._local = Local(node, quorum, registry, self._serve_broker)
         self._serving = Serving(node, quorum, coordinators)
 
     def arrange(self) -> None:

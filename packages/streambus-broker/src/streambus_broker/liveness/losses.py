@@ -59,6 +59,10 @@ async def with_losses(
         command = replace(command, short_logs=await level_2.find_short_logs(node, quorum))
     if level < PROOF_LEVEL:
         return command
+    if is_only_member:
+        repaired = sorted(node.repaired.ids & node.replicas.keys())
+        ends = tuple((each, node.replicas[each].stored.log.next_offset) for each in repaired)
+        command = replace(command, repaired_ends=ends)
     tree = node.store.tree
     with contextlib.suppress(StorageError):  # then it is unproven; appends report the failure
         last = tree.last()

@@ -15,6 +15,7 @@ from streambus_broker.partitions.committing import readable
 from streambus_broker.partitions.epochs import NO_EPOCH
 from streambus_broker.partitions.follower import Append, FollowerFetchSession, StartOver, Truncate
 from streambus_broker.partitions.replica import NOBODY
+from streambus_broker.partitions.rescue import Rescues
 from streambus_broker.partitions.shortening import shorten
 from streambus_protocol import (
     ApiKey,
@@ -227,6 +228,9 @@ class Fetcher:
         replica = node.replicas.get(action.partition_id)
         if replica is None or replica.follows != self.leader:
             return
+        if node.fetchers.rescues.begin(replica, action):
+            self.forget(action.partition_id)
+            return
         stored = replica.stored
         log = stored.log
         try:
@@ -366,6 +370,7 @@ class Fetchers:
 
     def __init__(self, node: Node) -> None:
         self._node = node
+        self.rescues = Rescues(node)
         self._fetchers: dict[int, Fetcher] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._following: dict[int, int] = {}
@@ -395,7 +400,10 @@ class Fetchers:
             self._fetchers[former].forget(replica.partition_id)
         if leader == NOBODY or leader == self._node.config.node_id:
             return
-        if replica.partition_id in self._node.stamps.held:
+        if (
+            replica.partition_id in self._node.stamps.held
+            or replica.partition_id in self.rescues.tasks
+        ):
             return
         self._following[replica.partition_id] = leader
         fetcher = self._fetchers.get(leader)
@@ -424,7 +432,7 @@ class Fetchers:
 
     async def stop(self) -> None:
         """End all of them."""
-        tasks = list(self._tasks.values())
+        tasks = [*self._tasks.values(), *self.rescues.tasks.values()]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)

@@ -32,7 +32,7 @@ from streambus_broker.partitions.schema_check import SchemaCheck
 from streambus_broker.partitions.stamps import Stamps
 from streambus_broker.partitions.storage import StorageState
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode
-from streambus_storage import StorageError, WriteBatch
+from streambus_storage import RealFileSystem, StorageError, WriteBatch
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -142,6 +142,7 @@ class Node:
         self.storage = StorageState(logger("storage"), damaged, lambda: self.stir())
         self.disk = DiskGuard(config.data_dir, config.disk_free_bytes_min, doors.measure_disk)
         self.aside = doors.aside
+        self.files = doors.file_system or RealFileSystem()
         self.incarnation = doors.random.randbytes(16)
         self.replicas: dict[int, Replica] = {}
         self.logs: dict[tuple[str, int], PartitionLog] = {}

@@ -32,7 +32,7 @@ async def fullest_replicas(
     node: Node,
     link_to: LinkTo,
     partitions: Iterable[tuple[str, int]] | None,
-) -> tuple[tuple[str, int, int], ...]:
+) -> dict[tuple[str, int, int], int]:
     """Find the best live replica of each leaderless partition that has a live one.
 
     Args:
@@ -41,7 +41,7 @@ async def fullest_replicas(
         partitions: (topic, partition); None for all.
 
     Returns:
-        (topic, partition, broker id).
+        The end offset of each one, by (topic, partition, broker id).
 
     Raises:
         RefusedError: A live replica has not answered; it may be the fullest. The error is not
@@ -59,15 +59,14 @@ async def fullest_replicas(
         for number, record in enumerate(topic.partitions)
         if record.leader < 0 and (chosen is None or (topic.name, number) in chosen)
     ]
-    found = []
+    found = {}
     for name, number, candidates in leaderless:
-        if len(candidates) > 1:
+        if candidates:
             request = ReplicaDigestRequest(name, number, 0, 0, 1)  # reads no batch
             ends = {each: _end_of(await _ask(node, link_to, each, request)) for each in candidates}
-            found.append((name, number, max(ends, key=ends.__getitem__)))
-        elif candidates:  # name it too: a shorter log may return before the election is applied
-            found.append((name, number, candidates[0]))
-    return tuple(found)
+            best = max(ends, key=ends.__getitem__)
+            found[name, number, best] = max(0, ends[best][1])
+    return found
 
 
 async def _ask(

@@ -128,7 +128,8 @@ class TreeLogStorage:
         if start is not None:
             self._start_index, term = msgpack.unpackb(start)
             self._start_term = Term(term)
-        for key, value in tree.scan(_LOG, _LOG_END):
+        # A repair without a manifest can bring compacted entries back.
+        for key, value in tree.scan(_entry_key(self._start_index + 1), _LOG_END):
             index = int.from_bytes(key[len(_LOG) :], "big")
             term, kind, data = msgpack.unpackb(value)
             if index != self._start_index + len(self._entries) + 1:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.controller.truncations import lost_from
 from streambus_broker.log.transactions import committed_only
 from streambus_broker.log.waits import Wait
 from streambus_broker.network.calls import Later
@@ -235,7 +236,8 @@ class FetchApi:
             code, detail = node.why_not(topic, partition)
             return (code, detail, -1, -1, b"", NO_REPLICA, -1)
         if leader_epoch >= 0 and leader_epoch != log.leader_epoch:
-            return _wrong_epoch(log, leader_epoch)
+            lost = lost_from(node.state.truncations, log.partition_id, leader_epoch)
+            return _wrong_epoch(log, leader_epoch, -1 if lost is None else lost)
         committed = request.committed and log.transactions.matters
         watermark = log.stable_offset if committed else log.high_watermark
         start = log.earliest_offset
@@ -272,11 +274,11 @@ def _out_of_range(log: PartitionLog, offset: int) -> FetchResult:
     return (ErrorCode.OFFSET_OUT_OF_RANGE, detail, watermark, start, b"", NO_REPLICA, -1)
 
 
-def _wrong_epoch(log: PartitionLog, leader_epoch: int) -> FetchResult:
+def _wrong_epoch(log: PartitionLog, leader_epoch: int, lost_offset: int) -> FetchResult:
     old = leader_epoch < log.leader_epoch
     code = ErrorCode.FENCED_LEADER_EPOCH if old else ErrorCode.UNKNOWN_LEADER_EPOCH
     detail = f"leader epoch {leader_epoch}, {log.leader_epoch} is in force; refresh the metadata"
-    return (code, detail, -1, -1, b"", NO_REPLICA, -1)
+    return (code, detail, -1, -1, b"", NO_REPLICA, lost_offset)
 
 
 def encode_fetched(results: Any, call: Call) -> bytes:

@@ -86,7 +86,7 @@ class LinksApi:
             raise RefusedError(ErrorCode.NO_QUORUM, "the broker is starting")
         module = await self._doors.aside(import_module, "streambus_broker.links.service")
         service: LinkService = self.service or module.LinkService(
-            self._node, self._quorum, self._coordinators, self._registry, self._doors, self._jobs
+            self._node, self._quorum, self._coordinators, self._registry, self._jobs
         )
         self.service = service
         return service

@@ -15,6 +15,7 @@ from streambus_broker.controller.settings import (
     parse_cluster_settings,
     parse_level,
 )
+from streambus_broker.controller.truncations import TRUNCATIONS_LEVEL
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.comparing import PIECE_BYTES, digest_of
@@ -240,15 +241,16 @@ class OperationsApi:
             None if chosen is None else tuple((each.topic, each.partition) for each in chosen)
         )
         node, unclean = self._node, request.unclean
-        fullest: tuple[tuple[str, int, int], ...] = ()
+        fullest: dict[tuple[str, int, int], int] = {}
         try:
             if unclean and node.state.cluster.level >= _RANKING_LEVEL:
                 await self._quorum.catch_up(LISTED_S)
                 link_to = self._quorum.transport.link_within
                 fullest = await fullest_replicas(node, link_to, partitions)
                 unclean = bool(fullest)
+            ends = fullest.values() if node.state.cluster.level >= TRUNCATIONS_LEVEL else ()
             elected, warnings = await self._quorum.propose_warned(
-                c.ElectLeaders(partitions, unclean, fullest)
+                c.ElectLeaders(partitions, unclean, tuple(fullest), tuple(ends))
             )
         except RefusedError as error:
             return ElectLeadersResponse(error.code, error.detail, 0, ())

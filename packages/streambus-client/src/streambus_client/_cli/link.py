@@ -169,7 +169,15 @@ def promote(
             return
         before = admin.link_status(name)
         _show(before)
+        say(
+            "users, grants, ACLs, quotas, schema_validation and min_insync_replicas are not copied:"
+            " this cluster's own apply"
+        )
         if now:
+            say(
+                "a transaction within the lag may have reached only some partitions;"
+                " `streambus link reverse` on the source saves the rest to files"
+            )
             confirm("Promote the copies, without the records that they lack?", yes=yes)
         else:
             confirm(f"Close the topics at {before.source} to producers, and promote?", yes=yes)

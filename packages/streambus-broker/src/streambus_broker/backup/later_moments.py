@@ -1,0 +1,84 @@
+"""Adapts the metadata of a restored moment to what has happened since. Pure.
+
+Rules:
+    1. No id is given out again: not those of later moments, nor those of another restore.
+    2. Access that was withdrawn later stays withdrawn. Access that was given later is not restored:
+       it may be the reason for the restore.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from xxhash import xxh3_64_intdigest
+
+from streambus_broker.controller.acls import DENY, Acls
+from streambus_broker.controller.grants import ROLE
+from streambus_broker.controller.schemas import ID_MAX
+
+if TYPE_CHECKING:
+    from streambus_broker.controller.state import ClusterState
+
+_SKIPPED_SHARE = 8
+"""A restore skips up to one in so many of the unused schema ids."""
+_AGE_S_MAX = 100_000_000
+"""Three years; a wrong clock must not use up the 31 bits of leader epochs."""
+
+
+def skip_ids(saved: ClusterState, newest: ClusterState, cluster_id: str, age_s: int) -> None:
+    """Raise the counters of ids and leader epochs; the controller adds a fixed margin.
+
+    Restores of one backup do not know of each other. So each cluster begins its schema ids at a
+    random place, and a later restore has higher leader epochs: clients ignore lower ones.
+
+    Args:
+        saved: The moment's metadata, which is changed.
+        newest: The metadata of the backup's newest moment.
+        cluster_id: The id of the new cluster.
+        age_s: The age of the newest moment.
+    """
+    saved.index = max(saved.index, newest.index) + min(max(0, age_s), _AGE_S_MAX)
+    saved.next_producer_id = max(saved.next_producer_id, newest.next_producer_id)
+    first = max(saved.schemas.next_id, newest.schemas.next_id)
+    room = max(1, (ID_MAX - first) // _SKIPPED_SHARE)
+    saved.schemas.next_id = first + xxh3_64_intdigest(cluster_id.encode()) % room
+
+
+def narrow_access(saved: ClusterState, newest: ClusterState) -> list[str]:
+    """Keep only the access that both moments give; describe each difference for the operator."""
+    earlier, later = _access(saved), _access(newest)
+    passwords = {
+        user: keys for user, keys in newest.users.passwords.items() if user in saved.users.passwords
+    }
+    notes = [f"not restored, as it was removed later: {each}" for each in sorted(earlier - later)]
+    notes += [f"not restored, as it was added later: {each}" for each in sorted(later - earlier)]
+    notes += [
+        f"user {user} has the password that was set later"
+        for user, keys in passwords.items()
+        if keys != saved.users.passwords[user]
+    ]
+    saved.users = saved.users._replace(passwords=passwords)
+    common = {
+        holder: [each for each in grants if each in newest.grants.get(holder, ())]
+        for holder, grants in saved.grants.items()
+    }
+    saved.grants = {}
+    for holder, grants in common.items():  # a role is deleted with its last grant
+        kept = [
+            each for each in grants if not each.right.startswith(ROLE) or common.get(each.right)
+        ]
+        if kept:
+            saved.grants[holder] = tuple(kept)
+    one, other = set(saved.acls), set(newest.acls)
+    denying = sorted(each for each in one ^ other if each.permission_type == DENY)
+    saved.acls = Acls((*(one & other), *denying))
+    saved.revoked = saved.revoked | newest.revoked
+    return notes + [f"in force, though it was added or removed later: {each}" for each in denying]
+
+
+def _access(state: ClusterState) -> set[str]:
+    return {
+        *(f"user {user}" for user in state.users.passwords),
+        *(f"grant {holder} {each}" for holder, grants in state.grants.items() for each in grants),
+        *(f"ACL {each}" for each in state.acls if each.permission_type != DENY),
+    }

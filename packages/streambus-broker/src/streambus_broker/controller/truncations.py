@@ -1,0 +1,63 @@
+"""Where partitions may have lost committed records: unclean elections and repairs. Pure.
+
+New records reuse the offsets of the lost ones. So everything that refers to offsets has to know:
+
+- Coordinators set group offsets back and abort open transactions (`coordinators.recovery`).
+- Brokers tell running consumers, in the response to a fetch of an earlier leader epoch.
+- Followers save the records that they have to truncate (`partitions.cut_records`).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_protocol import NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from streambus_broker.controller.records import TopicRecord
+
+    Truncations = Mapping[int, tuple["Truncation", ...]]
+    """By partition id; epochs and offsets ascend."""
+
+TRUNCATIONS_LEVEL = 3
+
+
+class Truncation(NamedTuple):
+    """One possible loss of committed records.
+
+    Attributes:
+        leader_epoch: The first leader epoch after the loss.
+        offset: The end of the surviving log.
+    """
+
+    leader_epoch: int
+    offset: int
+
+
+def lost_from(known: Truncations, partition_id: int, leader_epoch: int) -> int | None:
+    """The offset from which the log of a leader epoch was lost; None if all of it survives."""
+    later = (each for each in known.get(partition_id, ()) if each.leader_epoch > leader_epoch)
+    return next((each.offset for each in later), None)
+
+
+def with_truncations(
+    known: Truncations, topics: Iterable[TopicRecord], ends: Mapping[int, int]
+) -> Truncations:
+    """Add truncations that take effect with the next leader epoch; drop those of deleted topics.
+
+    Args:
+        known: The truncations so far.
+        topics: All topics, before their leaders change.
+        ends: The end of each surviving log, by partition id.
+    """
+    found = {}
+    for record in (each for topic in topics for each in topic.partitions):
+        kept = known.get(record.partition_id, ())
+        if (end := ends.get(record.partition_id)) is not None:
+            earlier = (each for each in kept if each.offset < end)
+            kept = (*earlier, Truncation(record.leader_epoch + 1, end))
+        if kept:
+            found[record.partition_id] = kept
+    return found

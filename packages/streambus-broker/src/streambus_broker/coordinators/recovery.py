@@ -1,0 +1,77 @@
+"""What a coordinator changes after partitions have lost committed records. Pure.
+
+Rules:
+    1. A group's offset goes back to the end of the surviving log, so that it skips no new record.
+       So does a native member's late commit that names a leader epoch from before the loss.
+       Kafka's clients validate the epochs that they commit themselves.
+    2. An open transaction that has written to such a partition is aborted.
+    3. If the coordinator's own log has lost records, all its transactions are aborted, and all its
+       transactional ids are fenced.
+    4. The log records which truncations were handled: a commit need not name a leader epoch.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.truncations import lost_from
+from streambus_broker.coordinators.entries import ClaimValue, Entry, Key, Kind, RecoveryValue, State
+from streambus_broker.coordinators.named_producers import fence_all
+from streambus_broker.coordinators.transactions import abort
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from streambus_broker.controller.truncations import Truncations
+    from streambus_broker.coordinators.shard import Shard
+    from streambus_broker.coordinators.transactions import Transactions
+
+
+def unhandled(shard: Shard, known: Truncations) -> dict[int, int]:
+    """The end of each surviving log whose truncation is still to be handled, by partition id."""
+    handled = dict(shard.transactions.recovery.handled)
+    ends = {each: lost_from(known, each, handled.get(each, -1)) for each in known}
+    return {partition_id: end for partition_id, end in ends.items() if end is not None}
+
+
+def set_back(shard: Shard, ends: Mapping[int, int]) -> list[Entry]:
+    """Set committed offsets back to the ends of the surviving logs."""
+    return [
+        Entry(Key(Kind.CLAIM, name, partition_id), moved)
+        for name, group in shard.groups.items()
+        for partition_id, claim in group.claims.items()
+        if partition_id in ends and (moved := claim.within(ends[partition_id])) != claim
+    ]
+
+
+def without_lost(entries: list[Entry], known: Truncations) -> list[Entry]:
+    """Limit commits to the surviving records of their leader epochs."""
+    return [_without_lost(each, known) for each in entries] if known else entries
+
+
+def _without_lost(entry: Entry, known: Truncations) -> Entry:
+    key, claim = entry
+    if not isinstance(claim, ClaimValue) or claim.leader_epoch < 0:
+        return entry
+    end = lost_from(known, int(key.part), claim.leader_epoch)
+    return entry if end is None else Entry(key, claim.within(end))
+
+
+def aborts(
+    known: Transactions, ends: Mapping[int, int], own_id: int, now_ms: int
+) -> list[list[Entry]]:
+    """Abort the transactions that may have lost a part; each decision fits into one batch."""
+    if own_id in ends:
+        return [[each] for each in fence_all(known, now_ms)]
+    return [
+        abort(known, transaction_id, now_ms)
+        for transaction_id in known.unsettled
+        if (value := known.by_id[transaction_id]).state is State.OPEN
+        and any(each.partition_id in ends for each in value.partitions)
+    ]
+
+
+def handled(known: Truncations) -> Entry:
+    """The entry that records all these truncations as handled."""
+    epochs = tuple((partition_id, each[-1].leader_epoch) for partition_id, each in known.items())
+    return Entry(Key(Kind.RECOVERY, "", ""), RecoveryValue(epochs))

@@ -1,0 +1,98 @@
+"""Saves acknowledged records to a file before a replica truncates them.
+
+That happens in a link's reversal, and after an unclean election. `streambus produce -i jsonl`
+reads the files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from typing import TYPE_CHECKING
+
+from streambus_broker.config.table import MIB
+from streambus_broker.log.transactions import CONTROL, committed_only
+from streambus_client import Record, record_as_json
+from streambus_protocol import decode_columns, iterate_batches
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable
+
+    from streambus_broker.log.partition import PartitionLog
+    from streambus_broker.partitions.node import Node
+    from streambus_storage import AppendFile
+
+FOLDER = "cut-records"
+
+
+class CutRecords:
+    """Reads and saves parts of one log.
+
+    Args:
+        node: This broker.
+        log: The log.
+        check: Called after each slice; raises if the log may have changed meanwhile.
+    """
+
+    def __init__(
+        self, node: Node, log: PartitionLog, check: Callable[[], None] = lambda: None
+    ) -> None:
+        self._node = node
+        self._log = log
+        self._check = check
+        self._files = node.files
+        self._home = os.path.abspath(node.config.data_dir)
+
+    async def slices(self, start: int, stop: int) -> AsyncIterator[bytes]:
+        """Read a part of the log; other work has its turn between the slices."""
+        log, position = self._log, max(start, self._log.log_start_offset)
+        while position < stop and (
+            batches := self._node.store.read(log, position, MIB, stop_offset=stop)
+        ):
+            position = max(header.next_offset for header, _ in iterate_batches(batches))
+            yield batches
+            await asyncio.sleep(0)
+            self._check()
+
+    async def save(self, start: int, stop: int, suffix: str) -> tuple[int, str]:
+        """Sync the records between two offsets, except aborted ones; return count and place."""
+        if start >= stop:
+            return 0, ""
+        node, log, files = self._node, self._log, self._files
+        name = f"partition-{log.partition}-offset-{start}-epoch-{log.leader_epoch}.{suffix}"
+        path = os.path.join(self._home, FOLDER, log.topic, name)
+        draft, count = f"{path}.part", 0
+        files.make_directory(os.path.dirname(path))
+        with contextlib.suppress(FileNotFoundError):
+            files.unlink(draft)
+        with contextlib.closing(files.create(draft)) as file:
+            async for batches in self.slices(start, stop):
+                kept = committed_only(log.transactions, batches, log.next_offset).batches
+                count += await node.aside(self._write, file, kept)
+            await node.aside(file.sync)
+        if not count:
+            files.unlink(draft)
+            return 0, ""
+        files.rename(draft, path)
+        for folder in (os.path.dirname(path), os.path.join(self._home, FOLDER), self._home):
+            await node.aside(files.sync_directory, folder)
+        return count, f"broker {node.config.node_id}: {path}"
+
+    def _write(self, file: AppendFile, batches: bytes) -> int:
+        """Append records as `streambus consume -o jsonl` prints them; give their count."""
+        log, count = self._log, 0
+        for header, batch in iterate_batches(batches):
+            if not header.flags & CONTROL:
+                columns = decode_columns(batch)
+                keys = columns.keys or [None] * header.record_count
+                rows = zip(
+                    columns.offsets, columns.timestamps_ms, keys, columns.values, strict=True
+                )
+                records = (
+                    Record(log.topic, log.partition, *row, columns.headers(index))
+                    for index, row in enumerate(rows)
+                )
+                file.append("".join(f"{record_as_json(each)}\n" for each in records).encode())
+                count += header.record_count
+        return count

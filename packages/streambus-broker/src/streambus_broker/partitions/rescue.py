@@ -1,0 +1,79 @@
+"""After an unclean election, a follower saves the records that its new leader lacks.
+
+The replica stops fetching while it writes the file. Then it fetches again, and truncates.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.truncations import lost_from
+from streambus_broker.partitions.follower import StartOver, Truncate
+from streambus_protocol import COORDINATION_TOPIC, ProtocolError
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from streambus_broker.partitions.follower import Action
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
+
+
+class Rescues:
+    """Saves the lost records of this broker's replicas.
+
+    Args:
+        node: This broker.
+
+    Attributes:
+        tasks: The tasks that write a file, by partition id.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self.tasks: dict[int, asyncio.Task[None]] = {}
+        self._node = node
+        self._saved: dict[int, tuple[int, int, int]] = {}  # last epoch, start and stop offset
+
+    def begin(self, replica: Replica, action: Action) -> bool:
+        """Begin to save the lost records that an action would delete; False if there are none."""
+        node, partition_id = self._node, replica.partition_id
+        if partition_id not in node.state.truncations or replica.topic == COORDINATION_TOPIC:
+            return False
+        epochs, stop = replica.stored.epochs, replica.stored.log.next_offset
+        start = lost_from(node.state.truncations, partition_id, epochs.latest)
+        if start is None:
+            return False
+        if isinstance(action, Truncate):
+            start = epochs.common_end(action.leader_end, stop)
+        elif not isinstance(action, StartOver) and partition_id not in node.repaired.ids:
+            return False
+        if start >= stop or self._saved.get(partition_id) == (epochs.latest, start, stop):
+            return False
+        self._saved[partition_id] = (epochs.latest, start, stop)
+        self.tasks[partition_id] = node.loop.create_task(self._save(replica, start, stop))
+        return True
+
+    async def _save(self, replica: Replica, start: int, stop: int) -> None:
+        from streambus_broker.partitions.cut_records import CutRecords  # it imports the client
+
+        node = self._node
+        try:
+            count, file = await CutRecords(node, replica.stored.log).save(start, stop, "jsonl")
+        except (StorageError, ProtocolError, OSError) as error:
+            # The operator has accepted the loss, and the partition needs this replica.
+            node.cluster_logger.error(
+                "truncate", "records that an unclean election lost cannot be saved",
+                category="cluster", topic=replica.topic, partition=replica.partition,
+                error=str(error),
+            )  # fmt: skip
+        else:
+            if count:
+                node.cluster_logger.warning(
+                    "truncate", "records that an unclean election lost were saved to a file",
+                    category="cluster", topic=replica.topic, partition=replica.partition,
+                    records=count, file=file,
+                )  # fmt: skip
+        del self.tasks[replica.partition_id]
+        if (current := node.replicas.get(replica.partition_id)) is not None:
+            node.fetchers.follow(current)

@@ -1,0 +1,49 @@
+"""What a restore takes from the time after its moment."""
+
+from streambus_broker.backup.later_moments import narrow_access, skip_ids
+from streambus_broker.controller.acls import ALLOW, DENY, LITERAL, READ, TOPIC, Acl, Acls
+from streambus_broker.controller.grants import parse_grant
+from streambus_broker.controller.schemas import ID_MAX
+from streambus_broker.controller.state import ClusterState
+from streambus_broker.controller.users import Users
+
+
+def acl(name, permission):
+    return Acl(TOPIC, name, LITERAL, "User:ann", "*", READ, permission)
+
+
+def test_two_restores_share_no_schema_ids_and_the_later_has_higher_epochs():
+    first, second = ClusterState(), ClusterState()
+    skip_ids(first, ClusterState(), "one", 60)
+    skip_ids(second, ClusterState(), "another", 3600)
+    assert abs(first.schemas.next_id - second.schemas.next_id) > 1_000_000
+    assert second.index - first.index == 3540
+
+
+def test_a_chain_of_restores_leaves_schema_ids():
+    state = ClusterState()
+    for number in range(50):
+        skip_ids(state, state, str(number), 0)
+    assert state.schemas.next_id < ID_MAX - 10_000_000
+
+
+def test_only_the_access_of_both_moments_is_restored_and_each_difference_is_named():
+    read, write, role = map(parse_grant, ("read t", "write t", "role:r"))
+    saved = ClusterState(
+        users=Users(b"", {"ann": {"m": "leaked"}, "left": {}}),
+        grants={"ann": (read, write, role), "role:r": (write,)},
+        acls=Acls([acl("both", ALLOW), acl("earlier", ALLOW)]),
+    )
+    newest = ClusterState(
+        users=Users(b"", {"ann": {"m": "changed"}, "came": {}}),
+        grants={"ann": (read, role), "role:r": (read,)},
+        acls=Acls([acl("both", ALLOW), acl("later", DENY)]),
+        revoked={"user:left": 5},
+    )
+    notes = narrow_access(saved, newest)
+    assert saved.users.passwords == {"ann": {"m": "changed"}}
+    assert saved.grants == {"ann": (read,)}
+    assert (saved.acls, saved.revoked) == (newest.acls, newest.revoked)
+    for part in ("user left", "user came", "ann write t", "Topic earlier", "deny", "password"):
+        assert sum(part in each for each in notes) == 1
+    assert narrow_access(newest, newest) == []
