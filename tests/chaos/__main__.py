@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import logging
 import os
 import random
 import shutil
@@ -29,6 +30,7 @@ import traceback
 import urllib.request
 from collections import Counter
 from functools import partial
+from http.client import HTTPException
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -37,10 +39,12 @@ from streambus_broker.demo.server import BrokerDiedError
 from streambus_client import Admin, Security
 from streambus_client.errors import ClientError
 from tests.chaos import disk, network, pinned, tools
+from tests.chaos.brokers import SETTINGS_FILE, Brokers, out_of_sync, unequal_replicas
 from tests.chaos.copiers import COPIES, Copiers
 from tests.chaos.crew import Crew
 from tests.chaos.disk import SmallDisk
-from tests.chaos.faults import ALL_FAULTS, NETWORK_FAULTS, Faults
+from tests.chaos.faults import ALL_FAULTS, FILE_FAULTS, NETWORK_FAULTS, Faults
+from tests.chaos.features import Features
 from tests.chaos.load import TOPIC, Load
 from tests.chaos.security import PLAIN, PROFILE, Credentials, tls_context
 
@@ -52,15 +56,11 @@ PARTITIONS = 3
 PORT = 9092
 HEALED_S_MAX, RESTARTED_S_MAX, IN_SYNC_S_MAX = 10.0, 30.0, 60.0
 CAUGHT_UP_S_MAX = 60.0
-RATE_HELD = 1_000
+REPAIRED_S_MAX = 180.0
+"""Longer than the brokers' interval between two scrubs."""
 COPIED_RECORDS_PER_S = 20_000
 """The rate at which a rebuilt broker copies a log of small batches on a busy machine."""
 DISK_BYTES, DISK_BYTES_PER_MINUTE = 512 * 1024 * 1024, 32 * 1024 * 1024
-_FLAGS = (
-    "--retention-check-ms", "1000", "--memtable-bytes", "1MiB", "--transaction-timeout-ms", "10000",
-)  # fmt: skip
-"""Retention and flushes often, so that clocks and failing calls have something to spoil. What a
-killed worker has open ends soon."""
 _METRIC = "streambus_follower_reads_total "
 _LOOK_S = 2.0
 _SAME_SIGNAL_S = 2.0
@@ -97,9 +97,7 @@ class Run:
         self._dice = random.Random(options.seed)
         self._disks: dict[int, SmallDisk] = {}
         nodes = range(1, BROKERS + 1)
-        prefixes: dict[int, tuple[str, ...]] = dict.fromkeys(nodes, ())
-        if shutil.which("setpriv"):  # whatever ends this command, no broker is left
-            prefixes = dict.fromkeys(nodes, ("setpriv", "--pdeathsig", "KILL"))
+        prefixes = {node: tools.broker_prefix(directory / str(node)) for node in nodes}
         clocks = {}
         if "clock" in options.faults and tools.faketime_library():
             clocks = {node: tools.WallClock(directory / f"clock-{node}") for node in nodes}
@@ -117,20 +115,21 @@ class Run:
         os.environ[PROFILE] = PLAIN if self._credentials is None else self._credentials.admin
         own = {node: self._flags_of(node) for node in nodes}
         self.cluster = ClusterProcesses(
-            str(directory), addresses, TOPIC, flags=_FLAGS, own_flags=own, prefixes=prefixes,
+            str(directory), addresses, TOPIC, own_flags=own, prefixes=prefixes,
             security=Security.chosen(),
         )  # fmt: skip
         if not disk.missing():
             size = DISK_BYTES + int(options.minutes * DISK_BYTES_PER_MINUTE)
             self._disks = {n: SmallDisk(directory / str(n) / "data", size) for n in nodes}
-        self.faults = Faults(
-            self.cluster, directory, self._dice, net, self._disks, clocks, options.pause_max,
-            options.patience,
-        )  # fmt: skip
+        self.brokers = Brokers(self.cluster, directory, options.patience)
+        self.faults = Faults(self.brokers, self._dice, net, self._disks, clocks, options.pause_max)
+        host = "127.0.0.1" if net is None else network.HUB
+        self.features = None if options.basic else Features(self.brokers, directory, host)
 
     def _flags_of(self, node: int) -> tuple[str, ...]:
         security = ("--insecure",) if self._credentials is None else self._credentials.flags(node)
-        return "--rack", rack_of(node), "--http", self._http[node], *security
+        settings = str(self._directory / str(node) / SETTINGS_FILE)
+        return "--config", settings, "--rack", rack_of(node), "--http", self._http[node], *security
 
     def _admit_workers(self) -> str:
         """Give the workers their grants; return their profile."""
@@ -164,6 +163,14 @@ class Run:
             admin.create_topic(TOPIC, partitions=PARTITIONS, replication_factor=BROKERS)
             admin.create_topic(pinned.TOPIC, partitions=1, replication_factor=BROKERS)
             admin.create_topic(COPIES, partitions=PARTITIONS, replication_factor=BROKERS)
+        features, clients, verifications = self.features, (), ()
+        if features is not None:
+            features.start()
+            clients = features.ledger.write, features.ledger.read, features.feed
+            verifications = (
+                features.verify_ledger, features.verify_links, features.verify_backup,
+                partial(self.brokers.wait, unequal_replicas, IN_SYNC_S_MAX),
+            )  # fmt: skip
         racks = tuple(map(rack_of, range(1, BROKERS + 1)))
         self.load = load = Load(self.cluster.address, PARTITIONS, options.rate, racks)
         told = self.cluster.address, self._directory, self._dice, self._admit_workers()
@@ -175,7 +182,7 @@ class Run:
             threading.Thread(target=self._count, args=(load, counted)),
             threading.Thread(target=self._watch_followers, args=(counted,)),
         ]
-        load.start()
+        load.start(*clients)
         for counter in counters:
             counter.start()
         try:
@@ -184,11 +191,12 @@ class Run:
                 pause_s = self._dice.uniform(0.5, 1.5) * options.every
                 self._rest(pause_s)
                 if not self.interrupted:
-                    self._try_fault(load, self._dice.choice(kinds))
+                    self._try_fault(load, self._next_kind(kinds))
                 self.problems += self.faults.problems
                 self.faults.problems.clear()
                 self._note_progress()
         finally:
+            print("verifying", *self.problems, sep="\n", file=sys.stderr, flush=True)
             counted.set()
             load.stop()
             for counter in counters:
@@ -202,6 +210,7 @@ class Run:
                 for each in crews
             ),
             lambda: self.faults.promises.judge(self.cluster.address),
+            *verifications,
             lambda: [] if self._credentials is None else self._credentials.problems(),
         )
         for judge in judges:
@@ -209,6 +218,11 @@ class Run:
                 self.problems += judge()
             except (BrokerDiedError, ClientError, OSError) as error:
                 self.problems.append(f"it could not be judged as a whole: {error}")
+
+    def _next_kind(self, kinds: Sequence[str]) -> str:
+        """Every kind has its turn before any is repeated."""
+        fewest = min(self.counts[kind] for kind in kinds)
+        return self._dice.choice([kind for kind in kinds if self.counts[kind] == fewest])
 
     def _rest(self, seconds: float) -> None:
         ends_s = time.monotonic() + seconds
@@ -244,7 +258,7 @@ class Run:
                 try:
                     with urllib.request.urlopen(url, timeout=1, context=tls) as page:
                         text = page.read().decode()
-                except OSError:
+                except (OSError, HTTPException):  # a broker may die in the middle of the page
                     continue
                 line = next(each for each in text.splitlines() if each.startswith(_METRIC))
                 now = int(float(line.removeprefix(_METRIC)))
@@ -261,17 +275,19 @@ class Run:
 
     def _fault(self, load: Load, kind: str) -> None:
         self.counts[kind] += 1
-        self.faults.mend_ended()
+        self.brokers.revive()
         load.listen()
         said = self.faults.make(kind)
         ended_s = time.monotonic()
         limit_s = HEALED_S_MAX if kind in NETWORK_FAULTS else RESTARTED_S_MAX
-        limit_s *= self._options.patience
-        flows_s = load.wait_flowing(limit_s)
-        if flows_s is None:
-            self.problems.append(f"{said}: nothing flows {limit_s:g} s after it was mended")
+        stalled = self.brokers.wait(lambda _: load.stalled(ended_s), limit_s)
+        flows_s = None if stalled else time.monotonic() - ended_s
+        self.problems += [f"{said}: {each}" for each in stalled]
         problems = self._wait_whole(said)
         whole_s = time.monotonic() - ended_s
+        if kind in FILE_FAULTS and not problems:  # only one replica at a time may lack data
+            unequal = self.brokers.wait(unequal_replicas, REPAIRED_S_MAX)
+            problems = [f"{said}: {each}" for each in unequal]
         silence_s = load.silence_s
         if flows_s is not None:
             self.times.setdefault(kind, []).append((flows_s, whole_s, silence_s))
@@ -286,18 +302,17 @@ class Run:
 
     def _wait_whole(self, said: str) -> list[str]:
         """Wait until all replicas are in sync; rebuild damaged brokers."""
-        limit_s = IN_SYNC_S_MAX * self._options.patience
+        limit_s = IN_SYNC_S_MAX
         if self.load is not None:  # a rebuilt broker copies everything
-            copies_s = self.load.acknowledged / COPIED_RECORDS_PER_S
-            limit_s += copies_s * self._options.patience
-        if self.faults.wait_whole(limit_s):
-            return []
-        return [f"{said}: not all replicas in sync after {limit_s:g} s"]
+            limit_s += self.load.acknowledged / COPIED_RECORDS_PER_S
+        return [f"{said}: {each}" for each in self.brokers.wait(out_of_sync, limit_s)]
 
     def close(self) -> None:
         """End everything."""
         for crew in self.faults.crews:
             crew.close()
+        if self.features is not None:
+            self.features.close()
         for server in self.cluster.servers.values():
             server.resume_and_stop()
         for each in self._disks.values():
@@ -320,6 +335,9 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     )
     parser.add_argument(
         "--secure", action="store_true", help="with TLS, logins, grants, quotas and the audit log"
+    )
+    parser.add_argument(
+        "--basic", action="store_true", help="without compaction, links, backup and health checks"
     )
     parser.add_argument("--json", type=Path, default=None, help="where to write the result")
     options = parser.parse_args(arguments)
@@ -350,6 +368,7 @@ def main(arguments: list[str]) -> int:
         if reason:
             print(f"no faults of {what}: {reason}", file=sys.stderr)
     directory = Path(tempfile.mkdtemp(prefix="streambus-chaos-"))
+    logging.basicConfig(filename=directory / "clients.log", format="%(asctime)s %(message)s")
     began_s = time.monotonic()
     run = Run(options, directory)
     for each in (signal.SIGTERM, signal.SIGINT):
@@ -396,11 +415,12 @@ def summary(options: argparse.Namespace, run: Run, took_s: float) -> dict[str, A
         "acknowledged_per_s": round(rate),
         "seconds_without": sum(count == 0 for count in run.seconds),
         "follower_reads": run.follower_reads, "handed_over": run.faults.handed_over,
-        "rebuilt": run.faults.refused, "calls_failed": run.faults.io_errors,
+        "rebuilt": run.brokers.rebuilt, "calls_failed": run.faults.io_errors,
         "leaders_deposed": promises.deposed, "promises_kept": len(promises.kept),
         "handled_twice": run.crew.twice if run.crew else 0,
         "copied_ranges": run.copiers.transactions if run.copiers else 0,
         "refusals": promises.refusals, "faults": dict(run.counts),
+        "verified": dict(run.features.totals) if run.features else {},
         "recoveries": {
             kind: {
                 name: _spread([each[place] for each in times])
@@ -418,23 +438,26 @@ def report(options: argparse.Namespace, run: Run, took_s: float) -> None:
     early = ", interrupted" if run.interrupted else ""
     print(
         f"{took_s:.0f} s{early}, {sum(run.counts.values())} faults, {result['acknowledged']}"
-        f" records acknowledged ({result['acknowledged_per_s']}/s under load, {RATE_HELD} wanted;"
+        f" records acknowledged ({result['acknowledged_per_s']}/s under load;"
         f" {result['seconds_without']} of {result['under_load_s']} s without any),"
         f" {result['not_acknowledged']} not, {run.follower_reads} reads from followers,"
         f" {run.faults.handed_over} brokers without room led no more,"
-        f" {run.faults.refused} brokers rebuilt after damage, {run.faults.io_errors} calls failed,"
+        f" {run.brokers.rebuilt} brokers rebuilt after damage, {run.faults.io_errors} calls failed,"
         f" {run.faults.promises.deposed} leaders deposed under a client,"
         f" {result['handled_twice']} records handled twice by a group,"
         f" {result['copied_ranges']} ranges copied in transactions;"
         f" {len(run.problems)} problems"
     )
-    for kind, spreads in result["recoveries"].items():
+    for what, count in result["verified"].items():
+        print(f"  {count} {what}")
+    for kind in sorted(run.counts):
+        spreads = result["recoveries"].get(kind, {})
         told = "; ".join(
             f"{name.removesuffix('_s').replace('_', ' ')} {spread['p50']:.2f} / {spread['p90']:.2f}"
             f" / {spread['max']:.2f} s"
             for name, spread in spreads.items()
         )
-        print(f"  {kind:10} {run.counts[kind]:4} x, p50 / p90 / max: {told}")
+        print(f"  {kind:17} {run.counts[kind]:4} x, p50 / p90 / max: {told}")
     for problem in run.problems[:20]:
         print(problem)
     if options.json is not None:

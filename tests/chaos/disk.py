@@ -12,6 +12,7 @@ import os
 import shutil
 import subprocess
 import time
+from contextlib import suppress
 from pathlib import Path
 
 _COMMANDS = ("mkfs.ext4", "mount", "umount")
@@ -57,7 +58,8 @@ class SmallDisk:
         left = os.statvfs(self._directory)
         descriptor = os.open(self._filler, os.O_WRONLY | os.O_CREAT)
         try:
-            os.posix_fallocate(descriptor, 0, max(1, left.f_bavail * left.f_frsize - 64 * 1024))
+            with suppress(OSError):  # the broker took some of the space meanwhile
+                os.posix_fallocate(descriptor, 0, max(1, left.f_bavail * left.f_frsize - 64 * 1024))
         finally:
             os.close(descriptor)
         rest = self._directory / "filler.rest"

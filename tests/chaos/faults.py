@@ -7,77 +7,97 @@ cluster.
 
 from __future__ import annotations
 
-import shutil
-import sys
-import threading
 import time
-from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, TypeVar
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
 
-from streambus_broker.demo.server import BrokerDiedError
-from streambus_client import Admin, Security
-from streambus_client.errors import ClientError
+from streambus_client import Admin, Consumer, Producer, Security
 from streambus_protocol import ErrorCode
 from tests.broker.raw import RawClient
+from tests.chaos import files
+from tests.chaos.brokers import out_of_sync
 from tests.chaos.load import TOPIC as LOAD
 from tests.chaos.pinned import TOPIC as DEPOSED
 from tests.chaos.pinned import Pinned, Promises
 from tests.chaos.security import tls_context
-from tests.chaos.tools import RIGHT, SYSTEM_CALLS, FailingCalls, WallClock, no_strace
+from tests.chaos.tools import (
+    RIGHT,
+    SLOW_DISK_FILE,
+    SYSTEM_CALLS,
+    FailingCalls,
+    WallClock,
+    no_strace,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
     from pathlib import Path
     from random import Random
 
-    from streambus_broker.demo.cluster import ClusterProcesses
+    from tests.chaos.brokers import Brokers
     from tests.chaos.crew import Crew
     from tests.chaos.disk import SmallDisk
     from tests.chaos.network import Network
 
-PROCESS_FAULTS = ("kill", "kill_all", "pause", "rolling", "damage")
+    Damage = Callable[[Path, Random], str]
+
+PROCESS_FAULTS = ("kill", "kill_two", "kill_all", "pause", "rolling", "unequal_flags")
+FILE_FAULTS = (
+    "damage", "truncate", "delete", "stale", "kill_all_truncate", "kill_all_delete",
+    "kill_all_stale",
+)  # fmt: skip
+SLOW_FAULTS = ("disk_slow", "all_disks_slow")
 NETWORK_FAULTS = ("partition", "cut_off", "one_way", "bridge", "ring", "blip", "loss")
-DISK_FAULTS = ("disk_full", "power_cut")
+DISK_FAULTS = ("disk_full", "all_disks_full", "power_cut")
 CALL_FAULTS = ("io_error",)
 CLOCK_FAULTS = ("clock",)
 WORKER_FAULTS = ("worker_kill", "worker_pause")
 ALL_FAULTS = (
-    *PROCESS_FAULTS, *NETWORK_FAULTS, *DISK_FAULTS, *CALL_FAULTS, *CLOCK_FAULTS, *WORKER_FAULTS
+    *PROCESS_FAULTS, *FILE_FAULTS, *SLOW_FAULTS, *NETWORK_FAULTS, *DISK_FAULTS, *CALL_FAULTS,
+    *CLOCK_FAULTS, *WORKER_FAULTS,
 )  # fmt: skip
 
 _BLIP_S = 0.043
 _FULL_S_MIN, _FULL_S_MAX = 5.0, 15.0
 _WHOLE_S_MAX = 120.0
-_START_S_MAX = 120.0
-_ASK_S_MAX = 30.0
+_RESPONSE_S_MAX = 30.0
 _SLICE_S = 0.1
 _LINGER_S = 2.0
 """How long a client stays with a broker that is back, and could answer what it may not."""
 _CLOCKS = ("+1h", "-1h", "+1y", "-1y")
 _CLOCKS_WITH_TLS = ("+1h", "-1h")
 """Certificates are valid from an hour before they were made: a year's error rightly stops TLS."""
-
-_AnswerT = TypeVar("_AnswerT")
+_ODD_SETTINGS = {
+    "default_retention_ms": 1_000,
+    "default_retention_bytes": 1_024,
+    "default_cleanup_policy": "compact",
+    "default_delete_retention_ms": 0,
+    "default_max_message_bytes": 1_024,
+    "default_min_insync_replicas": 1,
+    "default_compression": "gzip",
+    "default_message_timestamp_type": "append_time",
+    "replica_lag_ms_max": 30_000,
+    "transaction_timeout_ms": 20_000,
+    "leader_balance_ms": 5_000,
+    "memtable_bytes": "128KiB",
+    "tail_cache_bytes": 0,
+}
 
 
 class Faults:
     """Injects faults into a cluster of real brokers.
 
     Args:
-        cluster: Whose faults they are.
-        directory: Where its brokers have their directories, by node id.
+        brokers: The cluster's operator.
         dice: Decides whom a fault meets, and for how long.
         network: Its network; None where links cannot fail.
         disks: The small disks, by node id.
         clocks: The wall clocks, by node id; none where they cannot be set.
         pause_s_max: The longest pause and the longest partition.
-        patience: Times how long brokers may take to start, to answer and to be whole.
 
     Attributes:
         stopping: Set when the run must end; the current fault is then undone at once.
         handed_over: How often a broker without room was seen to lead no more than it must.
-        refused: How often a broker refused to start with damaged data, or ended when it met the
-            damage, and was rebuilt.
         io_errors: System calls that were made to fail.
         promises: What brokers acknowledged while they could not know whether they still led.
         problems: What did not go as it has to.
@@ -86,35 +106,30 @@ class Faults:
 
     def __init__(
         self,
-        cluster: ClusterProcesses,
-        directory: Path,
+        brokers: Brokers,
         dice: Random,
         network: Network | None,
         disks: dict[int, SmallDisk],
         clocks: dict[int, WallClock],
         pause_s_max: float,
-        patience: float,
     ) -> None:
         self.stopping = False
         self.crews: Sequence[Crew] = ()
         self.handed_over = 0
-        self.refused = 0
         self.io_errors = 0
         self.promises = Promises()
         self.problems: list[str] = []
-        self._cluster = cluster
-        self._directory = directory
+        self._brokers = brokers
         self._dice = dice
         self._network = network
         self._disks = disks
         self._clocks = clocks
-        self._damaged: set[int] = set()
+        self._odd_node: int | None = None
         self._pause_s_max = pause_s_max
-        self._patience = patience
 
     def kinds(self) -> list[str]:
         """The faults that can be made here."""
-        kinds = [*PROCESS_FAULTS, *WORKER_FAULTS]
+        kinds = [*PROCESS_FAULTS, *FILE_FAULTS, *SLOW_FAULTS, *WORKER_FAULTS]
         if self._network is not None:
             kinds += NETWORK_FAULTS
         if self._disks:
@@ -134,57 +149,45 @@ class Faults:
 
     def _kill(self) -> str:
         node = self._someone()
-        server = self._cluster.servers[node]
-        server.kill()
+        self._brokers.kill(node)
         self._last(self._dice.uniform(0, 4))
-        self._start(node)
+        self._brokers.start(node)
         return f"broker {node} killed"
 
+    def _kill_two(self) -> str:
+        nodes = self._dice.sample(sorted(self._brokers.servers), 2)
+        self._brokers.kill(*nodes)
+        try:
+            self._last(self._some_time())
+        finally:
+            order = self._start_in_any_order(nodes)
+        return f"two brokers killed, and started in the order {order}"
+
     def _kill_all(self) -> str:
-        for server in self._cluster.servers.values():
-            server.kill()
-        self._start_all()
-        return "all brokers killed at once"
+        self._brokers.kill(*self._brokers.servers)
+        order = self._start_in_any_order(sorted(self._brokers.servers))
+        return f"all brokers killed at once, and started in the order {order}"
 
-    def _start_all(self) -> None:
-        self._start(*self._cluster.servers)
-
-    def _start(self, *nodes: int) -> bool:
-        """Start brokers concurrently; kill a broker that takes too long to listen.
-
-        Returns:
-            Whether one was rebuilt, because it refused to start with its damaged data.
-
-        Raises:
-            BrokerDiedError: One ended, or was, that nobody had damaged.
-        """
-        refused = {}
-        for node in nodes:
-            self._cluster.servers[node].launch()
-        for node in nodes:
-            server = self._cluster.servers[node]
-            limit = threading.Timer(_START_S_MAX * self._patience, server.end)
-            limit.start()
-            try:
-                server.wait_listening()
-            except BrokerDiedError as error:
-                if node not in self._damaged:
-                    raise
-                refused[node] = error
-            finally:
-                limit.cancel()
-        for node, refusal in refused.items():
-            self._rebuild(node, refusal)
-        return bool(refused)
+    def _start_in_any_order(self, nodes: Sequence[int]) -> list[int]:
+        """The last broker is mostly so late that the others could elect leaders without it."""
+        *early, late = order = self._dice.sample(nodes, len(nodes))
+        try:
+            for node in early:
+                self._brokers.start(node)
+            self._last(self._some_time())
+            self._brokers.revive()
+        finally:
+            self._brokers.start(late)
+        return order
 
     def _pause(self) -> str:
         node, for_s = self._leader_mostly(), self._some_time()
         with self._pinned(node):
-            self._cluster.servers[node].pause()
+            self._brokers.servers[node].pause()
             try:
                 self._last(for_s)
             finally:
-                self._cluster.servers[node].resume()
+                self._brokers.servers[node].resume()
             time.sleep(_LINGER_S)
         return f"broker {node} paused for {for_s:.1f} s"
 
@@ -195,73 +198,101 @@ class Faults:
         return self._dice.choice(self.crews).pause(self._last, self._some_time())
 
     def _rolling(self) -> str:
-        for node, server in self._cluster.servers.items():
-            server.stop()
-            self._start(node)
-            if not self.wait_whole(_WHOLE_S_MAX * self._patience):
-                self.problems.append(f"not all replicas in sync after the restart of broker {node}")
+        for node in self._brokers.servers:
+            self._restart(node)
         return "rolling restart"
 
-    def wait_whole(self, limit_s: float) -> bool:
-        """Wait until all replicas are in sync, and rebuild damaged brokers meanwhile."""
-        ends_s = time.monotonic() + limit_s
-        while True:
-            for said in self.mend_ended():
-                print(said, file=sys.stderr, flush=True)
-            with suppress(BrokerDiedError, ClientError):
-                self._cluster.wait_in_sync(timeout_s=2.0)
-                return True
-            if time.monotonic() > ends_s:
-                return False
+    def _restart(self, node: int) -> None:
+        self._brokers.stop(node)
+        self._brokers.start(node)
+        self._expect(f"broker {node} restarted", out_of_sync, _WHOLE_S_MAX)
+
+    def _unequal_flags(self) -> str:
+        """One broker gets other settings, and keeps them during the following faults."""
+        node = self._someone()
+        if self._odd_node not in (None, node):
+            self._brokers.configure(self._odd_node, {})
+            self._restart(self._odd_node)
+        self._odd_node = node
+        changes = {key: value for key, value in _ODD_SETTINGS.items() if self._dice.random() < 0.7}
+        self._brokers.configure(node, changes)
+        self._restart(node)
+        return f"broker {node} restarted with {changes}"
+
+    # --- files ---------------------------------------------------------------------------------
 
     def _damage(self) -> str:
-        """Flip a byte, or cut off the end, of one file of one broker that is down.
-
-        Not the end of a log: that looks like writes that lost power before their sync.
-        Not the audit log: it has no copy, and `audit verify` would rightly fail the run.
-        """
         node = self._someone()
-        server = self._cluster.servers[node]
-        server.kill()
-        data = self._directory / str(node) / "data"
-        files = sorted(
-            path for path in data.rglob("*") if path.is_file() and path.stat().st_size > 0
-            and not path.name.startswith(("filler", "never")) and path.parent.name != "audit"
-        )  # fmt: skip
-        path = self._dice.choice(files)
-        cut = self._dice.random() < 0.3 and path.suffix != ".wal"
-        what = _cut(path, self._dice) if cut else _flip(path, self._dice)
-        said = f"broker {node}: {path.relative_to(data)} {what}"
-        self._damaged.add(node)
-        if self._start(node):
-            return f"{said}; it refused to start, and was rebuilt"
-        return f"{said}; it started"
-
-    def mend_ended(self) -> list[str]:
-        """Rebuild brokers that ended by themselves: damage was met only when it was read."""
-        said = []
-        for node, server in self._cluster.servers.items():
-            try:
-                server.check()
-            except BrokerDiedError as error:
-                self._rebuild(node, error)
-                said.append(f"broker {node} found damage while it ran, and was rebuilt")
+        said = self._lose_data(node, files.flip)
+        self._expect(said, out_of_sync, _WHOLE_S_MAX)
+        self._restart(node)  # a refusal must come now, not when another broker is damaged
         return said
 
-    def _rebuild(self, node: int, error: BrokerDiedError) -> None:
-        """Do what the broker's own words say: empty the directory, and start it."""
-        if node not in self._damaged:
-            self.problems.append(f"broker {node} ended, and nobody had damaged it: {error}")
-        elif "is damaged" not in str(error) or "Traceback" in str(error):
-            self.problems.append(f"broker {node} does not say that it is damaged: {error}")
-        self._damaged.discard(node)
-        self.refused += 1
-        for path in (self._directory / str(node) / "data").iterdir():
-            if path.is_dir():
-                shutil.rmtree(path)
-            else:
-                path.unlink()
-        self._start(node)
+    def _truncate(self) -> str:
+        return self._lose_data(self._someone(), files.truncate)
+
+    def _delete(self) -> str:
+        return self._lose_data(self._someone(), files.delete)
+
+    def _stale(self) -> str:
+        node = self._someone()
+        return self._lose_data(node, self._older_copy(node))
+
+    def _kill_all_truncate(self) -> str:
+        return self._kill_all_and_lose_data(self._someone(), files.truncate)
+
+    def _kill_all_delete(self) -> str:
+        return self._kill_all_and_lose_data(self._someone(), files.delete)
+
+    def _kill_all_stale(self) -> str:
+        node = self._someone()
+        return self._kill_all_and_lose_data(node, self._older_copy(node))
+
+    def _older_copy(self, node: int) -> Damage:
+        """Copy a broker's trees, or keep an earlier copy; return the damage that reverts to it."""
+        folder, server = self._brokers.folder(node), self._brokers.servers[node]
+        older = folder / "older"
+        if not older.exists() or self._dice.random() < 0.6:
+            server.pause()
+            try:
+                for tree in files.TREES:
+                    files.copy_tree(folder / "data" / tree, older / tree)
+            finally:
+                server.resume()
+            self._last(self._dice.uniform(1, 4))
+        return lambda tree, dice: files.revert(tree, older / tree.name, dice)
+
+    def _lose_data(self, node: int, damage: Damage) -> str:
+        """One broker loses data in one tree or both, while the others keep running."""
+        is_clean = self._dice.random() < 0.3
+        (self._brokers.stop if is_clean else self._brokers.kill)(node)
+        try:
+            said = self._spoil(node, damage, self._dice.choice((1, 1, 2)))
+        finally:
+            self._brokers.start(node)
+        return f"broker {node} {'stopped' if is_clean else 'killed'}, {said}"
+
+    def _kill_all_and_lose_data(self, node: int, damage: Damage) -> str:
+        """Mostly another broker dies earlier, so that a single replica has every record."""
+        nodes, before = sorted(self._brokers.servers), ""
+        if self._dice.random() < 0.7:
+            behind = self._dice.choice([each for each in nodes if each != node])
+            self._brokers.kill(behind)
+            before = f"broker {behind} and later "
+            self._expect(f"broker {behind} killed", self._cannot_write, _WHOLE_S_MAX)
+            self._last(self._dice.uniform(1, 4))
+        self._brokers.kill(*nodes)
+        try:
+            said = self._spoil(node, damage, 1)
+        finally:
+            order = self._start_in_any_order(nodes)
+        return f"{before}all killed, {said} at broker {node}, started in the order {order}"
+
+    def _spoil(self, node: int, damage: Damage, tree_count: int) -> str:
+        self._brokers.damaged.add(node)
+        data = self._brokers.folder(node) / "data"
+        trees = self._dice.sample(files.TREES, tree_count)
+        return " and ".join([damage(data / tree, self._dice) for tree in trees])
 
     # --- network -------------------------------------------------------------------------------
 
@@ -331,26 +362,76 @@ class Faults:
     def _disk_full(self) -> str:
         """Reads continue, and writes get a retriable error."""
         node, for_s = self._leader_mostly(), self._dice.uniform(_FULL_S_MIN, _FULL_S_MAX)
-        disk, answered = self._disks[node], 0
-        with self._pinned(node):
-            disk.fill()
-            try:
-                ends_s = time.monotonic() + for_s
-                while time.monotonic() < ends_s and not self.stopping:
-                    answered += self._read_at(node)
-                    time.sleep(_SLICE_S)
-                state = self._ask(lambda admin: _states(admin)[node])
-            finally:
-                disk.empty()
-        if not answered:
-            self.problems.append(f"broker {node} did not answer a read while its disk was full")
+        with self._pinned(node), self._full([node]):
+            self._read_while_full([node], for_s)
+            state = self._brokers.ask(lambda admin: _states(admin)[node])
         self.handed_over += state == "read_only"
         return f"the disk of broker {node} full for {for_s:.1f} s, which was {state} then"
+
+    def _all_disks_full(self) -> str:
+        """Reads and changes of the metadata continue."""
+        nodes, for_s = sorted(self._disks), self._dice.uniform(_FULL_S_MIN, _FULL_S_MAX)
+        change = {"retention_bytes": self._dice.randrange(1 << 40, 1 << 41)}
+        with self._full(nodes):
+            self._read_while_full(nodes, for_s)
+            self._expect("all disks full", lambda admin: admin.alter_topic(DEPOSED, config=change))
+            self._expect("all disks full", self._cannot_read)
+        return f"all disks full for at least {for_s:.1f} s"
+
+    @contextmanager
+    def _full(self, nodes: Sequence[int]) -> Iterator[None]:
+        try:
+            for node in nodes:
+                self._disks[node].fill()
+            yield
+        finally:
+            for node in nodes:
+                self._disks[node].empty()
+
+    def _read_while_full(self, nodes: Sequence[int], for_s: float) -> None:
+        ends_s = time.monotonic() + for_s
+
+        def silent(_admin: Admin) -> str | None:
+            return None if all(map(self._read_at, nodes)) else "a read gets no response"
+
+        while time.monotonic() < ends_s and not self.stopping:
+            self._expect(f"the disks of brokers {nodes} full", silent)
+            time.sleep(_SLICE_S * len(nodes))
+
+    def _disk_slow(self) -> str:
+        node, for_s = self._someone(), self._dice.uniform(_FULL_S_MIN, _FULL_S_MAX)
+        with self._slow([node]):
+            self._last(for_s)
+            self._expect(f"the disk of broker {node} slow", self._cannot_write, _WHOLE_S_MAX)
+        return f"syncs of 2 s at broker {node} for at least {for_s:.1f} s"
+
+    def _all_disks_slow(self) -> str:
+        """The controller dies meanwhile; the others must elect leaders and take writes."""
+        said, node = "syncs of 2 s at all brokers", self._someone("controller")
+        try:
+            with self._slow(sorted(self._brokers.servers)):
+                self._last(self._some_time())
+                self._brokers.kill(node)
+                self._expect(said, self._cannot_write, _WHOLE_S_MAX)
+        finally:
+            self._brokers.start(node)
+        return f"{said}, and controller {node} killed"
+
+    @contextmanager
+    def _slow(self, nodes: Sequence[int]) -> Iterator[None]:
+        switches = [self._brokers.folder(node) / SLOW_DISK_FILE for node in nodes]
+        try:
+            for switch in switches:
+                switch.touch()
+            yield
+        finally:
+            for switch in switches:
+                switch.unlink(missing_ok=True)
 
     def _read_at(self, node: int) -> bool:
         """Read from a broker, as from a leader; whether it answered."""
         try:
-            with RawClient(self._cluster.servers[node].address, tls=tls_context()) as client:
+            with RawClient(self._brokers.servers[node].address, tls=tls_context()) as client:
                 answer = client.fetch(LOAD, 0, partition=self._led_by(node), wait_ms=0)
         except OSError:  # on a busy machine
             return False
@@ -360,20 +441,19 @@ class Faults:
 
     def _led_by(self, node: int) -> int:
         """A partition that a broker leads, or the first."""
-        partitions = self._ask(lambda admin: admin.describe_topic(LOAD).partitions)
+        partitions = self._brokers.ask(lambda admin: admin.describe_topic(LOAD).partitions)
         return next((each.partition for each in partitions if each.leader == node), 0)
 
     def _power_cut(self) -> str:
         """All disks lose their unsynced data, and all brokers end, at once."""
-        servers = self._cluster.servers
+        servers = self._brokers.servers
         for disk in self._disks.values():
             disk.cut_power()
-        for server in servers.values():
-            server.kill()
+        self._brokers.kill(*servers)
         for node, disk in self._disks.items():
             if not disk.mount_again():
                 self.problems.append(f"the cut took nothing from the disk of broker {node}")
-        self._start_all()
+        self._brokers.start(*servers)
         return "power cut everywhere at once"
 
     # --- system calls and clocks ---------------------------------------------------------------
@@ -382,14 +462,14 @@ class Faults:
         """One kind of call fails with EIO for some time; then the operator starts it again."""
         node, call = self._leader_mostly(), self._dice.choice(SYSTEM_CALLS)
         first, for_s = self._dice.randint(1, 20), self._dice.uniform(1, 5)
-        server = self._cluster.servers[node]
-        calls = FailingCalls(server.pid, call, first, self._directory / f"strace-{node}")
+        server = self._brokers.servers[node]
+        calls = FailingCalls(server.pid, call, first, self._brokers.folder(node) / "strace")
         with self._pinned(node), calls:
             self._last(for_s)
         failed = calls.failed()
         self.io_errors += failed
         server.resume_and_stop()
-        self._start(node)
+        self._brokers.start(node)
         return f"{failed} calls of {call} failed at broker {node}, which was started again"
 
     def _clock(self) -> str:
@@ -403,8 +483,8 @@ class Faults:
                 self._clocks[node].set(offset)
             WallClock.wait_noticed()
             if self._dice.random() < 0.5:
-                self._cluster.servers[nodes[0]].kill()
-                self._start(nodes[0])
+                self._brokers.servers[nodes[0]].kill()
+                self._brokers.start(nodes[0])
                 said = f", and broker {nodes[0]} started under it"
             self._last(for_s)
         finally:
@@ -431,29 +511,30 @@ class Faults:
         while not self.stopping and (left_s := ends_s - time.monotonic()) > 0:
             time.sleep(min(left_s, _SLICE_S))
 
-    def _ask(self, question: Callable[[Admin], _AnswerT]) -> _AnswerT:
-        """Ask the cluster; brokers of a busy machine may not know an answer for a moment.
+    def _expect(
+        self, said: str, check: Callable[[Admin], str | None], limit_s: float = _RESPONSE_S_MAX
+    ) -> None:
+        """Let a fault last until a check passes; it is a problem if the limit comes first."""
+        found = self._brokers.wait(lambda admin: None if self.stopping else check(admin), limit_s)
+        self.problems += [f"{said}: {each}" for each in found]
 
-        Raises:
-            ClientError: They did not for long.
-        """
-        ends_s = time.monotonic() + _ASK_S_MAX * self._patience
-        while True:
-            try:
-                with Admin(self._cluster.address, security=Security.chosen()) as admin:
-                    return question(admin)
-            except ClientError:
-                if time.monotonic() > ends_s:
-                    raise
-                # Damage of an earlier fault may have been met meanwhile: with two of three brokers
-                # away nobody can answer.
-                for said in self.mend_ended():
-                    print(said, file=sys.stderr, flush=True)
-                time.sleep(_SLICE_S)
+    def _cannot_write(self, admin: Admin) -> str | None:
+        """Write a record once every partition of the load has a leader that responds."""
+        if any(each.latest < 0 for each in admin.describe_topic(LOAD).partitions):
+            return "a partition has no leader"
+        with Producer(self._brokers.address, acks="all", security=Security.chosen()) as producer:
+            value = b"probe %d" % time.monotonic_ns()
+            self.promises.kept[value] = producer.send(DEPOSED, value).offset
+        return None
+
+    def _cannot_read(self, _admin: Admin) -> str | None:
+        address = self._brokers.address
+        with Consumer(address, LOAD, start="earliest", security=Security.chosen()) as consumer:
+            return None if consumer.poll(1, timeout=10) else "a new consumer gets no record"
 
     def _pinned(self, node: int) -> Pinned:
         """A client that stays with a broker while the context is open."""
-        servers = self._cluster.servers
+        servers = self._brokers.servers
         others = [server.address for other, server in servers.items() if other != node]
         return Pinned(self.promises, servers[node].address, others, node)
 
@@ -461,22 +542,22 @@ class Faults:
         """The leader that a pinned client can be tried on, or sometimes anybody."""
         if self._dice.random() < 0.3:
             return self._someone()
-        node = self._ask(lambda admin: admin.describe_topic(DEPOSED).partitions[0].leader)
-        return node if node in self._cluster.servers else self._someone()
+        node = self._brokers.ask(lambda admin: admin.describe_topic(DEPOSED).partitions[0].leader)
+        return node if node in self._brokers.servers else self._someone()
 
     def _some_time(self) -> float:
         return self._dice.uniform(0.5, self._pause_s_max)
 
-    def _someone(self) -> int:
+    def _someone(self, whom: str = "") -> int:
         """A leader, the controller, or anybody."""
-        whom = self._dice.choice(("leader", "controller", "anybody"))
-        nodes = sorted(self._cluster.servers)
+        whom = whom or self._dice.choice(("leader", "controller", "anybody"))
+        nodes = sorted(self._brokers.servers)
         if whom == "anybody":
             return self._dice.choice(nodes)
         if whom == "controller":
-            node = self._ask(lambda admin: admin.cluster().controller)
+            node = self._brokers.ask(lambda admin: admin.cluster().controller)
         else:
-            partitions = self._ask(lambda admin: admin.describe_topic(LOAD).partitions)
+            partitions = self._brokers.ask(lambda admin: admin.describe_topic(LOAD).partitions)
             node = self._dice.choice(partitions).leader
         return node if node in nodes else self._dice.choice(nodes)
 
@@ -484,20 +565,3 @@ class Faults:
 def _states(admin: Admin) -> dict[int, str]:
     """How every broker stands, by node id."""
     return {each.node_id: each.state for each in admin.describe_cluster().members}
-
-
-def _flip(path: Path, dice: Random) -> str:
-    at = dice.randrange(path.stat().st_size)
-    with path.open("r+b") as file:
-        file.seek(at)
-        byte = file.read(1)[0]
-        file.seek(at)
-        file.write(bytes((byte ^ 1 << dice.randrange(8),)))
-    return f"with a bit flipped at {at}"
-
-
-def _cut(path: Path, dice: Random) -> str:
-    size = dice.randrange(path.stat().st_size)
-    with path.open("r+b") as file:
-        file.truncate(size)
-    return f"cut off at {size}"

@@ -24,6 +24,8 @@ from streambus_client import Consumer, Producer, Security
 from streambus_client.errors import ClientError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from streambus_client import SendManyFuture
 
 TOPIC = "chaos"
@@ -113,7 +115,7 @@ class Sender:
                 backlog += count
                 future = producer.submit_many(TOPIC, values, partition=self.number)
                 window.append((first, count, future))
-            stop.wait(_TICK_S)
+            stop.wait(max(_TICK_S, 1 / self.rate))
 
     def _settle(self, first: int, count: int, future: SendManyFuture) -> None:
         try:
@@ -235,8 +237,10 @@ class Load:
         runs = [each.run for each in self.senders] + [each.run for each in self.readers]
         self._threads = [threading.Thread(target=run, args=(address, self._stop)) for run in runs]
 
-    def start(self) -> None:
-        """Begin."""
+    def start(self, *others: Callable[[str, threading.Event], None]) -> None:
+        """Begin; ``others`` are further clients, which get the address and the event to stop at."""
+        arguments = self._address, self._stop
+        self._threads += [threading.Thread(target=run, args=arguments) for run in others]
         for thread in self._threads:
             thread.start()
 
@@ -261,14 +265,10 @@ class Load:
         """The longest time that a producer waited for an acknowledgement since `listen`."""
         return max(sender.silence_s for sender in self.senders)
 
-    def wait_flowing(self, timeout_s: float) -> float | None:
-        """Wait until every producer has had an acknowledgement since now; seconds, or None."""
-        began_s = time.monotonic()
-        while any(sender.last_s < began_s for sender in self.senders):
-            if time.monotonic() - began_s > timeout_s:
-                return None
-            time.sleep(0.01)
-        return time.monotonic() - began_s
+    def stalled(self, since_s: float) -> str | None:
+        """Name the producers without an acknowledgement since a time of the monotonic clock."""
+        numbers = [sender.number for sender in self.senders if sender.last_s < since_s]
+        return f"producers {numbers} get no acknowledgement" if numbers else None
 
     def problems(self) -> list[str]:
         """List broken guarantees; call it when the cluster is healthy and the load has ended."""

@@ -7,16 +7,16 @@ checked if another leader had been elected by then. All of them have to be in th
 
 from __future__ import annotations
 
-import contextlib
 import threading
 import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from streambus_client import Admin, Consumer, Security
+from streambus_client import Admin, Security
 from streambus_client.errors import ClientError
 from streambus_protocol import ErrorCode, encode_batch
 from tests.broker.raw import RawClient
+from tests.chaos import logs
 from tests.chaos.security import tls_context
 
 if TYPE_CHECKING:
@@ -26,7 +26,6 @@ TOPIC = "deposed"
 _ACKS = (1, -1)
 _PAUSE_S = 0.02
 _PATIENCE_S = 3.0
-_READ_TIMEOUT_S = 60.0
 
 
 @dataclass(slots=True)
@@ -47,14 +46,7 @@ class Promises:
 
     def judge(self, address: str) -> list[str]:
         """Read the topic, and list the missing records."""
-        log: list[bytes | None] = []
-        ends_s = time.monotonic() + _READ_TIMEOUT_S
-        with Consumer(address, TOPIC, start="earliest", security=Security.chosen()) as consumer:
-            end = -1
-            while end < 0 or (len(log) < end and time.monotonic() < ends_s):
-                with contextlib.suppress(ClientError):
-                    end = sum(consumer.latest().values())
-                    log += [record.value for record in consumer.poll(5_000, timeout=1.0)]
+        log = [each.value for each in logs.read(address, TOPIC, Security.chosen())[0]]
         wrong = [
             f"a leader acknowledged {value!r} at {offset} when it was deposed: it is not there"
             for value, offset in self.kept.items()

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos import crew, disk, network, tools
+from tests.chaos import crew, disk, ledger, logs, network, tools
 from tests.chaos.load import UNKNOWN, Sender, judge, number_of
 
 ROOT = Path(__file__).parents[2]
@@ -37,7 +37,7 @@ def test_nothing_is_lost_in_a_few_seconds_of_chaos(tmp_path: Path) -> None:
     result = tmp_path / "result.json"
     done = chaos(
         "--minutes", "0.08", "--every", "1", "--pause-max", "2", "--rate", "300", "--patience", "4",
-        "--seed", "4", "--faults", ",".join(faults), "--json", str(result),
+        "--seed", "4", "--faults", ",".join(faults), "--basic", "--json", str(result),
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr
     told = json.loads(result.read_text())
@@ -51,7 +51,7 @@ def test_a_run_that_is_interrupted_judges_what_it_has(tmp_path: Path) -> None:
     result = tmp_path / "result.json"
     command = [sys.executable, "-m", "tests.chaos", "--minutes", "60", "--every", "0.5", "--rate",
                "200", "--pause-max", "300", "--patience", "4", "--seed", "2", "--faults", "pause",
-               "--json", str(result)]  # fmt: skip
+               "--basic", "--json", str(result)]  # fmt: skip
     with subprocess.Popen(
         command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     ) as run:
@@ -163,3 +163,31 @@ def test_what_no_worker_has_handled_is_named() -> None:
         "1 acknowledged records of partition 1 were handled by no worker: [4]"
     )
     assert not crew.judge(sender, crew.count(["1 0 5"])[1])
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "applied", "problem"),
+    [
+        ([1, 2], [1, 2], [1, 2], None),
+        ([1, 2, 3], [1, 2, 3], [1, 2, 3], None),  # the response to the commit was lost
+        ([1, 2], [1, 2, 3], [1, 2], "[3] are in one partition only"),
+        ([1], [1], [1], "[2] were committed or read, and are lost"),
+        ([1, 2, 7], [1, 2, 7], [1, 2, 7], "[7] were aborted"),
+        ([1, 2], [1, 2, 2], [1, 2], "[2] are repeated"),
+        ([1, 2], [1, 2], [2], "wrong last value"),
+    ],
+)
+def test_the_ledger_notices_broken_transactions(first, second, applied, problem) -> None:
+    book = ledger.Ledger()
+    book.committed += [1, 2]
+    journal = [[logs.Entry(n, None, b"%d" % n) for n in each] for each in (first, second)]
+    state = [logs.Entry(n, *ledger.change_of(n)) for n in applied]
+    found = book.problems(dict(enumerate(journal)), {0: state})
+    assert [problem in each for each in found] == ([True] if problem else [])
+
+
+def test_a_copy_may_differ_by_compaction_only() -> None:
+    pairs = (b"a", b"1"), (b"b", b"1"), (b"a", b"2"), (b"b", None), (None, b"x"), (None, b"y")
+    log = [logs.Entry(offset, *pair) for offset, pair in enumerate(pairs)]
+    needed = [n for n in range(6) if logs.differences("t", {0: log}, {0: log[:n] + log[n + 1 :]})]
+    assert needed == [2, 3, 4, 5]

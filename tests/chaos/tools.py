@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import glob
+import os
 import shutil
 import subprocess
 import time
@@ -18,6 +19,16 @@ _LIBRARIES = (
 )
 _INSIDE = Path(__file__).parent / "inside"
 RIGHT = "+0"
+SLOW_DISK_FILE = "slow-disk"
+DIES_WITH_PARENT = ("setpriv", "--pdeathsig", "KILL") if shutil.which("setpriv") else ()
+"""A command prefix: however the run ends, no broker is left."""
+
+
+def broker_prefix(folder: Path) -> tuple[str, ...]:
+    """A broker's command prefix; its syncs are slow while ``folder`` holds `SLOW_DISK_FILE`."""
+    path = os.pathsep.join(filter(None, (str(_INSIDE), os.environ.get("PYTHONPATH"))))
+    slow = f"CHAOS_SLOW_DISK={folder / SLOW_DISK_FILE}"
+    return *DIES_WITH_PARENT, "env", f"PYTHONPATH={path}", slow
 
 
 def no_strace() -> str:
@@ -88,7 +99,7 @@ class WallClock:
     def prefix(self) -> tuple[str, ...]:
         """What to put before the process's command."""
         return (
-            "env", f"PYTHONPATH={_INSIDE}",
+            "env",
             f"LD_PRELOAD={faketime_library()}", f"FAKETIME_TIMESTAMP_FILE={self._path}",
             "FAKETIME_DONT_FAKE_MONOTONIC=1", "FAKETIME_CACHE_DURATION=1",
             # With this "fix" timed waits end at once, and threads spin for the interpreter's lock.
