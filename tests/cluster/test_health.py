@@ -1,13 +1,16 @@
 """`cluster_health` on simulated clusters: its answers match what clients experience."""
 
 import asyncio
+import re
 from contextlib import suppress
 
 import pytest
 
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
+from streambus_client._health.codes import KINDS
 from streambus_client.errors import BrokerUnreachableError, ClientError, TopicNotFoundError
+from tests.repository.conftest import ROOT
 
 
 def run(cluster, scenario, **topic):
@@ -210,6 +213,11 @@ def test_replicas_that_reach_only_the_controller_cannot_commit():
         assert {"commit_stalled", "brokers_disconnected"} <= set(by_code(health))
 
     run(cluster, scenario)
+
+
+def test_the_guide_lists_every_code():
+    guide = (ROOT / "docs" / "guides" / "health.md").read_text(encoding="utf-8")
+    assert re.findall(r"^\| `(\w+)` \|", guide, re.MULTILINE) == list(KINDS)
 
 
 def test_a_second_cluster_among_the_addresses_is_a_problem():

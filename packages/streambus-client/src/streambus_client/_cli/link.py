@@ -1,11 +1,11 @@
 """``streambus link``: create, list, status, alter, promote, reverse, delete."""
 
-from dataclasses import asdict, replace
+from dataclasses import asdict
 from typing import Annotated, Any
 
 import typer
 
-from streambus_client import Admin, LinkStatus, LinkTopic
+from streambus_client import LinkStatus, LinkTopic
 from streambus_client._cli._admin import admin_of
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
@@ -18,7 +18,7 @@ from streambus_client._cli._options import (
 )
 from streambus_client._cli._output import sized, write_one, write_rows
 from streambus_client._cli._running import ExitCode, say
-from streambus_client.errors import ProtocolViolationError, RequestTimedOutError
+from streambus_client.errors import RequestTimedOutError
 
 app = typer.Typer(
     help="Keep copies of another cluster's topics, and fail over to them.",
@@ -230,21 +230,6 @@ def delete(
     with admin_of(brokers, timeout_s) as admin:
         admin.delete_link(name)
     say(f"link {name!r} deleted")
-
-
-def link_problems(admin: Admin, topics: list[str] | None) -> list[str]:
-    """The link problems that ``cluster check`` reports, optionally only for ``topics``."""
-    try:
-        links = admin.list_links()
-    except ProtocolViolationError:  # a broker of an earlier release, which has no links
-        return []
-    if topics:
-        links = [
-            replace(link, topics=chosen)
-            for link in links
-            if (chosen := tuple(each for each in link.topics if each.topic in topics))
-        ]
-    return [f"link {link.name!r}: {problem}" for link in links for problem in link.problems]
 
 
 def _split(options: list[str]) -> list[str]:
