@@ -77,3 +77,25 @@ def test_a_grown_cluster_and_its_running_client_survive_the_first_broker():
             await producer.send("t", b"after")
 
     cluster.run(script)
+
+
+@pytest.mark.parametrize("sleeper_ms", [400, 4000])
+def test_no_broker_is_fenced_within_its_lease_although_timeouts_differ(sleeper_ms):
+    cluster = CalmCluster(1)
+    hosts = cluster.hosts
+    generous, strict, sleeper = hosts.all
+    for host, timeout_ms in zip(hosts.all, (4000, 400, sleeper_ms), strict=True):
+        host.flags["broker_timeout_ms"] = timeout_ms
+
+    async def script():
+        await cluster.ready()
+        async with AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin:
+            await admin.alter_member(generous.node_id, "transfer")
+            await asyncio.sleep(1)
+        assert not sleeper.node.lapsed()
+        sleeper.process.pause()
+        await generous.process.start(generous.broker.quorum.server.transfer_leadership, 2)
+        await cluster.until(lambda: sleeper.node_id not in strict.node.state.living, "fenced", 5)
+        assert sleeper.node.lapsed()
+
+    cluster.run(script)

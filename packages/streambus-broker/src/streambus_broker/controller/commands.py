@@ -249,12 +249,14 @@ class ReportTopicDefaults:
     Attributes:
         flags: Topic setting → the broker's default for it.
         voters: The metadata voters, some of which may not have registered yet.
+        timeout_ms: Its broker_timeout_ms, which limits its leases (`controller.lease`).
     """
 
     broker_id: int
     epoch: int
     flags: Mapping[str, int | str]
     voters: tuple[int, ...]
+    timeout_ms: int = 0
 
 
 @_kind(60, level=2)

@@ -10,6 +10,8 @@ is over refuses every request that waited in its sockets.
   may still answer keepalives meanwhile. So a grant ends one time-out after the last moment at which
   a majority is known to have followed that controller. No successor was elected before that moment.
 - The controller's own lease is half as long, and its successor waits so long before it fences it.
+- Time-outs may differ between brokers. Each reports its own in the metadata, and uses no longer
+  lease. A new controller with a shorter time-out waits for the reported one before it fences.
 - Clocks only measure how much time has passed on one machine. They may run apart by `DRIFT`.
 
 All times are seconds of a steady clock: it never jumps, and continues while the machine sleeps.

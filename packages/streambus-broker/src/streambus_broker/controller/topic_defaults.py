@@ -57,10 +57,12 @@ class Report(NamedTuple):
     Attributes:
         storage_id: The data directory that the broker ran on; empty until its first report.
         flags: Topic setting → the broker's default for it.
+        timeout_ms: Its broker_timeout_ms; 0 until its first report.
     """
 
     storage_id: bytes
     flags: Mapping[str, Value]
+    timeout_ms: int = 0
 
 
 _AWAITED = Report(b"", {})
@@ -82,6 +84,10 @@ class TopicDefaults(NamedTuple):
         """Read the form that snapshots store."""
         decided, reports = row
         return cls(dict(decided), {each: Report(*report) for each, report in reports.items()})
+
+    def timeout_s(self, broker_id: int) -> float:
+        """The broker timeout that a broker has reported; 0 if it has not."""
+        return self.reports.get(broker_id, _AWAITED).timeout_ms / 1000
 
     def with_report(self, broker_id: int, report: Report, members: Iterable[int]) -> TopicDefaults:
         """Apply a broker's report.
@@ -149,7 +155,7 @@ def note(state: ClusterState, command: c.ReportTopicDefaults) -> Changes:
         RefusedError: The broker's registration is over.
     """
     broker = state.registered_broker(command.broker_id, command.epoch)
-    report = Report(broker.storage_id, dict(command.flags))
+    report = Report(broker.storage_id, dict(command.flags), command.timeout_ms)
     members = (*state.brokers, *command.voters)
     defaults = state.topic_defaults.with_report(broker.broker_id, report, members)
     return Changes(topic_defaults=defaults)

@@ -11,7 +11,7 @@ from functools import cache
 from types import UnionType
 from typing import TYPE_CHECKING, Any, get_args, get_origin, get_type_hints
 
-from streambus_broker.config.table import INT64_MAX
+from streambus_broker.config.table import HOUR_MS, INT64_MAX
 from streambus_broker.config.topics import TopicSettings
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.link_commands import CopyTopic
@@ -43,6 +43,8 @@ def check_command(command: c.Command) -> None:
         case c.ReportTopicDefaults():
             TopicSettings().overridden(of_topics(command.flags))
             check_defaults(command.flags)
+            if not 0 <= command.timeout_ms <= HOUR_MS:
+                raise ValueError(f"a broker timeout of {command.timeout_ms} ms")
         case c.SetClusterSettings():
             chosen: dict[str, Any] = {key: new for key, new in command.settings if new is not None}
             ClusterSettings(**chosen)

@@ -21,6 +21,7 @@ from streambus_protocol import ErrorCode, KeepaliveRequest, KeepaliveResponse
 from streambus_raft.errors import RaftError
 
 if TYPE_CHECKING:
+    from streambus_broker.controller.brokers import BrokerRecord
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
@@ -64,6 +65,7 @@ class Control:
         self._node = node
         self._quorum = quorum
         self._term = 0
+        self._began_s = 0.0  # when this broker became the controller
         self._confirmed_term = 0  # confirmed by a majority, with all earlier entries applied
         self._predecessor: tuple[int | None, int] = (None, 0)
         self._away_since_s: dict[int, float] = {}
@@ -170,6 +172,7 @@ class Control:
             self.living.follow(node.state.registrations, now_s)
             if not self._term:
                 self._term, balanced_s = quorum.term, now_s
+                self._began_s = now_s
                 node.cluster_logger.info(
                     "control", "this broker is the controller", term=quorum.term
                 )
@@ -236,7 +239,7 @@ class Control:
         node = self._node
         for broker_id in self.living.over(now_s):
             record = node.state.brokers.get(broker_id)
-            if record is None or record.fenced:
+            if record is None or record.fenced or self._may_have_longer_lease(record, now_s):
                 continue
             if not self.living.end(broker_id, node.steady_s()):
                 continue  # it was heard while others were fenced
@@ -255,6 +258,12 @@ class Control:
                 self._complain(broker_id, error)
             except UncertainError as error:  # it may yet happen: no lease meanwhile
                 self._complain(broker_id, error)
+
+    def _may_have_longer_lease(self, record: BrokerRecord, now_s: float) -> bool:
+        """Whether a lease from an earlier controller may outlast this controller's timeout."""
+        timeout_s = self._node.state.topic_defaults.timeout_s(record.broker_id)
+        is_dead = self._gone_in.get(record.broker_id) == record.epoch
+        return not is_dead and timeout_s > max(self.living.timeout_s, now_s - self._began_s)
 
     def _complain(self, broker_id: int, error: BrokerError) -> None:
         self._node.cluster_logger.warning(

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.describe import ANSWERING
-from streambus_broker.controller.lease import Lease
+from streambus_broker.controller.lease import CONTROLLER_SHARE, Lease
 from streambus_broker.errors import BrokerError, RefusedError, UncertainError
 from streambus_broker.jobs import set_or_later
 from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
@@ -303,7 +303,7 @@ class Registration:
         if not answer.error and node.me is me:
             node.common_time.told(answer.time_ms, node.steady_s())
             told = answer.lease_ms >= 0  # a controller of an earlier version does not say
-            lease_s = answer.lease_ms / 1000 if told else self._timeout_s
+            lease_s = min(answer.lease_ms / 1000 if told else math.inf, self._lease_s_max)
             # Ignore the grant if this broker has become the controller meanwhile: its successor
             # would not wait for a lease that long.
             self._use_lease(asked_s, 0.0 if quorum.controller == me.broker_id else lease_s)
@@ -324,6 +324,12 @@ class Registration:
             self._look_at_s = now_s + self._timeout_s
             await self._look_around()
 
+    @property
+    def _lease_s_max(self) -> float:
+        """The longest lease for which every later controller waits."""
+        reported_s = self._node.state.topic_defaults.timeout_s(self._node.config.node_id)
+        return min(self._timeout_s, reported_s or math.inf)
+
     def _use_lease(self, asked_s: float, lasts_s: float) -> None:
         self.lease.granted(asked_s, lasts_s)
         self._node.leads_until_s = self.lease.until_s
@@ -343,7 +349,7 @@ class Registration:
         if self._quorum.is_alone:
             self._use_lease(known_s, math.inf)  # there is nobody who could lead instead
         elif heard:
-            self._use_lease(known_s, control.office.own_lease_s)
+            self._use_lease(known_s, self._lease_s_max * CONTROLLER_SHARE)
 
     def another_votes(self) -> None:
         """Lead by an ordinary lease from now on: another broker is about to get a vote."""

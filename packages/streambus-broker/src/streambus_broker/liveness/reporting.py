@@ -36,12 +36,16 @@ class DefaultsReporter:
         node, me = self._node, self._node.me
         if me is None or node.state.cluster.level < LEVEL_OF[ReportTopicDefaults]:
             return _REST_S
-        if node.state.topic_defaults.reports.get(me.broker_id) == (me.storage_id, node.flags):
+        flags, timeout_ms = node.flags, node.config.broker_timeout_ms
+        reported = node.state.topic_defaults.reports.get(me.broker_id)
+        if reported == (me.storage_id, flags, timeout_ms):
             self._log_differences()
             return _REST_S
         voters = tuple(self._quorum.membership.voters)
         with suppress(RefusedError, UncertainError):  # the next check retries
-            await node.propose(ReportTopicDefaults(me.broker_id, me.epoch, node.flags, voters))
+            await node.propose(
+                ReportTopicDefaults(me.broker_id, me.epoch, flags, voters, timeout_ms)
+            )
         return None
 
     def _log_differences(self) -> None:
