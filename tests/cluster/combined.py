@@ -7,6 +7,7 @@ value of every key, and compares the link's copy and a restored backup with the 
 import asyncio
 import contextlib
 import sys
+from collections import Counter
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -25,6 +26,7 @@ from tests.cluster.hosts import Hosts
 from tests.cluster.scenario import CLIENTS, SETTLE_S, Scenario, report
 from tests.cluster.shape import combined
 from tests.cluster.test_backup import URL, planned
+from tests.cluster.watch_health import check_healed, check_outage
 from tests.cluster.workloads import ORDER_PARTITIONS, ORDERS, TABLE, Table, Transactions, check_copy
 from tests.links.sites import COMPACTED, LINK, committed_records
 from tests.support.clients import TOPIC, until_done
@@ -64,7 +66,8 @@ class CombinedScenario(Scenario):
         self.target = Hosts(self.simulation, _SINGLE, "10.1.0")
         self.transactions, self.table = Transactions(), Table()
         self._place = Place(URL, self.hosts.bucket, None)
-        self._compactions = 0
+        self.holds_faults = seed % 4 == 3
+        self._work = Counter()
         self.hosts.bucket.answers_s = 0.01
         self.hosts.heard = partial(self._heard, self.hosts.heard)
         for host in self.hosts.all:
@@ -75,15 +78,14 @@ class CombinedScenario(Scenario):
     def run(self):
         with _scaled_down():
             outcome = super().run()
-        work = outcome.work
+        work = outcome.work = self._work
         work.update(f"transactions {each}" for each in self.transactions.outcomes.values())
-        work["compactions"] = self._compactions
         outcome.acknowledged += self.table.acknowledged
         outcome.acknowledged += ORDER_PARTITIONS * work["transactions committed"]
         return outcome
 
     def _heard(self, watch, host, operation, event):
-        self._compactions += event == "log compacted"
+        self._work["compactions"] += event == "log compacted"
         watch(host, operation, event)
 
     async def _script(self):
@@ -107,7 +109,13 @@ class CombinedScenario(Scenario):
         ]
         for task in tasks:
             task.add_done_callback(report)
+        await nemesis.begin()
+        if self.simulation.seed % 4 == 2:
+            await nemesis.lose_from_majority()
         await nemesis.run()
+        if self.holds_faults:
+            await nemesis.hold()
+            await process.start(self._check_outage)
         await nemesis.heal()
         clients.stopping = True
         await asyncio.gather(*tasks)
@@ -118,9 +126,9 @@ class CombinedScenario(Scenario):
         check_copy("the restored cluster", records, await process.start(self._restore))
         return self._names(records[TOPIC])
 
-    def _client(self, kind, hosts, **options):
+    def _client(self, kind, hosts, timeout_ms=1500, **options):
         random = Random(self.simulation.random.random())
-        return kind(hosts.bootstrap, random=random, request_timeout_ms=1500, **options)
+        return kind(hosts.bootstrap, random=random, request_timeout_ms=timeout_ms, **options)
 
     async def _set_up(self):
         async with (
@@ -137,9 +145,18 @@ class CombinedScenario(Scenario):
             ):
                 await until_done(step)
 
-    def _producer(self):
-        now_ms = self.simulation.wall_clock_ms
-        return self._client(AsyncProducer, self.hosts, delivery_timeout_ms=4000, now_ms=now_ms)
+    def _producer(self, timeout_ms=1500):
+        options = {"delivery_timeout_ms": 3 * timeout_ms, "now_ms": self.simulation.wall_clock_ms}
+        return self._client(AsyncProducer, self.hosts, timeout_ms, **options)
+
+    async def _check_outage(self):
+        async with (
+            self._client(AsyncAdmin, self.hosts) as admin,
+            self._producer(10_000) as producer,  # a write waits for several slow syncs
+            self._client(AsyncImporter, self.hosts, 5_000) as importer,
+        ):
+            denied = await check_outage(admin, producer, importer)
+        self._work.update(["faults held", *(f"outages reported by {each}" for each in denied)])
 
     async def _write(self, workload, pause_s_max):
         """Write until the faults have ended, and then until a write succeeds."""
@@ -176,6 +193,9 @@ class CombinedScenario(Scenario):
         self.table.check(records[TABLE])
         await self._eventually(self._check_backup, ends)
         await self._eventually(self._check_link, records)
+        async with self._client(AsyncAdmin, self.hosts) as admin:
+            is_redundant = self.shape.replication_factor > 2
+            await self._eventually(partial(check_healed, admin, is_redundant=is_redundant))
         return records
 
     async def _eventually(self, check, *arguments):

@@ -35,13 +35,33 @@ class CombinedNemesis(Nemesis):
         self._keeps_defaults = random.choice(hosts[: self.shape.voters])
         self.hosts.rebuilding = chosen[0]  # no other fault may destroy a disk
 
-    async def run(self):
+    async def begin(self):
+        """Wait until the cluster works, and can notice a lost disk."""
         assert await self._until(self._storages_are_known, 10), "the voters do not know each other"
         self._take_images()
-        await super().run()
+        await self._next_acknowledged(2.0)
+
+    async def lose_from_majority(self):
+        """Brokers that lagged or lost data return first, and form a majority."""
+        self.simulation.happened("worst order of starts")
+        sound = [each for each in self.hosts.all if each not in self._losing]
+        lagging = self._random.choice(sound)
+        self._kill_now(lagging, power_loss=False)
+        for _ in range(2):
+            await self._next_acknowledged(1.5)
+        for host in self.hosts.all:
+            self._kill_now(host, power_loss=False)
+        for host in self._losing:
+            self._lose(host, losses.UNDETECTABLE)
+        for host in (lagging, *self._losing):
+            self.hosts.start(host)
+        await self._next_acknowledged(1.5 + self.shape.session_ms / 1000)
+        for host in sound:
+            await self._again(host, 0.0)
 
     async def hold(self):
         """Let the present faults last until `heal`."""
+        self.simulation.trace("hold all")
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -70,7 +90,7 @@ class CombinedNemesis(Nemesis):
     async def _data_loss(self):
         """A broker loses synced data; others may lag or die as well, and all start in any order."""
         random = self._random
-        host, tree = random.choice(list(self._losing.items()))
+        host = random.choice(list(self._losing))
         others = [each for each in self.hosts.all if each is not host]
         self._take_images()
         down = [host, *random.sample(others, random.randint(0, len(others)))]
@@ -82,12 +102,16 @@ class CombinedNemesis(Nemesis):
             await self.hosts.stop(host)
         for each in down:
             self._kill_now(each, power_loss=random.random() < 0.2)
-        self._make_room(host)
-        host.lost_data = host.loss_unnoticed = True
-        kind = losses.lose(random, host.disk, random.choice(self._images[host]), tree)
-        self.simulation.happened(f"{kind} in {tree}", host.node_id)
+        self._lose(host, losses.KINDS)
         for each in down:
             self._later(self._again(each, random.choice((0.1, 0.1, 3.0))))
+
+    def _lose(self, host, kinds):
+        self._make_room(host)
+        host.lost_data = host.loss_unnoticed = True
+        tree, earlier = self._losing[host], self._random.choice(self._images[host])
+        kind = losses.lose(self._random, host.disk, earlier, tree, kinds)
+        self.simulation.happened(f"{kind} in {tree}", host.node_id)
 
     async def _disk_full(self):
         """Disks fill up to the last byte, or to below the floor of free space."""

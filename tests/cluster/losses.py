@@ -1,7 +1,11 @@
 """Takes synced data from one tree of a stopped broker: truncated, deleted and stale files."""
 
+UNDETECTABLE = ("truncated log", "stale tree")
+"""The tree opens without an error after these."""
+KINDS = (*UNDETECTABLE, *UNDETECTABLE, "deleted file", "stale file")
 
-def lose(random, disk, earlier, tree):
+
+def lose(random, disk, earlier, tree, kinds=KINDS):
     """Damage a tree; return the kind of loss.
 
     ``earlier`` is an earlier state of the disk, from which stale files come.
@@ -11,7 +15,7 @@ def lose(random, disk, earlier, tree):
         {path: size for path, size in each.files().items() if path.startswith(folder)}
         for each in (disk, earlier)
     )
-    kind = random.choice(("truncated log", "stale tree") * 2 + ("deleted file", "stale file"))
+    kind = random.choice(kinds)
     logs = [path for path, size in now.items() if size and path.endswith(".wal")]
     if kind == "truncated log" and logs:
         path = max(logs)

@@ -199,7 +199,9 @@ class Scenario:
             for replica in self._replicas(host):
                 image = self._image(host, replica)
                 if images.setdefault(replica.partition_id, image) != image:
-                    raise CheckFailedError(f"replicas of {replica.stored.log} differ")
+                    raise CheckFailedError(
+                        f"replicas of {replica.topic}/{replica.partition} differ"
+                    )
 
     def _sound(self, host: Host) -> bool:
         """Whether everything on a damaged disk that is read is as it was written."""

@@ -199,7 +199,7 @@ def steady(random: Random, duration_s: float | None = None) -> Shape:
 
 def combined(random: Random, duration_s: float | None = None) -> Shape:
     """Draw a run of `combined.CombinedScenario`: few records, and many faults of disks."""
-    drawn = draw(random, duration_s or random.uniform(1.5, 3.5))
+    drawn = draw(random, duration_s or random.uniform(1.0, 3.0))
     voters, joined, factor = random.choices(
         ((3, 0, 3), (3, 0, 2), (3, 1, 3), (5, 0, 5)), (0.82, 0.08, 0.05, 0.05)
     )[0]  # fmt: skip
