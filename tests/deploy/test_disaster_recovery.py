@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -12,6 +13,8 @@ from pathlib import Path
 import pytest
 
 from streambus_broker.demo.cluster import local_addresses
+from streambus_client._health.codes import KINDS
+from tests.repository.conftest import ROOT
 from tests.support.guides import commands
 
 
@@ -32,3 +35,9 @@ def test_the_drill_brings_every_record_back(tmp_path: Path) -> None:
             with suppress(ProcessLookupError):
                 os.killpg(shell.pid, signal.SIGKILL)
     assert len((tmp_path / "after-the-deletion").read_text().split()) == 1100
+
+
+def test_the_symptoms_name_problem_codes_of_cluster_health() -> None:
+    guide = (ROOT / "docs" / "guides" / "disaster-recovery.md").read_text(encoding="utf-8")
+    rows = "".join(re.findall(r"^\| \[.*", guide, re.MULTILINE))
+    assert {"no_quorum"} <= set(re.findall(r"`(\w+)`", rows)) <= set(KINDS)

@@ -178,6 +178,9 @@ def test_a_group_beyond_the_surviving_end_skips_no_new_record():
         ]
         await site.write("t", b"b")
         assert await site.read("t", group="g") == b"b"
+        state = site.host[3].node.state
+        record = state.partition("t", 0)
+        assert state.truncations == {record.partition_id: ((record.leader_epoch, 0),)}
 
 
 @pytest.mark.parametrize("coordinator_survives", [True, False])

@@ -17,10 +17,11 @@ from streambus_broker.controller.election import NO_LEADER
 from streambus_broker.controller.growing import will_grow
 from streambus_broker.controller.records import PartitionRecord
 from streambus_broker.controller.topic_defaults import in_force
+from streambus_broker.controller.truncations import TRUNCATIONS_LEVEL, with_truncations
 from streambus_broker.controller.votes import VOTERS_MIN
 from streambus_broker.errors import RecoveryError
 from streambus_broker.network.lineage import successor_of
-from streambus_broker.recovery.replicas import choose, is_current
+from streambus_broker.recovery.replicas import DOUBTFUL, choose, is_current
 from streambus_protocol import NamedTuple
 from streambus_raft import new_membership
 
@@ -105,6 +106,9 @@ def make_plan(given: Iterable[Survey]) -> Plan:
         for number, record in enumerate(topic.partitions)
     }
     state.topics = {name: _placed(state, topic, choices) for name, topic in state.topics.items()}
+    if state.cluster.level >= TRUNCATIONS_LEVEL:
+        cut = {key: each.log.end_offset for key, each in choices.items() if each.status in DOUBTFUL}
+        state.truncations = with_truncations(state.truncations, state.topics.values(), cut)
     voted = {each for voters in newest.voter_sets for each in voters}
     ranked = sorted(surveys, key=lambda each: each not in voted)
     membership = new_membership(ranked[:VOTERS_MIN], ranked[VOTERS_MIN:])

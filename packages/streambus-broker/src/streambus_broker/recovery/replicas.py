@@ -26,6 +26,9 @@ class Status(StrEnum):
     NO_REPLICA = "no_surviving_replica"
 
 
+DOUBTFUL = (Status.POSSIBLY_BEHIND, Status.NO_REPLICA)
+
+
 class Choice(NamedTuple):
     """One partition after the recovery.
 

@@ -12,7 +12,7 @@ from streambus_broker.coordinators.corrections import corrections
 from streambus_broker.coordinators.entries import ClaimValue, Kind
 from streambus_broker.coordinators.shard import Shard
 from streambus_broker.recovery.plan import default_factor
-from streambus_broker.recovery.replicas import Status
+from streambus_broker.recovery.replicas import DOUBTFUL, Status
 from streambus_protocol import COORDINATION_TOPIC
 
 if TYPE_CHECKING:
@@ -26,7 +26,6 @@ _MEANINGS = {
     Status.POSSIBLY_BEHIND: "no intact in-sync replica survives; acknowledged records may be lost",
     Status.NO_REPLICA: "all records are lost; the partition starts again at offset 0",
 }
-_DOUBTFUL = (Status.POSSIBLY_BEHIND, Status.NO_REPLICA)
 
 
 def describe(plan: Plan) -> dict[str, Any]:
@@ -94,7 +93,7 @@ def _warnings(plan: Plan) -> Iterator[str]:
     first = plan.former.cluster.next_partition_id
     if unknown := {each for survey in surveys for each in survey.logs if each >= first}:
         yield f"{len(unknown)} partitions of lost topics stay on disk, unreadable"
-    doubtful = {each.topic for each in plan.choices.values() if each.status in _DOUBTFUL}
+    doubtful = {each.topic for each in plan.choices.values() if each.status in DOUBTFUL}
     if COORDINATION_TOPIC in doubtful:
         yield "groups may have lost offsets, and groups that are not listed have lost all of them"
     if doubtful and COORDINATION_TOPIC in plan.former.topics:
@@ -137,7 +136,7 @@ def lines_of(report: dict[str, Any]) -> Iterator[str]:
     groups = Counter(each["status"] for each in report["groups"])
     yield f"groups        {_listed(f'{count} {status}' for status, count in groups.items())}"
     for each in report["groups"]:
-        if each["status"] in _DOUBTFUL:
+        if each["status"] in DOUBTFUL:
             yield "  {group} may read records again".format(**each)
     for each in report["rewound_offsets"]:
         yield "  {group} is set back in {topic}[{partition}] from {from} to {to}".format(**each)
