@@ -1,0 +1,48 @@
+"""What a forced promotion leaves behind is announced, and never misread."""
+
+import asyncio
+
+from streambus_broker import EmbeddedBroker
+from streambus_client import Admin, TopicPartition
+from tests.client.test_command_line import streambus
+from tests.links.sites import LINK, TOPIC, two_sites
+from tests.links.test_schemas import listed, register
+from tests.support.waiting import wait_until
+
+
+@two_sites(east_brokers=3)
+async def test_a_reversal_saves_the_missing_part_of_a_transaction(east, west):
+    await east.admin.create_topic(TOPIC, partitions=2, replication_factor=1)
+    await east.admin.reassign({TopicPartition(TOPIC, n): [n + 1] for n in range(2)})
+    await asyncio.sleep(3)
+    await west.admin.create_link(LINK, east.address)
+    await west.caught_up()
+    east.simulation.network.partition(east.machines[2].name, west.machines[1].name)
+    async with east.producer.transaction() as transaction:
+        await transaction.send(TOPIC, b"debit", partition=0)
+        await transaction.send(TOPIC, b"credit", partition=1)
+    await asyncio.sleep(2)
+    await west.admin.promote_link(LINK, now=True)
+    east.heal()
+    await east.admin.reverse_link(LINK, west.address)
+    [topic] = (await east.caught_up()).topics
+    assert (await west.values(), east.cut_values(topic)) == ([b"debit"], [b"credit"])
+
+
+def test_schemas_keep_their_ids_and_the_command_names_what_is_not_copied():
+    with (
+        EmbeddedBroker() as one,
+        EmbeddedBroker() as two,
+        Admin(one.address) as east,
+        Admin(two.address) as west,
+    ):
+        east.create_topic(TOPIC, partitions=1)
+        copied = register(east, "orders-value", "Order")
+        west.create_link(LINK, one.address)
+        wait_until(lambda: listed(west))
+        done = streambus("link", "promote", LINK, "--now", "--yes", address=two.address)
+        assert done.returncode == 0
+        assert b"grants" in done.stderr
+        assert b"transaction" in done.stderr
+        assert [each["id"] for each in listed(west)] == [copied]
+        assert register(east, "a-value", "Stranded") != register(west, "a-value", "New")
