@@ -232,3 +232,14 @@ def test_a_second_cluster_among_the_addresses_is_a_problem():
                 assert other.address in problem.message
 
     run(cluster, scenario)
+
+
+def test_a_slow_disk_is_named():
+    cluster = SimulatedCluster(1)
+
+    async def scenario(admin, producer, place):
+        cluster.machines[place.leader].sync_delay_s = 1.5
+        await producer.send("t", b"slow")
+        assert by_code(await admin.cluster_health())["slow_disk"].brokers == (place.leader,)
+
+    run(cluster, scenario)

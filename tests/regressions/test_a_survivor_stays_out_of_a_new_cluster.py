@@ -43,6 +43,7 @@ def test_a_new_cluster_leaves_the_survivor_of_the_old_one_alone(tmp_path: Path) 
         wait_until(lambda: survivor.quorum.has_quorum or is_kept_out())
         with Admin(cluster.addresses[0]) as admin:
             admin.create_topic("new", replication_factor=1)
+            wait_until(lambda: "second_cluster" in str(admin.cluster_health().problems))
         assert not survivor.quorum.has_quorum
         assert 3 not in first.node.state.brokers
         assert list(survivor.node.state.topics) == ["old"]

@@ -60,6 +60,16 @@ def test_markers_and_aborted_records_do_not_wait_for_a_group(broker: EmbeddedBro
     assert "nothing waits for it" in site.get("group", name="g").text
 
 
+def test_a_backlog_of_transactions_counts_only_their_records(broker: EmbeddedBroker) -> None:
+    with Producer(broker.address) as producer:
+        for _ in range(3):
+            with producer.transaction() as transaction:
+                transaction.send("t", b"record")
+    site = Site(str(broker.http_address))
+    wait_until(lambda: "6 offsets" in site.get("topic", name="t").text)
+    assert "3 records wait" in site.get("group", name="g").text
+
+
 def test_records_behind_an_open_transaction_are_named_by_every_broker(
     broker: EmbeddedBroker,
 ) -> None:
