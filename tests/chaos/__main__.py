@@ -39,12 +39,13 @@ from streambus_broker.demo.server import BrokerDiedError
 from streambus_client import Admin, Security
 from streambus_client.errors import ClientError
 from tests.chaos import disk, network, pinned, tools
-from tests.chaos.brokers import SETTINGS_FILE, Brokers, out_of_sync, unequal_replicas
+from tests.chaos.brokers import SETTINGS_FILE, Brokers, out_of_sync
 from tests.chaos.copiers import COPIES, Copiers
 from tests.chaos.crew import Crew
 from tests.chaos.disk import SmallDisk
 from tests.chaos.faults import ALL_FAULTS, FILE_FAULTS, NETWORK_FAULTS, Faults
 from tests.chaos.features import Features
+from tests.chaos.health import HealthWatch, unhealthy
 from tests.chaos.load import TOPIC, Load
 from tests.chaos.security import PLAIN, PROFILE, Credentials, tls_context
 
@@ -56,8 +57,7 @@ PARTITIONS = 3
 PORT = 9092
 HEALED_S_MAX, RESTARTED_S_MAX, IN_SYNC_S_MAX = 10.0, 30.0, 60.0
 CAUGHT_UP_S_MAX = 60.0
-REPAIRED_S_MAX = 180.0
-"""Longer than the brokers' interval between two scrubs."""
+UNREPORTED_S_MAX = 30.0
 COPIED_RECORDS_PER_S = 20_000
 """The rate at which a rebuilt broker copies a log of small batches on a busy machine."""
 DISK_BYTES, DISK_BYTES_PER_MINUTE = 512 * 1024 * 1024, 32 * 1024 * 1024
@@ -87,6 +87,7 @@ class Run:
         self.counts: Counter[str] = Counter()
         self.seconds: list[int] = []
         self.load: Load | None = None
+        self.health = HealthWatch(UNREPORTED_S_MAX * options.patience)
         self.interrupted = False
         self._stop_asked_s = 0.0
         self._followers_served: Counter[int] = Counter()
@@ -163,16 +164,18 @@ class Run:
             admin.create_topic(TOPIC, partitions=PARTITIONS, replication_factor=BROKERS)
             admin.create_topic(pinned.TOPIC, partitions=1, replication_factor=BROKERS)
             admin.create_topic(COPIES, partitions=PARTITIONS, replication_factor=BROKERS)
+        racks = tuple(map(rack_of, range(1, BROKERS + 1)))
+        self.load = load = Load(self.cluster.address, PARTITIONS, options.rate, racks)
         features, clients, verifications = self.features, (), ()
         if features is not None:
             features.start()
-            clients = features.ledger.write, features.ledger.read, features.feed
+            self.problems += self._wait_whole("at the start")
+            watch = partial(self.health.run, load, features.ledger)
+            clients = watch, features.ledger.write, features.ledger.read, features.feed
             verifications = (
                 features.verify_ledger, features.verify_links, features.verify_backup,
-                partial(self.brokers.wait, unequal_replicas, IN_SYNC_S_MAX),
+                self.brokers.wait_equal, lambda: list(self.health.problems.values()),
             )  # fmt: skip
-        racks = tuple(map(rack_of, range(1, BROKERS + 1)))
-        self.load = load = Load(self.cluster.address, PARTITIONS, options.rate, racks)
         told = self.cluster.address, self._directory, self._dice, self._admit_workers()
         self.crew, self.copiers = crews = Crew(*told), Copiers(*told)
         self.faults.crews = crews
@@ -286,8 +289,7 @@ class Run:
         problems = self._wait_whole(said)
         whole_s = time.monotonic() - ended_s
         if kind in FILE_FAULTS and not problems:  # only one replica at a time may lack data
-            unequal = self.brokers.wait(unequal_replicas, REPAIRED_S_MAX)
-            problems = [f"{said}: {each}" for each in unequal]
+            problems = [f"{said}: {each}" for each in self.brokers.wait_equal()]
         silence_s = load.silence_s
         if flows_s is not None:
             self.times.setdefault(kind, []).append((flows_s, whole_s, silence_s))
@@ -301,11 +303,14 @@ class Run:
         )
 
     def _wait_whole(self, said: str) -> list[str]:
-        """Wait until all replicas are in sync; rebuild damaged brokers."""
+        """Wait until all replicas are in sync, and health agrees; rebuild damaged brokers."""
         limit_s = IN_SYNC_S_MAX
         if self.load is not None:  # a rebuilt broker copies everything
             limit_s += self.load.acknowledged / COPIED_RECORDS_PER_S
-        return [f"{said}: {each}" for each in self.brokers.wait(out_of_sync, limit_s)]
+        found = self.brokers.wait(out_of_sync, limit_s)
+        if not (found or self._options.basic):
+            found = self.brokers.wait(unhealthy, limit_s)
+        return [f"{said}: {each}" for each in found]
 
     def close(self) -> None:
         """End everything."""
@@ -421,6 +426,8 @@ def summary(options: argparse.Namespace, run: Run, took_s: float) -> dict[str, A
         "copied_ranges": run.copiers.transactions if run.copiers else 0,
         "refusals": promises.refusals, "faults": dict(run.counts),
         "verified": dict(run.features.totals) if run.features else {},
+        "stalls_reported": run.health.reported,
+        "unreported_stall_s_max": round(run.health.unreported_s_max, 1),
         "recoveries": {
             kind: {
                 name: _spread([each[place] for each in times])
@@ -450,6 +457,11 @@ def report(options: argparse.Namespace, run: Run, took_s: float) -> None:
     )
     for what, count in result["verified"].items():
         print(f"  {count} {what}")
+    if not options.basic:
+        print(
+            f"  {run.health.reported} health checks confirmed a stalled client; the longest"
+            f" unreported stall took {run.health.unreported_s_max:.0f} s"
+        )
     for kind in sorted(run.counts):
         spreads = result["recoveries"].get(kind, {})
         told = "; ".join(

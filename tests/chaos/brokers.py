@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import logging
 import shutil
 import sys
 import threading
 import time
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from streambus_broker.demo.server import BrokerDiedError
@@ -33,6 +35,8 @@ _SETTINGS = {
 """Background work runs often, so that faults interrupt it."""
 _START_S_MAX = 120.0
 _ASK_S_MAX = 30.0
+_REPAIRED_S_MAX = 180.0
+"""Longer than the interval between two scrubs."""
 _LOOK_S = 0.25
 _ADVICE_TO_EMPTY = ("empty it", "with an empty directory")
 
@@ -169,7 +173,12 @@ class Brokers:
                 return []
             if waited_s > limit_s:
                 return [f"after {limit_s:.0f} s, {problem}"]
+            logging.getLogger(__name__).warning("the operator waits: %s", problem)
             time.sleep(max(_LOOK_S, waited_s / 20))
+
+    def wait_equal(self) -> list[str]:
+        """Wait until each partition's replicas were seen to hold the same committed records."""
+        return self.wait(partial(_unequal_replicas, set()), _REPAIRED_S_MAX)
 
 
 def out_of_sync(admin: Admin) -> str | None:
@@ -180,12 +189,13 @@ def out_of_sync(admin: Admin) -> str | None:
     return None
 
 
-def unequal_replicas(admin: Admin) -> str | None:
-    """Name a partition whose replicas have different committed records."""
+def _unequal_replicas(equal: set[TopicPartition], admin: Admin) -> str | None:
     for topic, each in _partitions(admin):
-        _, found = admin.compare_replicas(TopicPartition(topic, each.partition), each.replicas)
-        if found:
-            return f"replicas differ: {found}"
+        where = TopicPartition(topic, each.partition)
+        if where not in equal and each.latest != 0:
+            if found := admin.compare_replicas(where, each.replicas)[1]:
+                return f"replicas differ: {found}"
+            equal.add(where)
     return None
 
 

@@ -7,6 +7,7 @@ cluster.
 
 from __future__ import annotations
 
+import logging
 import time
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
@@ -16,6 +17,7 @@ from streambus_protocol import ErrorCode
 from tests.broker.raw import RawClient
 from tests.chaos import files
 from tests.chaos.brokers import out_of_sync
+from tests.chaos.health import hides_outage
 from tests.chaos.load import TOPIC as LOAD
 from tests.chaos.pinned import TOPIC as DEPOSED
 from tests.chaos.pinned import Pinned, Promises
@@ -159,6 +161,7 @@ class Faults:
         self._brokers.kill(*nodes)
         try:
             self._last(self._some_time())
+            self._expect("two brokers killed", hides_outage)
         finally:
             order = self._start_in_any_order(nodes)
         return f"two brokers killed, and started in the order {order}"
@@ -292,7 +295,9 @@ class Faults:
         self._brokers.damaged.add(node)
         data = self._brokers.folder(node) / "data"
         trees = self._dice.sample(files.TREES, tree_count)
-        return " and ".join([damage(data / tree, self._dice) for tree in trees])
+        said = " and ".join([damage(data / tree, self._dice) for tree in trees])
+        logging.getLogger(__name__).warning("at broker %d: %s", node, said)
+        return said
 
     # --- network -------------------------------------------------------------------------------
 
@@ -376,6 +381,7 @@ class Faults:
             self._read_while_full(nodes, for_s)
             self._expect("all disks full", lambda admin: admin.alter_topic(DEPOSED, config=change))
             self._expect("all disks full", self._cannot_read)
+            self._expect("all disks full", hides_outage)
         return f"all disks full for at least {for_s:.1f} s"
 
     @contextmanager

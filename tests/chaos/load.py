@@ -50,6 +50,7 @@ class Sender:
         rate: Records a second, at most.
         offsets: By the number of the record; UNKNOWN where it may be in the log or not.
         acknowledged: How many were.
+        end_offset: The offset after the last acknowledged record.
         failed: How many had no good end.
         last_s: When the last one was acknowledged, on the monotonic clock.
         silence_s: The longest time without an acknowledgement since `listen`.
@@ -59,6 +60,7 @@ class Sender:
     rate: float
     offsets: array[int] = field(default_factory=lambda: array("q"))
     acknowledged: int = 0
+    end_offset: int = 0
     failed: int = 0
     last_s: float = 0.0
     silence_s: float = 0.0
@@ -130,6 +132,7 @@ class Sender:
     def _done(self, first: int, offset: int, count: int) -> None:
         self.offsets[first : first + count] = array("q", range(offset, offset + count))
         self.acknowledged += count
+        self.end_offset = offset + count
         now_s = time.monotonic()
         self.silence_s = max(self.silence_s, now_s - self.last_s)
         self.last_s = now_s

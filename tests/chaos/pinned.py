@@ -71,7 +71,9 @@ class Pinned:
         self._others = others
         self._node = node
         self._stop = threading.Event()
-        self._moved_s = float("inf")
+        self._was_deposed = False
+        self._successor_epoch: int | None = None
+        self._unconfirmed: list[tuple[int, bytes, int]] = []
         self._threads = [threading.Thread(target=target) for target in (self._produce, self._watch)]
 
     def __enter__(self) -> None:
@@ -91,12 +93,24 @@ class Pinned:
                     self._others, request_timeout_ms=1_000, security=Security.chosen()
                 ) as admin:
                     while not self._stop.wait(0.05):
-                        leader = admin.describe_topic(TOPIC).partitions[0].leader
-                        if leader not in (self._node, -1) and self._moved_s == float("inf"):
-                            self._moved_s = time.monotonic()
-                            self._promises.deposed += 1
+                        self._look(admin)
             except ClientError:
                 continue
+
+    def _look(self, admin: Admin) -> None:
+        """An ``acks=1`` record counts if the same successor led before and after its response.
+
+        Otherwise the broker may have been elected again, and such a record may rightly be lost.
+        """
+        earlier = list(self._unconfirmed)
+        [partition] = admin.describe_topic(TOPIC).partitions
+        is_deposed = partition.leader not in (self._node, -1)
+        self._successor_epoch = partition.leader_epoch if is_deposed else None
+        self._promises.deposed += is_deposed and not self._was_deposed
+        self._was_deposed |= is_deposed
+        for epoch, value, offset in earlier:
+            if epoch == self._successor_epoch:
+                self._promises.kept[value] = offset
 
     def _produce(self) -> None:
         number = 0
@@ -112,7 +126,6 @@ class Pinned:
     def _one(self, client: RawClient, number: int) -> None:
         acks = _ACKS[number % 2]
         value = b"%d %d %d" % (id(self), number, acks)
-        moved = self._moved_s < float("inf")
         # While the broker is paused the request waits in its socket, which is the point.
         client.socket.settimeout(_PATIENCE_S if acks == 1 else 90.0)
         batch = encode_batch([value], base_timestamp_ms=time.time_ns() // 1_000_000)
@@ -123,5 +136,7 @@ class Pinned:
             refusals[code.name] = refusals.get(code.name, 0) + 1
             if not code.retriable:
                 self._promises.problems.append(f"a producer was refused for good: {code.name}")
-        elif acks == -1 or moved or self._moved_s < time.monotonic():
+        elif acks == -1:
             self._promises.kept[value] = answer.base_offset
+        elif (epoch := self._successor_epoch) is not None:
+            self._unconfirmed.append((epoch, value, answer.base_offset))

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos import crew, disk, ledger, logs, network, tools
+from tests.chaos import crew, disk, health, ledger, logs, network, tools
 from tests.chaos.load import UNKNOWN, Sender, judge, number_of
 
 ROOT = Path(__file__).parents[2]
@@ -191,3 +191,16 @@ def test_a_copy_may_differ_by_compaction_only() -> None:
     log = [logs.Entry(offset, *pair) for offset, pair in enumerate(pairs)]
     needed = [n for n in range(6) if logs.differences("t", {0: log}, {0: log[:n] + log[n + 1 :]})]
     assert needed == [2, 3, 4, 5]
+
+
+@pytest.mark.parametrize(
+    ("progress", "claims", "is_violation"),
+    [(0, {"can_write"}, True), (0, {"can_read"}, False), (1, {"can_write"}, False)],
+)
+def test_only_a_long_stall_that_health_denies_is_a_violation(progress, claims, is_violation):
+    watch = health.HealthWatch(30)
+    watch.observe({health.Client("producer", "can_write", 0)}, {"can_write"}, 0)
+    for now_s in (20, 40):
+        assert not watch.problems
+        watch.observe({health.Client("producer", "can_write", progress)}, claims, now_s)
+    assert bool(watch.problems) == is_violation
