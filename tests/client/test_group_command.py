@@ -101,6 +101,7 @@ def test_what_cannot_be_done_is_said_and_changes_nothing(
         (("reset", group, "--from-file", str(wrong), "-y"), "group offsets -o json"),
         (("reset", group, "--from-file", str(endless), "-y"), "group offsets -o json"),
         (("reset", group, "--from-file", str(tmp_path / "none"), "-y"), "No such file"),
+        (("reset", group, "--from-file", "/dev/null", "-y"), "has no offsets"),
         (("reset", group, "--to=start", "-t", f"{group}:7", "-y"), "does not exist"),
         (("reset", "nobody", "--to=start", "-y"), "has read nothing yet"),
         (("delete", "nobody", "-y"), "there is no group 'nobody'"),

@@ -99,3 +99,8 @@ def test_one_service_is_written(tmp_path):
     command = [sys.executable, "-m", "streambus_client", "migrate", "config", "compose.yaml"]
     subprocess.run([*command, "--service=two", "--output=b.toml"], cwd=tmp_path, check=True)
     assert tomllib.loads((tmp_path / "b.toml").read_text()) == EXPECTED
+
+
+@pytest.mark.parametrize("text", [COMPOSE, "# broker\nKAFKA_NODE_ID=2\n"])
+def test_cr_line_ends_do_not_hide_the_format(text):
+    assert converted(text.replace("\n", "\r")) == converted(text)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass, field
+from dataclasses import MISSING, asdict, dataclass, field, fields
 from typing import TYPE_CHECKING, Any
 
 from streambus_client import TopicPartition
@@ -17,6 +17,15 @@ if TYPE_CHECKING:
 
 FORMAT = 1
 _BYTES_MAX = 64 * 1024 * 1024
+_TOML_TYPES: dict[str, tuple[type, type | None, str]] = {
+    "str": (str, None, "a string in quotes"),
+    "int": (int, None, "an integer, without quotes"),
+    "bool": (bool, None, "true or false, without quotes"),
+    "dict[str, Value]": (dict, None, "a table"),
+    "tuple[str, ...]": (list, str, 'a list of names, such as ["a", "b"]'),
+    "tuple[PlannedTopic, ...]": (list, dict, "a list of [[topics]] tables"),
+}
+"""For each annotation of a field: its type in the file, the type of its items, and their name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,14 +152,29 @@ def decode_plan(path: str, content: str) -> Plan:
         given = parse_toml(content, path)
         if given.pop("format", None) != FORMAT:
             raise PlanError(f"{path}: is no plan that this version reads; plan again")
+        _check_table(given, Plan, path)
+        for number, topic in enumerate(given.get("topics", ()), 1):
+            _check_table(topic, PlannedTopic, f"{path}: topic {topic.get('name', number)!r}")
         topics = tuple(PlannedTopic(**topic) for topic in given.pop("topics", ()))
         staying = tuple(given.pop("groups_staying", ()))
         groups = tuple(group for group in given.pop("groups", ()) if group not in staying)
         return Plan(topics=topics, groups=groups, groups_staying=staying, **given)
     except InputError as error:
         raise PlanError(f"{path}: {error.problem}") from error
-    except TypeError as error:
-        raise PlanError(f"{path}: {error}") from error
+
+
+def _check_table(table: dict[str, Any], shape: type[Plan | PlannedTopic], where: str) -> None:
+    """Check the keys and types of an edited table: ``moves = "false"`` would count as true."""
+    known = {each.name: each for each in fields(shape)}
+    for key, value in table.items():
+        if key not in known:
+            raise PlanError(f"{where}: unknown key {key!r}; the keys are {', '.join(known)}")
+        kind, item, expected = _TOML_TYPES[str(known[key].type)]
+        if type(value) is not kind or (item and any(type(x) is not item for x in table[key])):
+            raise PlanError(f"{where}: {key} must be {expected}")
+    for key, each in known.items():
+        if key not in table and each.default is MISSING and each.default_factory is MISSING:
+            raise PlanError(f"{where}: {key} is missing")
 
 
 def read_plan(path: str) -> Plan:

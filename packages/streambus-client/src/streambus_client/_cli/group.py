@@ -195,6 +195,9 @@ def reset(
         before, is_whole = _offsets_of(admin, name)
         if from_file is not None:
             wanted = _read(from_file, topic)
+            if not wanted:
+                of_topics = f" for {', '.join(topic)}" if topic else ""
+                raise typer.BadParameter(f"{from_file} has no offsets{of_topics}")
         elif topic or is_whole:
             wanted = _find(admin, str(to), _named(admin, topic) if topic else before)
         else:

@@ -119,7 +119,7 @@ def parse(path: str, content: bytes) -> list[Section]:
         raise NotPropertiesError(path, problem)
     if re.match(rb"\s*[#!]|[ \t]*[\r\n]", content.removeprefix(BOM_UTF8)):
         content = content.removeprefix(BOM_UTF8)  # before a comment or blank line it hides no key
-    lines = content.decode("latin-1").splitlines()
+    lines = [line.decode("latin-1") for line in content.removeprefix(BOM_UTF8).splitlines()]
     if any(_DESCRIBE_HEADING.match(line) or _DESCRIBE_ENTRY.match(line) for line in lines):
         return _parse_description(lines)
     return [Section("", None, tuple(_parse_properties(path, content)))]

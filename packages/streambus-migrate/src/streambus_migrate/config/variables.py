@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import yaml
 
 from streambus_client.errors import InputError
-from streambus_client.inputs.text import decode_text
+from streambus_client.inputs.text import decode_text, with_lf
 from streambus_migrate.config.properties import Entry, Section
 from streambus_migrate.config.server_keys import SERVER
 from streambus_migrate.errors import NotPropertiesError
@@ -57,6 +57,7 @@ def parse_variables(path: str, content: bytes) -> list[Section] | None:
     Raises:
         NotPropertiesError: It is not valid text or YAML, or no service has Kafka settings.
     """
+    content = b"".join(with_lf((content,)))
     is_compose = _COMPOSE_FILE.search(content)
     if not is_compose and (not _ENV_FILE.search(content) or _PROPERTY.search(content)):
         return None
