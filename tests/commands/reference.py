@@ -22,6 +22,7 @@ MODULES = (
     "streambus_client",
     "streambus_client.errors",
     "streambus_client.inputs.documents",
+    "streambus_client.inputs.environment",
     "streambus_client.inputs.options",
     "streambus_client.inputs.paths",
     "streambus_client.inputs.pem",

@@ -15,7 +15,7 @@ def test_a_command_warns_of_unknown_variables_only(address, monkeypatch, capfd):
     assert "DATA_DIR" not in errors
 
 
-@pytest.mark.parametrize("words", ["schema show caf\udce9", "topic create t -c caf\udce9=1"])
+@pytest.mark.parametrize("words", ["schema show name\udce9", "topic create t -c name\udce9=1"])
 def test_an_argument_in_a_legacy_encoding_is_a_usage_error(address, capfd, words):
     assert run([*words.split(), "-b", address]) == 2
     assert "not text in UTF-8" in capfd.readouterr().err
