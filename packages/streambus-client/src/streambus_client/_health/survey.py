@@ -106,16 +106,16 @@ class _Survey:
         """Ask all known addresses until one responds; raise as `ask_any` does."""
         with Patience(self._session, "a broker", deadline) as patience:
             while True:
-                self._errors = errors = {}
+                self._errors.clear()
                 yield from self.ask(self._session.cluster.candidates())
                 if self._reports:
                     return
-                for address, error in errors.items():
+                for address, error in self._errors.items():
                     if not error.retriable:
                         raise error
                     if getattr(error, "is_refused", False):
                         raise CertificateRefusedError({str(address): self._reason(address)})
-                reasons = {str(address): self._reason(address) for address in errors}
+                reasons = {str(address): self._reason(address) for address in self._errors}
                 yield patience.pause(BrokerUnreachableError(reasons))
 
     def ask(self, addresses: Sequence[Address]) -> Operation[None]:
