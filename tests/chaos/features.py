@@ -62,7 +62,7 @@ class Features:
     def start(self) -> None:
         """Create the topics and both links, and start the backup."""
         self._site.start()
-        self._backup.mkdir()
+        self._backup.mkdir(mode=0o700)
         self._brokers.ask(Ledger.create_topics)
         security = Security.chosen()
         profile = "" if security is None else Path(os.environ[PROFILE]).name

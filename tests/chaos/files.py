@@ -70,10 +70,10 @@ def copy_tree(tree: Path, target: Path) -> None:
 
 
 def _some_file(tree: Path, dice: Random) -> Path:
-    """A file with content; every second time a write-ahead log, which has the newest writes."""
+    """A file with content; every second time the fullest segment of the write-ahead log."""
     paths = [path for path in sorted(tree.iterdir()) if path.name != _LOCK and _used_bytes(path)]
     logs = [path for path in paths if path.suffix == ".wal"]
-    return dice.choice(logs if logs and dice.random() < 0.5 else paths)
+    return max(logs, key=_used_bytes) if logs and dice.random() < 0.5 else dice.choice(paths)
 
 
 def _used_bytes(path: Path) -> int:
