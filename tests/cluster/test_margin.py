@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from streambus_broker.controller.commands import RegisterBroker
 from streambus_broker.controller.records import TopicRecord
 from streambus_broker.testing import machine
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
@@ -97,5 +98,33 @@ def test_no_broker_is_fenced_within_its_lease_although_timeouts_differ(sleeper_m
         await generous.process.start(generous.broker.quorum.server.transfer_leadership, 2)
         await cluster.until(lambda: sleeper.node_id not in strict.node.state.living, "fenced", 5)
         assert sleeper.node.lapsed()
+
+    cluster.run(script)
+
+
+def test_a_broker_that_registers_while_another_is_being_fenced_gets_a_full_timeout():
+    cluster = CalmCluster(1, calm(joined=2))
+    hosts = cluster.hosts
+    *voters, dead, returning = hosts.all
+
+    async def script():
+        await cluster.ready()
+        await asyncio.sleep(1)
+        for host in voters:
+            host.sync_delay_s = 0.4
+        for host in (dead, returning):
+            hosts.kill(host, power_loss=True)
+        await asyncio.sleep(0.05)
+        controller, fencings = cluster.controller(), []
+        for host in (dead, returning):  # both time out while the registration is being synced
+            controller.broker.control.process_gone(host.node_id)
+        hosts.heard = lambda _host, operation, _event: fencings.append(operation == "fence")
+        old = controller.node.state.brokers[returning.node_id]
+        command = RegisterBroker(
+            old.broker_id, b"new", old.storage_id, old.host, PORT, None, 1, old.level_max
+        )
+        await controller.process.start(controller.broker.quorum.propose, command)
+        await asyncio.sleep(0.7)
+        assert sum(fencings) == 1
 
     cluster.run(script)

@@ -241,8 +241,9 @@ class Control:
             record = node.state.brokers.get(broker_id)
             if record is None or record.fenced or self._may_have_longer_lease(record, now_s):
                 continue
+            self.living.follow(node.state.registrations, node.steady_s())
             if not self.living.end(broker_id, node.steady_s()):
-                continue  # it was heard while others were fenced
+                continue  # it was heard, or has registered again, while others were fenced
             event = "a broker's registration is over"
             node.cluster_logger.warning(
                 "fence", event, category="cluster", broker=broker_id, epoch=record.epoch
