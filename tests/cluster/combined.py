@@ -66,7 +66,6 @@ class CombinedScenario(Scenario):
         self.target = Hosts(self.simulation, _SINGLE, "10.1.0")
         self.transactions, self.table = Transactions(), Table()
         self._place = Place(URL, self.hosts.bucket, None)
-        self.holds_faults = seed % 4 == 3
         self._work = Counter()
         self.hosts.bucket.answers_s = 0.01
         self.hosts.heard = partial(self._heard, self.hosts.heard)
@@ -110,12 +109,7 @@ class CombinedScenario(Scenario):
         for task in tasks:
             task.add_done_callback(report)
         await nemesis.begin()
-        if self.simulation.seed % 4 == 2:
-            await nemesis.lose_from_majority()
-        await nemesis.run()
-        if self.holds_faults:
-            await nemesis.hold()
-            await process.start(self._check_outage)
+        await self._inject_faults(nemesis, process)
         await nemesis.heal()
         clients.stopping = True
         await asyncio.gather(*tasks)
@@ -125,6 +119,15 @@ class CombinedScenario(Scenario):
             host.process.kill()
         check_copy("the restored cluster", records, await process.start(self._restore))
         return self._names(records[TOPIC])
+
+    async def _inject_faults(self, nemesis, process):
+        course = self.simulation.seed % 8
+        if course in (2, 6):
+            await nemesis.lose_from_majority()
+        await (nemesis.begin_lasting_faults() if course == 7 else nemesis.run())
+        if course in (3, 7):
+            await nemesis.hold()
+            await process.start(self._check_outage)
 
     def _client(self, kind, hosts, timeout_ms=1500, **options):
         random = Random(self.simulation.random.random())

@@ -19,6 +19,10 @@ _LOCAL_FLAGS = {
     "memtable_bytes": (1 << 16, 1 << 20),
     "disk_free_bytes_min": (0, 1 << 20),
 }
+_LASTING = (
+    "pair", "one way", "bridge", "tail", "lag", "no route", "slow", "pause", "kill",
+    "disk fails", "disk full", "slow disk", "unequal flags",
+)  # fmt: skip
 
 
 class CombinedNemesis(Nemesis):
@@ -58,6 +62,12 @@ class CombinedNemesis(Nemesis):
         await self._next_acknowledged(1.5 + self.shape.session_ms / 1000)
         for host in sound:
             await self._again(host, 0.0)
+
+    async def begin_lasting_faults(self):
+        """Inject a few faults that leave most brokers running, and so are hard to see."""
+        for kind in self._random.choices(_LASTING, k=self._random.randint(1, 3)):
+            await self._inject(kind)
+        await asyncio.sleep(0)
 
     async def hold(self):
         """Let the present faults last until `heal`."""

@@ -84,10 +84,13 @@ class Nemesis(Operators, AimedTroubles):
             kind = random.choices(kinds, weights)[0]
             if random.random() < shape.looks:
                 self._watch.look_at_disks()
-            self.simulation.happened(kind)
-            await getattr(self, "_" + kind.replace(" ", "_"))()
+            await self._inject(kind)
             if random.random() < shape.patience:
                 await self._next_acknowledged(_PATIENCE_S)
+
+    async def _inject(self, kind: str) -> None:
+        self.simulation.happened(kind)
+        await getattr(self, "_" + kind.replace(" ", "_"))()
 
     async def heal(self) -> None:
         """End everything: all that was started goes to its end, all brokers live, nothing fails."""
