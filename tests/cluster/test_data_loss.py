@@ -162,3 +162,23 @@ def test_records_of_a_topic_that_the_metadata_lost_are_kept_apart():
         assert lost_id in node_of(cluster, 1).store.partition_ids()
 
     cluster.run(program)
+
+
+def test_a_short_metadata_log_is_noticed_after_a_power_cut_without_later_records():
+    cluster = SimulatedCluster()
+
+    async def program():
+        await asyncio.sleep(1)
+        cluster.kill(3)
+        await create(cluster, "payments", 2)
+        await asyncio.sleep(1)
+        for each in (1, 2):
+            cluster.machines[each].kill(power_loss=True, mode="drop")
+        cut_metadata(cluster, 1, b"payments")
+        cluster.start(1)
+        cluster.start(3)
+        await asyncio.sleep(5)
+        await start(cluster, [2])
+        assert "payments" in node_of(cluster, 3).state.topics
+
+    cluster.run(program)

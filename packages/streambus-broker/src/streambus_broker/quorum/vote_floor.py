@@ -11,6 +11,7 @@ better exists. An equal loss in both trees goes unnoticed.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import struct
 from typing import TYPE_CHECKING
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
 
 _POSITION = struct.Struct(">QQ")
 """(term, index) of an entry; such pairs compare as Raft compares logs."""
+_SYNC_DELAY_S = 0.1
+"""The mark is synced after this time, unless records were synced first. Nothing waits for that."""
 
 
 def stored_mark(data: LSMTree) -> tuple[int, int]:
@@ -56,6 +59,7 @@ class VoteFloor:
         self._other_voters = other_voters
         self._mark = stored_mark(data)
         self._floor = self._mark if self._end() < self._mark else None
+        self._unsynced: int | None = None  # the sequence number of the newest mark
         self._shown: dict[int, tuple[int, int]] = {}
 
     @property
@@ -97,5 +101,14 @@ class VoteFloor:
 
     def _write(self, position: tuple[int, int]) -> None:
         with contextlib.suppress(StorageError):  # the next entry tries again
-            self._data.put(METADATA_END_KEY, _POSITION.pack(*position))
+            sequence = self._data.put(METADATA_END_KEY, _POSITION.pack(*position))
             self._mark = position
+            if self._unsynced is None:
+                asyncio.get_running_loop().call_later(_SYNC_DELAY_S, self._sync)
+            self._unsynced = sequence
+
+    def _sync(self) -> None:
+        sequence, self._unsynced = self._unsynced, None
+        if sequence is not None and self._other_voters():
+            with contextlib.suppress(StorageError):  # the tree is closed, or has failed
+                self._data.on_durable(sequence, lambda _error: None)
