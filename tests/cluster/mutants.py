@@ -21,6 +21,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from tests.cluster import mutants_combined
 from tests.cluster.mutant_list import MUTANTS
 from tests.cluster.mutant_planting import failure_with, source_of
 from tests.cluster.mutant_tries import Record, Tried, attempt
@@ -87,7 +88,10 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--first", type=int, default=1, help="number of the first try")
     parser.add_argument("--part", default="1/1", help="2/3: every third from the second on")
     parser.add_argument("--cpu", type=float, default=CPU_SECONDS_MAX, help="CPU s of a try")
+    parser.add_argument("--combined", action="store_true", help="the bugs of combined runs")
     options = parser.parse_args(arguments)
+    if options.combined:
+        return mutants_combined.main()
     record = Record(options.record, MUTANTS)
     if options.table:
         write_table(record)
