@@ -6,9 +6,10 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.doors import Doors
 from streambus_broker.testing.bucket import SimulatedBucket
-from streambus_storage.testing import SimulatedClock, SimulatedFileSystem, SimulatedScheduler
+from streambus_storage.testing import SimulatedFileSystem, SimulatedScheduler
 
 if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
     from collections.abc import Callable
     from random import Random
 
@@ -17,6 +18,31 @@ if TYPE_CHECKING:
     from streambus_broker.testing.world import Simulation
 
 SYNC_S_MIN = 0.000_1
+_TICK_S = 0.5
+
+
+class _TimedScheduler(SimulatedScheduler):
+    """Advances its clock while work is delayed, such as the retry of a flush on a full disk."""
+
+    def __init__(
+        self, seed: int, loop: AbstractEventLoop, defer: Callable[[Callable[[], object]], object]
+    ) -> None:
+        super().__init__(seed, defer=defer)
+        self._loop = loop
+        self._has_timer = False
+
+    def run_until_idle(self) -> int:
+        """Run the work that is due, and set a timer for the rest."""
+        steps = super().run_until_idle()
+        if self.pending and not self._has_timer:
+            self._has_timer = True
+            self._loop.call_later(_TICK_S, self._tick)
+        return steps
+
+    def _tick(self) -> None:
+        self._has_timer = False
+        self.clock.advance(_TICK_S)
+        self.woken()
 
 
 class Machine:
@@ -85,7 +111,7 @@ class Machine:
             loop.call_later(SYNC_S_MIN + self.sync_delay_s + sync_s_max / 2 * random.random(), run)
 
         def scheduler() -> SimulatedScheduler:
-            return SimulatedScheduler(random.getrandbits(32), clock=SimulatedClock(), defer=later)
+            return _TimedScheduler(random.getrandbits(32), loop, later)
 
         self.process.thread_s = lambda: sync_s_max / 2 * random.random()
         return Doors(
