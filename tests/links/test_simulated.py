@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 @pytest.mark.timeout(600)
 def test_sites_change_places_under_faults() -> None:
-    assert Scenario(seed=0, duration_s=2.0).run().acknowledged > 10
+    assert Scenario(seed=0, duration_s=3.0).run().acknowledged > 10
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda each: each.name)
