@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from streambus_broker.controller.common_time import UNKNOWN_MS, CommonTime
+from streambus_broker.log.retention import RetentionClock
 
 NOW_MS = 1_700_000_000_000
 YEAR_MS = 365 * 86_400_000
@@ -45,3 +46,18 @@ def test_a_broker_goes_by_nothing_before_it_was_told_and_by_the_earlier_then() -
     time.told(NOW_MS, 5.0)
     assert time.earlier_ms(NOW_MS + YEAR_MS, 6.0) == NOW_MS + 1000
     assert time.earlier_ms(NOW_MS - YEAR_MS, 6.0) == NOW_MS - YEAR_MS
+
+
+@pytest.mark.parametrize("wrong_ms", [YEAR_MS, -YEAR_MS])
+def test_a_wrong_start_is_forgotten_once_the_majority_confirms_the_clock(wrong_ms: int) -> None:
+    clock = RetentionClock(NOW_MS + wrong_ms, 0)
+    clock.now_ms(NOW_MS + wrong_ms, 0, NOW_MS)
+    assert clock.now_ms(NOW_MS + 1, 1, NOW_MS) == NOW_MS + 1
+    assert clock.now_ms(NOW_MS + YEAR_MS, 2, NOW_MS + YEAR_MS) == NOW_MS + 2
+
+
+def test_a_confirmed_clock_recovers_from_a_jump_back_of_all_brokers() -> None:
+    clock = RetentionClock(NOW_MS, 0)
+    for agreed_ms in (NOW_MS, NOW_MS - YEAR_MS):
+        assert clock.now_ms(NOW_MS - YEAR_MS, 1, agreed_ms) == NOW_MS - YEAR_MS
+    assert clock.now_ms(NOW_MS + 2, 2, NOW_MS - YEAR_MS) == NOW_MS + 2

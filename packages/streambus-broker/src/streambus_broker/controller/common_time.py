@@ -50,8 +50,11 @@ class CommonTime:
         if agreed_ms >= 0:
             self._agreed_ahead_ms = agreed_ms - int(now_s * 1000)
 
+    def now_ms(self, now_s: float) -> int | None:
+        """The common time; None until the controller has reported it."""
+        return None if self._agreed_ahead_ms is None else self._agreed_ahead_ms + int(now_s * 1000)
+
     def earlier_ms(self, own_ms: int, now_s: float) -> int | None:
         """The earlier of the own time and the common one; None while that is not known."""
-        if self._agreed_ahead_ms is None:
-            return None
-        return min(own_ms, self._agreed_ahead_ms + int(now_s * 1000))
+        common_ms = self.now_ms(now_s)
+        return None if common_ms is None else min(own_ms, common_ms)

@@ -59,20 +59,29 @@ class RetentionClock:
     it continues by the monotonic clock. After a jump back it follows the wall clock until that is
     set right, because an earlier time deletes nothing early.
 
+    The reading at the start is provisional until a majority of brokers confirms it, or confirms a
+    corrected wall clock instead. Otherwise a later jump to the same wrong time would be believed.
+
     Args:
         wall_ms: The wall clock's reading, which cannot be verified at the start.
         steady_ms: The monotonic clock's reading.
     """
 
-    __slots__ = ("_steady_ms", "_wall_ms")
+    __slots__ = ("_is_confirmed", "_steady_ms", "_wall_ms")
 
     def __init__(self, wall_ms: int, steady_ms: int) -> None:
         self._wall_ms = wall_ms
         self._steady_ms = steady_ms
+        self._is_confirmed = False
 
-    def now_ms(self, wall_ms: int, steady_ms: int) -> int:
-        """The time to use, given the current readings of both clocks."""
+    def now_ms(self, wall_ms: int, steady_ms: int, agreed_ms: int | None = None) -> int:
+        """The time to use, given both clocks' readings, and the majority's time if it is known."""
         counted_ms = self._wall_ms + (steady_ms - self._steady_ms)
+        if not self._is_confirmed and agreed_ms is not None:
+            if abs(counted_ms - agreed_ms) <= CLOCK_STEP_MS_MAX:
+                self._is_confirmed = True
+            elif abs(wall_ms - agreed_ms) <= CLOCK_STEP_MS_MAX:
+                self._is_confirmed, counted_ms = True, wall_ms
         if abs(wall_ms - counted_ms) > CLOCK_STEP_MS_MAX:
             return min(wall_ms, counted_ms)
         self._wall_ms, self._steady_ms = wall_ms, steady_ms

@@ -202,7 +202,9 @@ class Node:
 
     def own_time_ms(self) -> int:
         """The wall clock, as far as it is plausible."""
-        return self._retention_clock.now_ms(self.clock_ms(), int(self.steady_s() * 1000))
+        now_s = self.steady_s()
+        agreed_ms = self.common_time.now_ms(now_s)
+        return self._retention_clock.now_ms(self.clock_ms(), int(now_s * 1000), agreed_ms)
 
     def retention_now_ms(self) -> int | None:
         """The time that retention uses: the time of a majority of brokers, or earlier."""
