@@ -75,7 +75,7 @@ class Restore(Recovery):
         self.site.kill(1)
         place, new = Place(URL, self.site.bucket, None), self.spare
         plan = (await read_planner(place, self.moment_ms)).plan()
-        self.notes = await restore_cluster(place, plan, new.admin, new.importer, lambda _: None)
+        await restore_cluster(place, plan, new.admin, new.importer, lambda _: None)
         return new
 
 

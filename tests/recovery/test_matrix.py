@@ -14,7 +14,14 @@ from streambus_broker.controller.schemas import SchemaRecord, SubjectRecord, Ver
 from streambus_client import AsyncConsumer, AsyncProducer, ClientError
 from streambus_client.errors import OffsetOutOfRangeError
 from tests.links.sites import TOPIC, send_now
-from tests.recovery.recoveries import AT_RISK, CREDITS, RECOVERIES, ForcedPromotion, node_of
+from tests.recovery.recoveries import (
+    AT_RISK,
+    CREDITS,
+    RECOVERIES,
+    ForcedPromotion,
+    Restore,
+    node_of,
+)
 
 SAFE = [b"safe", b"safe debit"]
 NEW = [b"new %d" % number for number in range(10)]
@@ -169,7 +176,9 @@ def test_schemas(seen):
 
 
 def test_grants(seen):
-    expected = [] if isinstance(seen.recovery, ForcedPromotion) else ["read orders"]
+    expected = {ForcedPromotion: [], Restore: ["read orders", "write orders"]}.get(
+        type(seen.recovery), ["read orders"]
+    )
     assert [str(each) for each in seen.state.grants.get("ann", ())] == expected
 
 

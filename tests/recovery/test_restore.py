@@ -1,11 +1,16 @@
 """What a restore takes from the time after its moment."""
 
-from streambus_broker.backup.later_moments import narrow_access, skip_ids
+from streambus_broker import EmbeddedBroker
+from streambus_broker.backup.later_moments import narrow_access, returning_access, skip_ids
+from streambus_broker.commands.backup import when
 from streambus_broker.controller.acls import ALLOW, DENY, LITERAL, READ, TOPIC, Acl, Acls
 from streambus_broker.controller.grants import parse_grant
 from streambus_broker.controller.schemas import ID_MAX
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.controller.users import Users
+from streambus_client import Admin
+from tests.broker.test_backup import ran
+from tests.broker.test_backup import saved as wait_for_backup
 
 
 def acl(name, permission):
@@ -40,6 +45,10 @@ def test_only_the_access_of_both_moments_is_restored_and_each_difference_is_name
         acls=Acls([acl("both", ALLOW), acl("later", DENY)]),
         revoked={"user:left": 5},
     )
+    returning = returning_access(saved, newest)
+    for part in ("user left", "user:left", "ann write t", "Topic earlier", "deny", "password"):
+        assert sum(part in each for each in returning) == 1
+    assert returning_access(newest, newest) == []
     notes = narrow_access(saved, newest)
     assert saved.users.passwords == {"ann": {"m": "changed"}}
     assert saved.grants == {"ann": (read,)}
@@ -47,3 +56,21 @@ def test_only_the_access_of_both_moments_is_restored_and_each_difference_is_name
     for part in ("user left", "user came", "ann write t", "Topic earlier", "deny", "password"):
         assert sum(part in each for each in notes) == 1
     assert narrow_access(newest, newest) == []
+
+
+def test_revoked_access_returns_with_a_warning_unless_revocations_are_kept(tmp_path):
+    with EmbeddedBroker() as old, Admin(old.address) as admin:
+        admin.alter_grants("ann", add=["read t", "write t"])
+        admin.start_backup(str(tmp_path))
+        wait_for_backup(old)
+        restore = ("restore", str(tmp_path), "--at", when(admin.backup_status().last_ms), "--yes")
+        admin.alter_grants("ann", remove=["write t"])
+        wait_for_backup(old)
+    for flags, expected, message in (
+        (["--dry-run"], [], b"--keep-revocations:\n  grant ann write t\n"),
+        ([], ["read t", "write t"], b"--keep-revocations:\n  grant ann write t\n"),
+        (["--keep-revocations"], ["read t"], b"removed later: grant ann write t\n"),
+    ):
+        with EmbeddedBroker() as new:
+            assert message in ran(new, *restore, *flags).stdout
+            assert list(map(str, new.broker.node.state.grants.get("ann", ()))) == expected

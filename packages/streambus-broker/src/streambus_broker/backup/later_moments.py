@@ -2,8 +2,8 @@
 
 Rules:
     1. No id is given out again: not those of later moments, nor those of another restore.
-    2. Access that was withdrawn later stays withdrawn. Access that was given later is not restored:
-       it may be the reason for the restore.
+    2. Access is that of the moment, because a later change may be the reason for the restore. The
+       operator is told which revoked access returns, and can choose to keep it revoked.
 """
 
 from __future__ import annotations
@@ -42,6 +42,27 @@ def skip_ids(saved: ClusterState, newest: ClusterState, cluster_id: str, age_s: 
     first = max(saved.schemas.next_id, newest.schemas.next_id)
     room = max(1, (ID_MAX - first) // _SKIPPED_SHARE)
     saved.schemas.next_id = first + xxh3_64_intdigest(cluster_id.encode()) % room
+
+
+def returning_access(saved: ClusterState, newest: ClusterState) -> list[str]:
+    """Describe the access that the saved moment gives, and that was revoked later."""
+    return [
+        *sorted(_access(saved) - _access(newest)),
+        *(
+            f"the earlier password of user {user}"
+            for user, keys in sorted(saved.users.passwords.items())
+            if keys != newest.users.passwords.get(user, keys)
+        ),
+        *(
+            f"access denied by the later ACL {each}"
+            for each in sorted(set(newest.acls) - set(saved.acls))
+            if each.permission_type == DENY
+        ),
+        *(
+            f"the revoked certificates of {name}"
+            for name, _ in sorted(newest.revoked.items() - saved.revoked.items())
+        ),
+    ]
 
 
 def narrow_access(saved: ClusterState, newest: ClusterState) -> list[str]:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import DamagedObjectError, PackedObjects
-from streambus_broker.backup.later_moments import narrow_access, skip_ids
+from streambus_broker.backup.later_moments import narrow_access, returning_access, skip_ids
 from streambus_broker.backup.reading import history
 from streambus_broker.backup.restoring import restore_records
 from streambus_broker.config.table import parse_setting, setting_text
@@ -72,6 +72,23 @@ def without_retention(plan: Plan) -> Plan:
     return plan._replace(metadata=saved.encode(), topics=topics)
 
 
+async def revoked_later(place: Place, plan: Plan) -> list[str]:
+    """Describe the access that a plan restores although a later moment has revoked it."""
+    saved = ClusterState()
+    saved.load(plan.metadata)
+    newest, _ = await _newest_moment(place, plan)
+    return returning_access(saved, newest)
+
+
+async def with_revocations(place: Place, plan: Plan) -> tuple[Plan, list[str]]:
+    """Limit a plan to the access that the newest moment gives too; describe each difference."""
+    saved = ClusterState()
+    saved.load(plan.metadata)
+    newest, _ = await _newest_moment(place, plan)
+    notes = narrow_access(saved, newest)
+    return plan._replace(metadata=saved.encode()), notes
+
+
 async def restore_cluster(
     place: Place,
     plan: Plan,
@@ -79,11 +96,8 @@ async def restore_cluster(
     importer: AsyncImporter,
     told: Callable[[int], None],
     now_ms: int = 0,
-) -> list[str]:
+) -> None:
     """Restore a whole backup into an empty cluster, at the time ``now_ms``.
-
-    Returns:
-        The users, grants and ACLs that have changed since the moment, and what became of them.
 
     Raises:
         ClientError: The cluster is not empty, or refuses the data. The call may be repeated.
@@ -94,12 +108,10 @@ async def restore_cluster(
     saved.load(plan.metadata)
     newest, newest_ms = await _newest_moment(place, plan)
     skip_ids(saved, newest, (await admin.cluster()).cluster_id, (now_ms - newest_ms) // 1000)
-    notes = narrow_access(saved, newest)
     await admin.begin_restore(marked(saved, plan.time_ms))
     names = {part.topic: part.topic for part in plan.parts.values()}
     await restore_records(place, plan, importer, names, whole=True, told=told)
     await admin.end_restore(plan.metadata)
-    return notes
 
 
 async def _newest_moment(place: Place, plan: Plan) -> tuple[ClusterState, int]:

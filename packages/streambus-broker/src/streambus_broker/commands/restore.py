@@ -15,6 +15,8 @@ from streambus_broker.backup.topics import (
     choose,
     restore_cluster,
     restore_topics,
+    revoked_later,
+    with_revocations,
     without_retention,
 )
 from streambus_broker.commands.backup import Key, open_backup, reading, when
@@ -60,6 +62,10 @@ def restore(
     key: Key = "",
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = _TIMEOUT_S,
+    keep_revocations: Annotated[
+        bool,
+        typer.Option("--keep-revocations", help="Leave out access that was revoked after --at."),
+    ] = False,
 ) -> None:
     """Bring a cluster back as it was at a moment, all partitions and groups alike.
 
@@ -69,6 +75,8 @@ def restore(
     """
     if target and not topic:
         raise typer.BadParameter("needs --topic", param_hint="--as")
+    if keep_revocations and topic:
+        raise typer.BadParameter("--topic restores no access", param_hint="--keep-revocations")
     at_ms = _time_of(at)
     place = open_backup(url, key, brokers, timeout_s)
     with reading(place):
@@ -89,6 +97,8 @@ def restore(
             typer.echo(
                 "note     retention deletes expired records again; --no-retention keeps them"
             )
+        if not topic:
+            plan = asyncio.run(_review_access(place, plan, keep_revocations=keep_revocations))
         if dry_run:
             return
         confirm(f"Restore this into {brokers}?", yes=yes)
@@ -96,6 +106,19 @@ def restore(
         with asyncio.Runner(loop_factory=event_loop) as runner:
             runner.run(_restore(place, plan, names, brokers, timeout_s * 1000))
     typer.echo(f"restored in {time.monotonic() - began_s:.1f} s")
+
+
+async def _review_access(place: Place, plan: Plan, *, keep_revocations: bool) -> Plan:
+    """Print the access that has changed since the moment; return the plan to carry out."""
+    if keep_revocations:
+        plan, lines = await with_revocations(place, plan)
+        heading = "note     access has changed since this moment:"
+    else:
+        lines = await revoked_later(place, plan)
+        heading = "warning  access that was revoked later returns, unless --keep-revocations:"
+    if lines:
+        typer.echo("\n  ".join([heading, *lines]))
+    return plan
 
 
 def _no_exact_moment(place: Place, plan: Plan) -> BackupError:
@@ -177,5 +200,4 @@ async def _restore(
         if names:
             await restore_topics(place, plan, admin, importer, names, told)
         else:
-            for note in await restore_cluster(place, plan, admin, importer, told, wall_clock_ms()):
-                typer.echo(note, err=True)
+            await restore_cluster(place, plan, admin, importer, told, wall_clock_ms())
