@@ -30,7 +30,7 @@ from streambus_broker.coordinators.office import EXPIRE_S, Coordinators
 from streambus_broker.coordinators.office import LOOK_S as COORDINATE_S
 from streambus_broker.data_directory import DataDirectory
 from streambus_broker.doors import Doors, steady_clock_s
-from streambus_broker.errors import DataDirectoryError, RefusedError
+from streambus_broker.errors import DataDirectoryError, RefusedError, StoredStateError
 from streambus_broker.http.history import History
 from streambus_broker.jobs import Jobs
 from streambus_broker.liveness.control import Control
@@ -59,6 +59,7 @@ from streambus_broker.quorum.joining import be_taken_in, seeds, withdraw
 from streambus_broker.quorum.metadata import MetadataQuorum
 from streambus_broker.quorum.opening import identify, inspect
 from streambus_broker.quorum.origin import find_origin
+from streambus_broker.quorum.raft_log import LogGapError
 from streambus_broker.requests.guarding import begin_upkeep, problems, set_rules
 from streambus_broker.requests.links import LinksApi
 from streambus_broker.requests.logins import Logins
@@ -475,6 +476,13 @@ class Broker(BrokerAliases):
         except StorageFullError as exc:
             remedy = "make room on its disk, or choose another directory"
             raise DataDirectoryError(path, f"cannot be begun: {exc}", remedy) from exc
+        except LogGapError as exc:
+            remedy = (
+                "if other brokers hold its partitions, start this one with an empty directory;"
+                f" otherwise copy the directory, and run `streambus recover {path}`, which keeps"
+                " the metadata before the gap (--dry-run states the loss), or restore a backup"
+            )
+            raise StoredStateError(path, f"has a gap in its metadata log: {exc}", remedy) from exc
         except RaftStorageError as exc:
             raise self._directory.damage(exc) from exc
 

@@ -77,23 +77,31 @@ def _unpack_meta(data: bytes | None) -> SnapshotMeta | None:
     return SnapshotMeta(index, Term(term), decode_membership(membership), size_bytes, checksum)
 
 
+class LogGapError(StorageError):
+    """An entry is missing in the middle of the log, as `storage repair` can leave it."""
+
+
 class TreeLogStorage:
     """``LogStorage`` and ``SelfSyncing`` of streambus_raft; see the module.
 
     Args:
         tree: The ``meta`` tree; the caller closes it.
         random: Draws the storage's identity, once.
+        salvage: Accept a gap, for reading only. The log ends before the first gap that the snapshot
+            does not cover: later entries could give a topic the partition ids of a lost one.
 
     Attributes:
+        has_gap: Whether ``salvage`` has met a gap.
         clock: Measures syncs, in seconds.
         synced_in: Called with the duration of each background sync, by the thread that syncs.
 
     Raises:
         StorageFullError: It is new, and there is no room to begin it.
+        LogGapError: An entry is missing.
         StorageError: The tree cannot be read, or its contents are invalid.
     """
 
-    def __init__(self, tree: LSMTree, random: Random) -> None:
+    def __init__(self, tree: LSMTree, random: Random, *, salvage: bool = False) -> None:
         self._tree = tree
         self.clock: Callable[[], float] = time.monotonic
         self.synced_in: Callable[[float], None] = lambda _took_s: None
@@ -103,6 +111,12 @@ class TreeLogStorage:
         self._saving = threading.Lock()  # snapshots are saved by another thread
         try:
             self._load(random)
+            self.has_gap = not self._load_entries()
+            if self.has_gap and not salvage:
+                raise LogGapError(f"entry {self.last_index() + 1} is missing")
+            if self.has_gap and self.last_index() < self._snapshot.index:
+                self._begin_at(self._snapshot, self._data)
+                self._load_entries()
         except DiskFullError as exc:
             raise StorageFullError(str(exc)) from exc
         except (TreeError, msgpack.UnpackException, ValueError, TypeError) as exc:
@@ -128,13 +142,17 @@ class TreeLogStorage:
         if start is not None:
             self._start_index, term = msgpack.unpackb(start)
             self._start_term = Term(term)
+
+    def _load_entries(self) -> bool:
+        """Read the entries up to the first gap; return whether these are all."""
         # A repair without a manifest can bring compacted entries back.
-        for key, value in tree.scan(_entry_key(self._start_index + 1), _LOG_END):
+        for key, value in self._tree.scan(_entry_key(self._start_index + 1), _LOG_END):
             index = int.from_bytes(key[len(_LOG) :], "big")
             term, kind, data = msgpack.unpackb(value)
             if index != self._start_index + len(self._entries) + 1:
-                raise ValueError(f"entry {index} does not follow the one before it")
+                return False
             self._entries.append(Entry(index, term, kind, data))
+        return True
 
     # --- reading -------------------------------------------------------------------------------
 

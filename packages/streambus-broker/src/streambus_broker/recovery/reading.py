@@ -91,7 +91,7 @@ def survey_trees(directory: DataDirectory, doors: Doors, meta: LSMTree, data: LS
     identity = read_identity(meta, data, path, repaired=bool(damaged))
     if identity is None:
         raise DataDirectoryError(path, "has no identity of a cluster member", "leave it out")
-    log = TreeLogStorage(meta, doors.random)
+    log = TreeLogStorage(meta, doors.random, salvage=True)
     if former := _unstarted_recovery(meta, data, log):
         [own] = (each for each in former if each.node_id == identity.node_id)
         return Survivor(directory, doors, own, () if meta.get(RECOVERING_KEY) is None else former)
@@ -111,7 +111,7 @@ def survey_trees(directory: DataDirectory, doors: Doors, meta: LSMTree, data: LS
         seen_position=stored_mark(data),
         voter_sets=tuple(filter(None, (membership.voters, membership.outgoing))),
         stamp=int.from_bytes(data.get(STAMP_KEY) or b""),
-        is_damaged=has_damage(meta) or log.state().loss is not None,
+        is_damaged=has_damage(meta) or log.has_gap or log.state().loss is not None,
         repaired=tuple(sorted(repaired)),
         logs={each: _summary(open_log(store, each)) for each in stored},
         metadata=state.encode(),
