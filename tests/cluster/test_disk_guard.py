@@ -9,6 +9,7 @@ import pytest
 
 from streambus_broker.config import BrokerConfig
 from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.partitions.disk_guard import DiskGuard
 from streambus_client import Admin, AsyncAdmin, AsyncConsumer, AsyncProducer, Consumer, Producer
 from streambus_client.errors import ClientError
 from tests.cluster.calm import CalmCluster, calm
@@ -59,6 +60,16 @@ def test_full_disks_refuse_only_records_until_room_is_made(brokers, remedy):
             await producer.send("orders", b"second")
 
     cluster.run(script)
+
+
+def test_the_refusal_names_the_free_space_at_which_writing_resumes():
+    free = iter([999, 1249, 1250])
+    guard = DiskGuard("data", 1000, lambda _: (next(free), 10_000))
+    guard.look([])
+    guard.look([])
+    assert "1249 bytes are free, and writing resumes at 1250" in str(guard.problem())
+    guard.look([])
+    assert guard.problem() is None
 
 
 def test_the_metadata_spends_its_reserve_when_others_fill_the_disk():

@@ -40,4 +40,5 @@ def test_the_drill_brings_every_record_back(tmp_path: Path) -> None:
 def test_the_symptoms_name_problem_codes_of_cluster_health() -> None:
     guide = (ROOT / "docs" / "guides" / "disaster-recovery.md").read_text(encoding="utf-8")
     rows = "".join(re.findall(r"^\| \[.*", guide, re.MULTILINE))
-    assert {"no_quorum"} <= set(re.findall(r"`(\w+)`", rows)) <= set(KINDS)
+    problems = {code for code, kind in KINDS.items() if not kind.is_warning}
+    assert problems <= set(re.findall(r"`(\w+)`", rows)) <= set(KINDS)

@@ -91,18 +91,23 @@ class DiskGuard:
             return StorageIOError(self._missing, "append", OSError(errno.ENOENT, reason))
         if self.is_low:
             reason = (
-                f"{self._free_bytes} bytes are free, and disk_free_bytes_min keeps"
-                f" {self._floor_bytes}: delete topics, shorten their retention, or enlarge the disk"
+                f"{self._free_bytes} bytes are free, and writing resumes at {self._resume_bytes}"
+                f" (disk_free_bytes_min is {self._floor_bytes}): delete topics, shorten their"
+                " retention, or enlarge the disk"
             )
             return DiskFullError(self._path, "append", OSError(errno.ENOSPC, reason))
         return None
+
+    @property
+    def _resume_bytes(self) -> int:
+        """A quarter above the floor, so that leaderships do not move back and forth."""
+        return self._floor_bytes + self._floor_bytes // 4
 
     def _measure_space(self, pending_bytes: int) -> None:
         free_bytes, total_bytes = self._measure(self._path) or (math.inf, 0)
         self._free_bytes = free_bytes
         self._floor_bytes = floor = floor_bytes(self._setting, total_bytes)
-        # Writing resumes a quarter above the floor, so that leaderships do not move back and forth.
-        self.is_low = free_bytes < (floor + floor // 4 if self.is_low else floor)
+        self.is_low = free_bytes < (self._resume_bytes if self.is_low else floor)
         # A record is on the disk twice while its memtable is flushed.
         room_bytes = min((free_bytes - floor) / 2, _UNMEASURED_BYTES_MAX) - pending_bytes
         self._allowance_bytes = -1 if self.is_low or self._missing is not None else room_bytes

@@ -131,7 +131,12 @@ KINDS = {
     "backup_failing": Kind(
         "the backup: {detail}", "Remove the cause, then check `streambus backup status`."
     ),
-    "link_failing": Kind("{detail}", "Remove the cause, then check `streambus link status`."),
+    "link_failing": Kind(
+        "{detail}",
+        "Remove the cause, then check `streambus link status NAME`. If the source is lost,"
+        " `streambus link promote NAME --now` makes the copies writable, without the records that"
+        " they still lack.",
+    ),
     "broker_degraded": Kind(
         "{brokers}, {detail}",
         "Check the broker's log and load; `streambus diagnose` collects the details.",
@@ -155,8 +160,7 @@ KINDS = {
     ),
     "single_broker": Kind(
         "a single broker has no redundancy",
-        "To survive its loss, start two more with `streambus serve --join`, and give topics three"
-        " replicas.",
+        "To survive its loss, start two more with `streambus serve --join`.",
         (LOSE_BROKER,),
         is_warning=True,
     ),
