@@ -77,6 +77,10 @@ def test_one_failure_costs_the_margin_and_a_second_the_service(fault):
         assert answers(health) == (False, False, False)
         assert health.problems[0].code == "no_quorum"
         assert "streambus recover" in health.problems[0].remedy
+        assert "quorum first" in by_code(health)["broker_down"].remedy
+        for each in health.problems:
+            assert "streambus cluster" not in each.remedy
+            assert "Bring back broker 3" not in each.remedy
 
     run(cluster, scenario)
 

@@ -13,7 +13,15 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_client._cluster_operations import PartitionTrouble
-from streambus_client._health.codes import KINDS, LOSE_BROKER, READ, WRITE, describe, name_brokers
+from streambus_client._health.codes import (
+    KINDS,
+    LOSE_BROKER,
+    READ,
+    WRITE,
+    describe,
+    name_brokers,
+    without_quorum,
+)
 from streambus_client._health.report import ClusterHealth
 from streambus_client._types import BrokerHealth, ComponentStatus, TopicPartition
 from streambus_protocol import (
@@ -80,6 +88,8 @@ def assess_cluster(facts: ClusterFacts) -> ClusterHealth:
             for each in found
             if each.partitions or each.code in _OF_EVERY_TOPIC or KINDS[each.code].is_warning
         ]
+    if any(each.code == "no_quorum" for each in found):
+        found = [without_quorum(each) for each in found]
     found.sort(key=lambda each: _RANKS[each.code])
     prevented = {what for each in found for what in each.prevents}
     keys = {node: each.has_ca_key for node, each in statuses.items() if each.has_ca_key is not None}

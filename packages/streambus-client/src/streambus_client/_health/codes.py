@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_client._health.report import HealthProblem
@@ -13,6 +14,15 @@ if TYPE_CHECKING:
 
 WRITE, READ, LOSE_BROKER = "write", "read", "lose_broker"
 _NAMED_MAX = 5
+_REMEDIES_NEEDING_QUORUM = (
+    "partition_offline",
+    "leader_unavailable",
+    "coordinator_unavailable",
+    "records_hidden",
+    "under_min_in_sync",
+    "broker_down",
+    "at_min_in_sync",
+)
 
 
 class Kind(NamedTuple):
@@ -217,6 +227,13 @@ def describe(
     }
     message, remedy = kind.message.format_map(values), kind.remedy.format_map(values)
     return HealthProblem(code, message, remedy, kind.prevents, nodes, tuple(found))
+
+
+def without_quorum(problem: HealthProblem) -> HealthProblem:
+    """Replace a remedy that cannot work while the metadata quorum has no majority."""
+    if problem.code not in _REMEDIES_NEEDING_QUORUM:
+        return problem
+    return replace(problem, remedy="Restore the metadata quorum first, then check again.")
 
 
 def name_brokers(node_ids: Iterable[int]) -> str:
