@@ -307,7 +307,9 @@ class Run:
         limit_s = IN_SYNC_S_MAX
         if self.load is not None:  # a rebuilt broker copies everything
             limit_s += self.load.acknowledged / COPIED_RECORDS_PER_S
-        found = self.brokers.wait(out_of_sync, limit_s)
+        is_harmless = self._options.basic and set(FILE_FAULTS).isdisjoint(self._options.faults)
+        topics = (TOPIC,) if is_harmless else ()
+        found = self.brokers.wait(lambda admin: out_of_sync(admin, *topics), limit_s)
         if not (found or self._options.basic):
             found = self.brokers.wait(unhealthy, limit_s)
         return [f"{said}: {each}" for each in found]

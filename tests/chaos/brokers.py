@@ -181,9 +181,9 @@ class Brokers:
         return self.wait(partial(_unequal_replicas, set()), _REPAIRED_S_MAX)
 
 
-def out_of_sync(admin: Admin) -> str | None:
-    """Name a partition with a replica that is not in sync."""
-    for topic, each in _partitions(admin):
+def out_of_sync(admin: Admin, *topics: str) -> str | None:
+    """Name a partition with a replica that is not in sync; by default, of any topic."""
+    for topic, each in _partitions(admin, *topics):
         if set(each.in_sync) != set(each.replicas):
             return f"not all replicas of {topic} are in sync: {each}"
     return None
@@ -199,7 +199,7 @@ def _unequal_replicas(equal: set[TopicPartition], admin: Admin) -> str | None:
     return None
 
 
-def _partitions(admin: Admin) -> Iterator[tuple[str, PartitionInfo]]:
-    for topic in sorted({COORDINATION_TOPIC, *(each.name for each in admin.list_topics())}):
+def _partitions(admin: Admin, *topics: str) -> Iterator[tuple[str, PartitionInfo]]:
+    for topic in topics or sorted({COORDINATION_TOPIC, *(one.name for one in admin.list_topics())}):
         with suppress(TopicNotFoundError):  # the first group creates the internal topic
             yield from ((topic, each) for each in admin.describe_topic(topic).partitions)
