@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+from random import Random
+
 import pytest
 
 from streambus_broker.controller.common_time import UNKNOWN_MS, CommonTime
 from streambus_broker.log.retention import RetentionClock
+from streambus_client import AsyncAdmin, AsyncProducer
+from tests.cluster.calm import CalmCluster
 
 NOW_MS = 1_700_000_000_000
 YEAR_MS = 365 * 86_400_000
@@ -61,3 +66,28 @@ def test_a_confirmed_clock_recovers_from_a_jump_back_of_all_brokers() -> None:
     for agreed_ms in (NOW_MS, NOW_MS - YEAR_MS):
         assert clock.now_ms(NOW_MS - YEAR_MS, 1, agreed_ms) == NOW_MS - YEAR_MS
     assert clock.now_ms(NOW_MS + 2, 2, NOW_MS - YEAR_MS) == NOW_MS + 2
+
+
+@pytest.mark.parametrize("timestamp_type", ["create_time", "append_time"])
+def test_records_that_arrive_under_a_late_clock_are_kept_once_it_is_right(timestamp_type):
+    cluster = CalmCluster(1)
+    hosts, now_ms = cluster.hosts, cluster.simulation.wall_clock_ms
+    for host in hosts.all:
+        host.flags["retention_check_ms"] = 500
+
+    async def script():
+        await cluster.ready()
+        async with (
+            AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin,
+            AsyncProducer(hosts.bootstrap, random=Random(2), now_ms=now_ms) as producer,
+        ):
+            await admin.create_topic("t", config={"message_timestamp_type": timestamp_type})
+            await asyncio.sleep(1)
+            leader = hosts.hosts[hosts.all[0].node.state.partition("t", 0).leader]
+            leader.process.clock_skew_ms = -YEAR_MS
+            await producer.send("t", b"new")
+        leader.process.clock_skew_ms = 0
+        await asyncio.sleep(2)
+        assert [host.node.logs["t", 0].log_start_offset for host in hosts.all] == [0, 0, 0]
+
+    cluster.run(script)

@@ -39,6 +39,8 @@ _COPY_BYTES_MAX = 4096  # to copy so little costs less than a view of it
 _WALL_CLOCK_MS = Doors().clock_ms
 AHEAD_MS_MAX = 60 * 60 * 1000
 """How far ahead of the broker's clock a timestamp is believed, as in Kafka since KIP-937."""
+_PLAUSIBLE_MS_MAX = 1 << 42
+"""The year 2109. A later timestamp is wrong by any clock; it may be in microseconds."""
 NO_TIMESTAMP = -1
 """The timestamp of a Kafka record that has none."""
 
@@ -71,6 +73,7 @@ class PartitionLog:
         compaction: The compaction state.
         rewrite: The changes that the settings require in a batch before it is appended.
         clock_ms: The wall clock. It is asked once an hour, unless timestamps are ahead or missing.
+        is_clock_checked: Whether the clock was compared with other brokers'; else it may be late.
         markers: Which of its offsets hold markers instead of records.
         prefix: The key prefix of its batches.
     """
@@ -94,6 +97,7 @@ class PartitionLog:
     setbacks: int = 0
     compaction: Compaction = NO_COMPACTION
     clock_ms: Callable[[], int] = field(default=_WALL_CLOCK_MS, repr=False)
+    is_clock_checked: Callable[[], bool] = field(default=lambda: True, repr=False)
     rewrite: Callable[[bytes, BatchHeader, int], bytes] | None = field(init=False, repr=False)
     markers: MarkerIndex = field(default_factory=MarkerIndex, init=False, repr=False)
     prefix: bytes = field(init=False, repr=False)
@@ -170,6 +174,8 @@ class PartitionLog:
         """Return the timestamp, or the current time if it is missing or too far ahead."""
         is_missing = timestamp_ms == NO_TIMESTAMP
         if is_missing or timestamp_ms > self._believed_ms:
+            if 0 <= timestamp_ms < _PLAUSIBLE_MS_MAX and not self.is_clock_checked():
+                return timestamp_ms
             self._arrived_ms = self.clock_ms()
             self._believed_ms = self._arrived_ms + AHEAD_MS_MAX
         return self._arrived_ms if is_missing or timestamp_ms > self._believed_ms else timestamp_ms

@@ -206,6 +206,10 @@ class Node:
         agreed_ms = self.common_time.now_ms(now_s)
         return self._retention_clock.now_ms(self.clock_ms(), int(now_s * 1000), agreed_ms)
 
+    def arrival_ms(self) -> int:
+        """The time from which new records age: the time of a majority of brokers, or later."""
+        return max(self.clock_ms(), self.common_time.now_ms(self.steady_s()) or 0)
+
     def retention_now_ms(self) -> int | None:
         """The time that retention uses: the time of a majority of brokers, or earlier."""
         return self.common_time.earlier_ms(self.own_time_ms(), self.steady_s())
@@ -387,7 +391,8 @@ class Node:
             settings,
             leads=False,
             producers=ProducerStates(self.producer_limits),
-            clock_ms=self.clock_ms,
+            clock_ms=self.arrival_ms,
+            is_clock_checked=lambda: self.common_time.now_ms(self.steady_s()) is not None,
         )
         stored = ReplicaLog(log, self.store)
         if self._stored is None:
