@@ -136,3 +136,11 @@ def test_a_batch_with_the_right_codec_is_left_as_it_is() -> None:
     none = rewrite_for(TopicSettings(compression="none"))
     assert none is not None
     assert decode_columns(none(batch, header, 1)).header.codec == Codec.NONE
+
+
+def test_an_unchecked_clock_overrules_only_impossible_timestamps() -> None:
+    log, now_ms = make_log(), 1_700_000_000_000
+    log.clock_ms, log.is_clock_checked = lambda: 5_000, lambda: False
+    for timestamp_ms in (now_ms, now_ms * 1_000):
+        _, value = append(log, 1, timestamp_ms)
+        assert TOTALS.unpack_from(value)[1] == log.max_timestamp_ms == now_ms

@@ -174,10 +174,10 @@ class PartitionLog:
         """Return the timestamp, or the current time if it is missing or too far ahead."""
         is_missing = timestamp_ms == NO_TIMESTAMP
         if is_missing or timestamp_ms > self._believed_ms:
-            if 0 <= timestamp_ms < _PLAUSIBLE_MS_MAX and not self.is_clock_checked():
-                return timestamp_ms
             self._arrived_ms = self.clock_ms()
             self._believed_ms = self._arrived_ms + AHEAD_MS_MAX
+            if self._believed_ms < timestamp_ms < _PLAUSIBLE_MS_MAX and not self.is_clock_checked():
+                self._believed_ms = timestamp_ms
         return self._arrived_ms if is_missing or timestamp_ms > self._believed_ms else timestamp_ms
 
     def go_back(self, next_offset: int, end_position: int, max_timestamp_ms: int) -> None:
