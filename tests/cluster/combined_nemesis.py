@@ -37,6 +37,7 @@ class CombinedNemesis(Nemesis):
         self._losing = {host: random.choice(("data", "meta")) for host in chosen}
         self._images = {host: [] for host in chosen}
         self._keeps_defaults = random.choice(hosts[: self.shape.voters])
+        self._wrong_clock = hosts[self.simulation.seed % len(hosts)]
         self.hosts.rebuilding = chosen[0]  # no other fault may destroy a disk
 
     async def begin(self):
@@ -151,6 +152,11 @@ class CombinedNemesis(Nemesis):
         self.simulation.trace("flags", host.node_id, str(host.flags))
         self._kill_now(host, power_loss=False)
         self.hosts.start(host)
+
+    async def _clock(self):
+        """Only one broker's clock is ever wrong: retention trusts the majority."""
+        host, hours = self._wrong_clock, self._random.choice((0, -1, 1, -365 * 24))
+        host.skew_ms = host.process.clock_skew_ms = hours * 3_600_000
 
     async def _remote(self):
         """The backup's store fails for a while, or the link's target loses power."""

@@ -32,6 +32,15 @@ def test_with_half_of_the_clocks_ahead_the_time_is_not_ahead() -> None:
     assert time.agreed_ms({1, 2}, 0.0) == time.agreed_ms({1, 2, 3}, 0.0) == NOW_MS
 
 
+def test_two_distant_clocks_are_tied_until_a_third_reports() -> None:
+    time = CommonTime()
+    time.heard(1, NOW_MS, 0.0)
+    time.heard(2, NOW_MS - YEAR_MS, 0.0)
+    assert time.is_tied({1, 2, 3})
+    time.heard(3, NOW_MS, 0.0)
+    assert not time.is_tied({1, 2, 3})
+
+
 def test_fewer_than_most_agree_on_nothing() -> None:
     time = CommonTime()
     time.heard(1, NOW_MS, 0.0)

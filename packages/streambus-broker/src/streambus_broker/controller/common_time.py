@@ -11,6 +11,7 @@ keepalives. The time that a keepalive travels makes a clock late, never early.
 from __future__ import annotations
 
 UNKNOWN_MS = -1
+_TIE_MS = 60 * 60 * 1000
 
 
 class CommonTime:
@@ -38,6 +39,14 @@ class CommonTime:
         if 2 * len(known) <= len(brokers):
             return UNKNOWN_MS
         return known[(len(known) - 1) // 2] + int(now_s * 1000)
+
+    def is_tied(self, brokers: set[int]) -> bool:
+        """Whether half of the reported clocks are over an hour behind the rest.
+
+        Their median may then be late, and new records would age from it.
+        """
+        known = sorted(ahead for each, ahead in self._ahead_ms.items() if each in brokers)
+        return bool(known) and known[len(known) // 2] - known[(len(known) - 1) // 2] > _TIE_MS
 
     def left(self) -> None:
         """This broker is not the controller any more."""

@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
+from streambus_broker.controller.common_time import UNKNOWN_MS
 from streambus_broker.controller.growing import more_replicas
 from streambus_broker.controller.lease import Office
 from streambus_broker.controller.living import Living
@@ -139,7 +140,8 @@ class Control:
         """As the controller: the median time of all brokers."""
         node, now_s = self._node, self._node.steady_s()
         node.common_time.heard(node.config.node_id, node.own_time_ms(), now_s)
-        return node.common_time.agreed_ms(set(node.state.brokers), now_s)
+        time, brokers = node.common_time, set(node.state.brokers)
+        return UNKNOWN_MS if time.is_tied(brokers) else time.agreed_ms(brokers, now_s)
 
     def process_gone(self, broker_id: int) -> None:
         """A broker's connection broke, and nobody listens at its address: it is likely dead."""
