@@ -116,7 +116,9 @@ def test_a_joining_broker_neither_expires_offsets_nor_creates_topics_by_its_own_
                 await admin.reset_group(name, {where: 0})
             await asyncio.sleep(5)
             found = [await admin.describe_group(name) for name in groups]
-            assert [each.offset for group in found for each in group.partitions] == [0] * len(groups)
+            assert [each.offset for group in found for each in group.partitions] == [0] * len(
+                groups
+            )
 
     cluster.run(script)
 
