@@ -3,9 +3,9 @@
 import asyncio
 
 from streambus_broker import EmbeddedBroker
-from streambus_client import Admin, TopicPartition
+from streambus_client import Admin, AsyncConsumer, TopicPartition
 from tests.client.test_command_line import streambus
-from tests.links.sites import LINK, TOPIC, two_sites
+from tests.links.sites import LINK, TOPIC, linked, two_sites
 from tests.links.test_schemas import listed, register
 from tests.support.waiting import wait_until
 
@@ -27,6 +27,34 @@ async def test_a_reversal_saves_the_missing_part_of_a_transaction(east, west):
     await east.admin.reverse_link(LINK, west.address)
     [topic] = (await east.caught_up()).topics
     assert (await west.values(), east.cut_values(topic)) == ([b"debit"], [b"credit"])
+
+
+@two_sites(west_brokers=3)
+async def test_offsets_of_a_transaction_wait_for_its_output(east, west):
+    await east.admin.create_topic("out", partitions=1)
+    await linked(east, west, b"first", b"second")
+    await west.admin.alter_topic("out", config={"min_insync_replicas": 3})
+
+    async def process(consumer):
+        async with east.producer.transaction(consumer) as transaction:
+            [record] = await consumer.poll(max_records=1, timeout=10)
+            await transaction.send("out", record.value)
+        await asyncio.sleep(5)
+
+    async with AsyncConsumer(
+        east.address, TOPIC, group="g", start="earliest", random=east.random
+    ) as consumer:
+        await process(consumer)
+        assert await west.offset("g") == 1
+        west.machines[3].kill(power_loss=False)  # "out" now takes no records
+        await asyncio.sleep(5)
+        await east.commit("plain", 2)
+        await process(consumer)
+    assert (await west.offset("g"), await west.offset("plain")) == (1, 2)
+    west.start(3)
+    await asyncio.sleep(10)
+    assert await west.values("out") == [b"first", b"second"]
+    assert await west.offset("g") == 2
 
 
 def test_schemas_keep_their_ids_and_the_command_names_what_is_not_copied():

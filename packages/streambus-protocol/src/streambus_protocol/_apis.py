@@ -197,7 +197,7 @@ APIS: dict[int, Api] = {
         Api(ApiKey.DESCRIBE_LINKS, 0, 0, km.DescribeLinksRequest, km.DescribeLinksResponse),
         Api(ApiKey.LINK_TOPICS, 0, 0, km.LinkTopicsRequest, km.LinkTopicsResponse),
         Api(ApiKey.LINK_FETCH, 0, 0, km.LinkFetchRequest, km.LinkFetchResponse),
-        Api(ApiKey.LINK_GROUPS, 0, 0, km.LinkGroupsRequest, km.LinkGroupsResponse),
+        Api(ApiKey.LINK_GROUPS, 0, 1, km.LinkGroupsRequest, km.LinkGroupsResponse),
         Api(ApiKey.REPLICA_FETCH, 0, 1, cm.ReplicaFetchRequest, cm.ReplicaFetchResponse),
         Api(ApiKey.REPLICA_PROGRESS, 0, 1, cm.ReplicaProgressRequest, cm.NoResponse),
         Api(ApiKey.KEEPALIVE, 0, 2, cm.KeepaliveRequest, cm.KeepaliveResponse),

@@ -4,9 +4,11 @@ Operators send ALTER_LINK and DESCRIBE_LINKS. The copying cluster sends LINK_TOP
 LINK_GROUPS to its source. LINK_PROGRESS and LINK_OFFSETS go between its own brokers.
 """
 
+from typing import Annotated
+
 from streambus_protocol._group_messages import OffsetRange
 from streambus_protocol._messages import BrokerInfo
-from streambus_protocol._shape import Int32, Int64, UInt16, UInt32
+from streambus_protocol._shape import Int32, Int64, Since, UInt16, UInt32
 from streambus_protocol._tuples import NamedTuple
 
 # --- From operators ------------------------------------------------------------------------------
@@ -206,10 +208,14 @@ class LinkOffset(NamedTuple):
 
 
 class LinkGroupsResponse(NamedTuple):
-    """The committed offsets. ``unstable``: a transaction may still move some of them."""
+    """The committed offsets. ``unstable``: a transaction may still move some of them.
+
+    ``transactional_groups``: the groups that have committed offsets in a transaction.
+    """
 
     offsets: tuple[LinkOffset, ...]
     unstable: bool
+    transactional_groups: Annotated[tuple[str, ...], Since(1)] = ()
 
 
 # --- Between the brokers of the copying cluster --------------------------------------------------

@@ -191,6 +191,15 @@ def keep(group: Group | None, name: str, offsets: Sequence[Kept], now_ms: int) -
     return [Entry(group_key(name), value), *entries]
 
 
+def in_transaction(group: Group | None, name: str, entries: Sequence[Entry]) -> list[Entry]:
+    """Mark the group of an offset commit as transactional; links copy its offsets later."""
+    key = group_key(name)
+    value = dict(entries).get(key, group and group.value)
+    if not isinstance(value, GroupValue) or value.transactional:
+        return list(entries)
+    return [*entries, Entry(key, value._replace(transactional=True))]
+
+
 def keep_round(
     group: Group | None, name: str, kind: str, last: ClassicValue | None, now_ms: int
 ) -> list[Entry]:

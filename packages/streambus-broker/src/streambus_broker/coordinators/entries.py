@@ -64,12 +64,14 @@ class GroupValue(NamedTuple):
         emptied_ms: When the last member left; `LIVING` while there are some.
         new_from: Partitions from this id on were made after the group had begun to read: of those
             it reads everything. 0 before it has begun.
+        transactional: Whether a transaction has ever committed offsets of the group.
     """
 
     kind: str
     epoch: int
     emptied_ms: int
     new_from: int = 0
+    transactional: bool = False
 
 
 class MemberValue(NamedTuple):

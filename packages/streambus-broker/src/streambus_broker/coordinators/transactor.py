@@ -159,6 +159,7 @@ class Transactor:
             moved = claims.partitions_of(offsets.entries)
             kept = recovery.without_lost(offsets.entries, self._node.state.truncations)
             entries += self._coordinator.overwriting(name, kept, moved)
+            entries = claims.in_transaction(group, name, entries)
         if entries and commit and self._node.state.cluster.level >= reserving.LEVEL:
             now_s = self._node.loop.time()
             entries += self._reservations.reserve(self.known, request.transaction_id, now_s, now_ms)
@@ -328,7 +329,8 @@ class Transactor:
             if group and group.members and not all(group.is_read(each[0]) for each in offsets):
                 self._coordinator.attendance(name).settled = False  # `place` has waited for this
             if marker.commit and offsets:
-                entries += claims.keep(group, name, offsets, now_ms)
+                kept = claims.keep(group, name, offsets, now_ms)
+                entries += claims.in_transaction(group, name, kept)
                 entries += transactions.overwrite_by(self.known, name, marker.transaction_id)
             entries.append(transactions.release(name, marker.transaction_id))
         self._coordinator.store(entries)

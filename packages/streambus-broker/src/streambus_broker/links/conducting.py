@@ -22,6 +22,7 @@ from streambus_broker.controller.link_records import (
     PROMOTED,
     REWINDING,
     SEALED,
+    STOPPED,
 )
 from streambus_broker.coordinators.topic import creation
 from streambus_broker.errors import RefusedError
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.link_records import LinkRecord
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.links.local import Local, Survey
+    from streambus_broker.links.offsets import OffsetBarrier
     from streambus_broker.links.planning import Link, Plan
     from streambus_broker.links.schemas import SchemaCopier
     from streambus_broker.links.source import Listing
@@ -104,9 +106,13 @@ class Round:
         local: This cluster, of which this broker is the controller.
         link: The link.
         schemas: Copies the link's schemas.
+        barrier: Holds the offsets of transactional groups between rounds.
     """
 
-    def __init__(self, local: Local, link: Link, schemas: SchemaCopier) -> None:
+    def __init__(
+        self, local: Local, link: Link, schemas: SchemaCopier, barrier: OffsetBarrier
+    ) -> None:
+        self._barrier = barrier
         self._schemas = schemas
         self._local = local
         self._node = local.node
@@ -238,16 +244,17 @@ class Round:
         except FAILURES:
             await self._copy_offsets(client, listing, survey)
             raise
-        await self._copy_offsets(client, listing, survey)
+        await self._copy_offsets(client, listing, survey, drained=drained)
         if drained and self._unstable:
             raise _waits("transactions of the source still hold offsets; stop its consumers")
         if drained:
             await self._set(record._replace(state=SEALED))
 
     async def _copy_offsets(
-        self, client: AsyncLinkClient, listing: Listing, survey: Survey
+        self, client: AsyncLinkClient, listing: Listing, survey: Survey, *, drained: bool = False
     ) -> None:
         record = self._link.record
+        waiting: list[LinkOffset] = []
         ends = {
             (copy.source_id, number): survey.partitions[each.partition_id].high_watermark
             for topic, copy in self._link.copies(self._node.state)
@@ -261,15 +268,42 @@ class Round:
             answer = await client.ask(request, LinkGroupsResponse, TIMEOUT_S, address)
             self._groups.update(each.group for each in answer.offsets)
             self._unstable |= answer.unstable
+            delayed = set(() if drained else answer.transactional_groups)
+            waiting.extend(each for each in answer.offsets if each.group in delayed)
+            await store(each for each in answer.offsets if each.group not in delayed)
+
+        async def store(committed: Iterable[LinkOffset]) -> None:
             offsets = [
                 within(each, ends[each.topic_id, each.partition])
-                for each in answer.offsets
+                for each in committed
                 if (each.topic_id, each.partition) in ends
             ]
             await self._tell_coordinators(offsets, ())
 
-        if record.groups and ends:
-            await finish_all(copy_from(*each) for each in _by_leader(listing.coordinators).items())
+        if not (record.groups and ends):
+            return
+        outputs = self._copied_partitions(listing)
+        copied = {(each.topic_id, n): ends.get((each.topic_id, n), 0) for each, n in outputs}
+        await store(self._barrier.release(copied))
+        await finish_all(copy_from(*each) for each in _by_leader(listing.coordinators).items())
+        if waiting and self._barrier.is_empty:
+            found = await listing.ends(client, outputs)
+            source_ends = {
+                (each.topic_id, n): found[each.name, n].high_watermark for each, n in outputs
+            }
+            self._barrier.hold(waiting, source_ends)
+            await store(self._barrier.release(copied))
+
+    def _copied_partitions(self, listing: Listing) -> list[tuple[SourceTopic, int]]:
+        """The source's partitions that this link copies, or is about to."""
+        state = self._node.state
+        active = {topic.name for topic, copy in self._link.copies(state) if copy.state != STOPPED}
+        return [
+            (source, number)
+            for name, source in listing.topics.items()
+            if name in active or not (name in state.topics or source.origin_cluster_id)
+            for number in range(len(source.leaders))
+        ]
 
     async def _tell_coordinators(
         self, offsets: Sequence[LinkOffset], rewound: tuple[str, ...]

@@ -4,6 +4,8 @@ Rules:
     1. An offset never points beyond the committed end of the copy.
     2. A group with members in the copying cluster keeps its own offsets.
     3. The source sets an offset back only by a commit that is newer than the one here.
+    4. Offsets of a transactional group wait until the copy has every record that the source had
+       when they were read. Otherwise a failover would skip input whose output was never copied.
 """
 
 from __future__ import annotations
@@ -23,10 +25,39 @@ from streambus_broker.coordinators.entries import (
 from streambus_protocol import OffsetRange
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Mapping, Sequence
 
     from streambus_broker.coordinators.shard import Group
     from streambus_protocol import LinkOffset
+
+
+class OffsetBarrier:
+    """Holds one snapshot of the transactional groups' offsets (rule 4).
+
+    Partitions are identified by their topic's id in the source and their number.
+    """
+
+    def __init__(self) -> None:
+        self._offsets: Sequence[LinkOffset] = ()
+        self._source_ends: Mapping[tuple[bytes, int], int] = {}
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no offsets wait."""
+        return not self._offsets
+
+    def hold(
+        self, offsets: Sequence[LinkOffset], source_ends: Mapping[tuple[bytes, int], int]
+    ) -> None:
+        """Hold offsets; ``source_ends`` are high watermarks that were read after them."""
+        self._offsets, self._source_ends = offsets, source_ends
+
+    def release(self, copied: Mapping[tuple[bytes, int], int]) -> Sequence[LinkOffset]:
+        """Remove and return the offsets, if each partition in ``copied`` has caught up."""
+        if any(end < self._source_ends.get(key, 0) for key, end in copied.items()):
+            return ()
+        released, self._offsets = self._offsets, ()
+        return released
 
 
 def within(offset: LinkOffset, end: int) -> LinkOffset:

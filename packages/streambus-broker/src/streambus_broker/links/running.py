@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.controller.link_records import DRAINING, FOLLOWING, REWINDING, SEALED, STOPPED
 from streambus_broker.errors import RefusedError
 from streambus_broker.links.conducting import Round, moved_elsewhere, plan_for
+from streambus_broker.links.offsets import OffsetBarrier
 from streambus_broker.links.planning import MISSING, Link
 from streambus_broker.links.pulling import RETRY_S, LedCopy, Puller
 from streambus_broker.links.rewinding import Rewinding
@@ -63,6 +64,7 @@ class RunningLink:
         self._node = local.node
         self._name = name
         self._schemas = SchemaCopier(local.registry)
+        self._barrier = OffsetBarrier()
         self._begin = begin
         self._link: Link | None = None
         self._listing: Listing | None = None
@@ -74,6 +76,7 @@ class RunningLink:
         link = None if record is None or self._node.closing else Link(self._name, record)
         if link != self._link:
             self._link, self._listing, self.problem, self.conflicts = link, None, None, {}
+            self._barrier = OffsetBarrier()
         wanted = {} if link is None else self._wanted(link)
         for key in [each for each in self._tasks if each not in wanted]:
             self._tasks.pop(key).cancel()
@@ -176,7 +179,7 @@ class RunningLink:
                 group_count = -1
                 if self._local.quorum.is_controller:
                     try:
-                        current = Round(self._local, link, self._schemas)
+                        current = Round(self._local, link, self._schemas, self._barrier)
                         group_count = await current.follow(client, listing)
                         pause_s = _QUICK_ROUND_S if link.record.state == DRAINING else ROUND_S
                     except FAILURES as error:
@@ -205,7 +208,7 @@ class RunningLink:
 
     async def _promote(self, link: Link) -> None:
         if self._local.quorum.is_controller:
-            await Round(self._local, link, self._schemas).promote()
+            await Round(self._local, link, self._schemas, self._barrier).promote()
         self._note(None)
 
     async def _rewind(self, link: Link) -> None:

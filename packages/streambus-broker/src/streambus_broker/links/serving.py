@@ -135,7 +135,7 @@ class Serving:
             for record in topic.partitions
         }
         offsets: list[LinkOffset] = []
-        unstable = False
+        unstable, transactional = False, set[str]()
         for number in dict.fromkeys(request.coordinators):
             coordinator = await self._coordinators.loaded(number)
             offsets += (
@@ -149,10 +149,15 @@ class Serving:
                 for partition_id, claim in group.claims.items()
                 if claim.offset >= 0 and partition_id in readable
             )  # fmt: skip
+            groups = coordinator.shard.groups.values()
+            transactional |= {
+                each.name for each in groups if each.value and each.value.transactional
+            }
             held = coordinator.shard.transactions.pending.values()
             unstable |= any(offset[0] in readable for each in held for offset in each.offsets)
             await coordinator.committed()
-        return LinkGroupsResponse(tuple(offsets), unstable)
+        visible = transactional.intersection(each.group for each in offsets)
+        return LinkGroupsResponse(tuple(offsets), unstable, tuple(sorted(visible)))
 
     # --- records -------------------------------------------------------------------------------
 
