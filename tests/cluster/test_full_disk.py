@@ -365,3 +365,20 @@ def test_a_write_of_the_metadata_log_that_found_no_room_has_changed_nothing() ->
         after = seen(storage)
     with opened() as tree:
         assert seen(TreeLogStorage(tree, Random(2))) == after
+
+
+def test_a_broker_stops_on_a_full_disk_and_starts_again():
+    cluster = CalmCluster(3)
+    hosts, events = cluster.hosts, []
+    hosts.heard = lambda _host, _operation, event: events.append(event)
+
+    async def script():
+        await cluster.ready()
+        host = hosts.all[0]
+        host.disk.fail("append", times=2, error=errno.ENOSPC, path="/broker/meta/MANIFEST")
+        await hosts.stop(host)
+        assert any("the next start will run crash recovery" in each for each in events)
+        hosts.start(host)
+        await cluster.ready()
+
+    cluster.run(script)

@@ -79,7 +79,7 @@ from streambus_broker.telemetry.lag import LoopLag
 from streambus_broker.telemetry.logs import Logger, LogSink
 from streambus_raft.errors import QuarantinedError, RaftError, StoppedError, StorageFullError
 from streambus_raft.errors import StorageError as RaftStorageError
-from streambus_storage import CorruptionError, StorageError
+from streambus_storage import CorruptionError, DiskFullError, StorageError
 
 if TYPE_CHECKING:
     import socket
@@ -271,9 +271,18 @@ class Broker(BrokerAliases):
         loop, directory = asyncio.get_running_loop(), self._directory
         opening = loop.run_in_executor(None, directory.open_data)
         try:
-            self.meta_tree = stack.enter_context(directory.open_meta())
+            self.meta_tree = directory.open_meta()
+            stack.callback(self._close_tree, self.meta_tree)
         finally:
-            self.data_tree = stack.enter_context(await opening)
+            self.data_tree = await opening
+            stack.callback(self._close_tree, self.data_tree)
+
+    def _close_tree(self, tree: LSMTree) -> None:
+        try:
+            tree.close()
+        except DiskFullError as error:  # the WAL is synced; only its length is not in the manifest
+            event = f"the disk is full, so the next start will run crash recovery: {error}"
+            self._logger.warning("stop", event, category="storage")
 
     async def _listen_for_kafka(self, server: DataServer) -> None:
         """Open the port for Kafka's clients."""
