@@ -1,6 +1,6 @@
 """``hatch run capacity``: brokers, disks and network for a load, from the recorded benchmarks.
 
-docs/guides/capacity.md explains the model and its limits.
+docs/operations/capacity.md explains the model and its limits.
 """
 
 from __future__ import annotations

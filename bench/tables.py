@@ -26,8 +26,8 @@ PAGES = (
     README,
     BENCH.parent / "README.md",
     BENCH.parent / "docs" / "faq.md",
-    BENCH.parent / "docs" / "guides" / "capacity.md",
-    BENCH.parent / "docs" / "guides" / "coming-from-plyvel-lmdb-or-shelve.md",
+    BENCH.parent / "docs/operations/capacity.md",
+    BENCH.parent / "docs/libraries/coming-from-plyvel-lmdb-or-shelve.md",
 )
 CHARTS = {
     PLOTS / "throughput.svg": ("client", throughput),

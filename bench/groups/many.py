@@ -15,7 +15,7 @@ from typing import NamedTuple, cast
 from bench.report import Row, at_most
 from streambus_broker.demo.server import ServerProcess
 from streambus_client import Admin
-from streambus_client._membership import Membership, Stage
+from streambus_client._consumer.membership import Membership, Stage
 from streambus_protocol import (
     ApiKey,
     ErrorResponse,

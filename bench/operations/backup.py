@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from bench.broker.rows import running
 from bench.report import Row, Sample, compare, interleave, percentile, ratio_at_least, ratio_at_most
-from streambus_broker.backup.conducting import SAVE_S
+from streambus_broker.backup.coordinator import SAVE_S
 from streambus_client import Admin, Producer
 
 if TYPE_CHECKING:

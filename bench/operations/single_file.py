@@ -10,7 +10,7 @@ import time
 from typing import TYPE_CHECKING
 
 from bench.report import Row, compare, interleave, ratio_at_most
-from tests.commands.single_file import MEMBERS, ROOT, build
+from tools.single_file import MEMBERS, ROOT, build
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 import uvicorn
 import uvloop
 
-from streambus_broker.schemas.judge import Judge
+from streambus_broker.schemas.worker_client import Judge
 
 if TYPE_CHECKING:
     from starlette.types import Receive, Scope, Send

@@ -25,7 +25,7 @@ from bench.security.brokers import secured
 from streambus_broker.controller.grants import parse_grant
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.network.connection import Connection
-from streambus_broker.requests.rules import GrantRules, Operation, Resource
+from streambus_broker.requests.authorizer import GrantRules, Operation, Resource
 from streambus_broker.security.principal import Principal
 from streambus_client import Admin, Consumer, Producer
 

@@ -1,4 +1,4 @@
-# Written by `python -m tests.repository.chart_files`; do not edit by hand.
+# Written by `python -m tools.chart_files`; do not edit by hand.
 apiVersion: v2
 name: streambus
 description: A cluster of StreamBus brokers.

@@ -1,4 +1,4 @@
-# Written by `python -m tests.repository.chart_files`; do not edit by hand.
+# Written by `python -m tools.chart_files`; do not edit by hand.
 
 # Built by `podman build -t IMAGE -f deploy/Containerfile .`
 image: "streambus:0.1.0"

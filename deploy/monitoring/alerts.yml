@@ -1,4 +1,4 @@
-# Written by `python -m tests.repository.monitoring_files`; do not edit by hand.
+# Written by `python -m tools.monitoring_files`; do not edit by hand.
 groups:
   - name: streambus
     rules:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.broker import Broker
 from streambus_broker.config import BrokerConfig
-from streambus_broker.doors import Doors
+from streambus_broker.environment import Doors
 from streambus_broker.testing import Faults, SimulatedProcess, Simulation
 from streambus_storage.testing import SimulatedClock, SimulatedFileSystem, SimulatedScheduler
 from tests.support.clients import Clients, Writing

@@ -10,7 +10,7 @@ import pytest
 
 from streambus_broker.broker import Broker
 from streambus_broker.config import BrokerConfig
-from streambus_broker.doors import Doors
+from streambus_broker.environment import Doors
 from streambus_broker.testing import Simulation
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from streambus_client.errors import BrokerUnavailableError, ClientError

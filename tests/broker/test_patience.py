@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from streambus_broker.quorum.patience import Patience
+from streambus_broker.quorum.shared_timeout import Patience
 
 LIMIT_S = 0.05
 

@@ -9,10 +9,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from streambus_client._accumulator import Accumulator
-from streambus_client._batch import PendingBatch, columns_bytes, slices
-from streambus_client._burst import Burst
-from streambus_client._outcome import Submitted
+from streambus_client._producer.accumulator import Accumulator
+from streambus_client._producer.batch import PendingBatch, columns_bytes, slices
+from streambus_client._producer.burst import Burst
+from streambus_client._producer.outcome import Submitted
 from streambus_client._types import TopicPartition
 from streambus_client.errors import ClientClosedError, DeliveryTimedOutError, RequestTimedOutError
 from tests.client.interrupting import interrupted

@@ -15,9 +15,9 @@ import pytest
 
 from streambus_client import Consumer, Producer, Record, TopicPartition
 from streambus_client._arguments import header_bytes, headers_of
-from streambus_client._burst import Burst, _plain_headers
-from streambus_client._outcome import Outcome, Submitted
-from streambus_client._producing import take_record
+from streambus_client._producer.burst import Burst, _plain_headers
+from streambus_client._producer.core import take_record
+from streambus_client._producer.outcome import Outcome, Submitted
 from tests.client.interrupting import interrupted
 
 if TYPE_CHECKING:

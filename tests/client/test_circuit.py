@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from streambus_client._addresses import Address
 from streambus_client._backoff import Backoff, BackoffPolicy
 from streambus_client._circuit import FAILURES_MAX, TRIAL_S, Circuits
-from streambus_client._endpoints import Endpoints
+from streambus_client._network.endpoints import Endpoints
 from streambus_client._waits import Waits
 
 HERE, THERE = Address("a", 1), Address("b", 1)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from streambus_client import ClusterMember, TopicPartition
 from streambus_client._cli._output import table_lines
-from streambus_client._cli.cluster import member_rows
+from streambus_client._cli.commands.cluster import member_rows
 from streambus_client._health.codes import describe
 from tests.client.test_command_line import TIMEOUT_S, streambus
 from tests.support.ports import free_ports

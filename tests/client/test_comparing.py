@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_client._addresses import Address
-from streambus_client._comparing import ReplicaDifference, compare_replicas
+from streambus_client._admin.replica_check import ReplicaDifference, compare_replicas
 from streambus_client._types import TopicPartition
 from streambus_protocol import ReplicaDigestRequest, ReplicaDigestResponse
 

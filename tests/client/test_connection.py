@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streambus_client._connection import ConnectionCore
+from streambus_client._network.connection import ConnectionCore
 from streambus_client.errors import (
     ProtocolViolationError,
     TopicNotFoundError,

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from streambus_client._addresses import Address
-from streambus_client._admin_operations import delete_topic
-from streambus_client._operations import Call, Session
+from streambus_client._admin.topics import delete_topic
+from streambus_client._network.operations import Call, Session
 from streambus_client._options import ClientOptions
 from streambus_client.errors import ClientError, ConnectionLostError, TopicNotFoundError
 from streambus_protocol import (

@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from streambus_client._arguments import column_of
-from streambus_client._batch import PendingBatch
-from streambus_client._encoding import (
+from streambus_client._producer.batch import PendingBatch
+from streambus_client._producer.encoding import (
     ProduceTemplate,
     encode_pending,
     encode_record,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from random import Random
 
-from streambus_client._group_operations import beat
-from streambus_client._membership import Membership
-from streambus_client._operations import Call, Session
+from streambus_client._consumer.membership import Membership
+from streambus_client._group.requests import beat
+from streambus_client._network.operations import Call, Session
 from streambus_client._options import ClientOptions
 from streambus_protocol import (
     COORDINATION_PARTITIONS,

@@ -20,11 +20,11 @@ from hypothesis import strategies as st
 from streambus_broker import BrokerConfig, EmbeddedBroker
 from streambus_broker.log.producers import ProducerStates, SequenceError
 from streambus_client import Admin, Consumer, Producer
-from streambus_client._encoding import encode_pending
-from streambus_client._idempotence import EPOCH_MAX, Sequencer, Verdict, judge
-from streambus_client._operations import Session
+from streambus_client._network.operations import Session
 from streambus_client._options import ClientOptions, ProducerOptions
-from streambus_client._producing import OneRecord, ProducerCore, send_one
+from streambus_client._producer.core import OneRecord, ProducerCore, send_one
+from streambus_client._producer.encoding import encode_pending
+from streambus_client._producer.idempotence import EPOCH_MAX, Sequencer, Verdict, judge
 from streambus_client._types import TopicPartition
 from streambus_client.errors import ClientError, ConnectionLostError, InvalidArgumentError
 from streambus_protocol import (
@@ -45,8 +45,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from streambus_client._outcome import Outcome
-    from streambus_client._sender import ProduceCall
+    from streambus_client._producer.outcome import Outcome
+    from streambus_client._producer.sender import ProduceCall
 
 WHERE = TopicPartition("t", 0)
 

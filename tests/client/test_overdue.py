@@ -12,8 +12,8 @@ import pytest
 from streambus_client._addresses import Address
 from streambus_client._backoff import FAILOVER_S
 from streambus_client._blocking._connection import BlockingConnection
-from streambus_client._endpoints import Endpoints
-from streambus_client._operations import (
+from streambus_client._network.endpoints import Endpoints
+from streambus_client._network.operations import (
     ANSWER_S,
     LOOK_PAUSE_S,
     OVERDUE_S,
@@ -36,7 +36,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from streambus_client._operations import Operation
+    from streambus_client._network.operations import Operation
 
 SILENT, OTHER = Address("a", 1), Address("b", 2)
 ADDRESSES = {1: SILENT, 2: OTHER}

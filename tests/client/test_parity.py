@@ -22,7 +22,7 @@ from streambus_client import (
     SendFuture,
     SendManyFuture,
 )
-from tests.client import surfaces
+from tools import blocking_clients
 
 PAIRS = [
     (Producer, AsyncProducer),
@@ -84,12 +84,12 @@ def test_every_argument_of_a_client_is_described() -> None:
                 assert f"        {name}: " in (kind.__doc__ or ""), f"{kind.__name__}: {name}"
 
 
-@pytest.mark.parametrize("name", surfaces.NAMES)
+@pytest.mark.parametrize("name", blocking_clients.NAMES)
 def test_blocking_clients_are_as_written_from_the_async_ones(name: str) -> None:
-    committed = (surfaces.HOME / "_blocking" / f"{name}.py").read_text(encoding="utf-8")
-    assert surfaces.meaning(surfaces.blocking(name)) == surfaces.meaning(committed), (
-        "run: python -m tests.client.surfaces"
-    )
+    committed = (blocking_clients.HOME / "_blocking" / f"{name}.py").read_text(encoding="utf-8")
+    assert blocking_clients.meaning(blocking_clients.blocking(name)) == blocking_clients.meaning(
+        committed
+    ), "run: python -m tools.blocking_clients"
 
 
 def test_every_public_name_is_there_and_no_other() -> None:

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streambus_client._partitioners import PARTITIONERS, make_partitioner, murmur2
+from streambus_client._producer.partitioners import PARTITIONERS, make_partitioner, murmur2
 from streambus_client.errors import InvalidArgumentError
 
 # org.apache.kafka.common.utils.UtilsTest.testMurmur2

@@ -13,7 +13,7 @@ from streambus_protocol import ErrorCode, FetchedPartition, FetchResponse
 from tests.client.test_fetcher import batch, learn, make, only
 
 if TYPE_CHECKING:
-    from streambus_client._fetcher import FetchCall, Fetcher
+    from streambus_client._consumer.fetcher import FetchCall, Fetcher
     from streambus_client._options import Start
 
 PERIOD_S = 60.0  # metadata_age_ms_max of `make`

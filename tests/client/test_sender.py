@@ -13,9 +13,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from streambus_client._addresses import Address
-from streambus_client._operations import Session
+from streambus_client._network.operations import Session
 from streambus_client._options import ClientOptions, ProducerOptions
-from streambus_client._producing import GIVE_WAY_S, ProducerCore
+from streambus_client._producer.core import GIVE_WAY_S, ProducerCore
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
     ClientError,
@@ -35,8 +35,8 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from streambus_client._batch import PendingBatch
-    from streambus_client._sender import ProduceCall
+    from streambus_client._producer.batch import PendingBatch
+    from streambus_client._producer.sender import ProduceCall
 
 HERE = Address("a", 1)
 

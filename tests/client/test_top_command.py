@@ -9,7 +9,7 @@ from rich.console import Console
 
 from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer
-from streambus_client._cli.top import Screen, render
+from streambus_client._cli.commands.top import Screen, render
 from tests.client.test_command_line import streambus
 
 

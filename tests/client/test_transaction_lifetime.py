@@ -164,7 +164,7 @@ def test_records_leave_before_the_end_when_their_batch_is(
     reason: str, address: str, new_topic: Callable[..., str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if reason == "old":
-        monkeypatch.setattr("streambus_client._transactions.HOLD_S", 0.2)
+        monkeypatch.setattr("streambus_client._producer.transactions.HOLD_S", 0.2)
         monkeypatch.setattr("streambus_client._blocking._transactions._LOOK_S", 0.02)
     topic, value = new_topic(), bytes(600)
     with (

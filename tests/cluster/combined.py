@@ -14,18 +14,18 @@ from random import Random
 
 import pytest
 
-from streambus_broker.backup import conducting
-from streambus_broker.backup.place import Place
+from streambus_broker.backup import coordinator
 from streambus_broker.backup.plan import NEWEST_MS, NoMomentError
+from streambus_broker.backup.repository import Place
 from streambus_broker.backup.topics import restore_cluster
 from streambus_client import AsyncAdmin, AsyncImporter, AsyncProducer
 from streambus_protocol import COORDINATION_PARTITIONS
+from tests.cluster.backup.test_backup import URL, planned
 from tests.cluster.calm import calm
 from tests.cluster.combined_nemesis import CombinedNemesis
 from tests.cluster.hosts import Hosts
 from tests.cluster.scenario import CLIENTS, SETTLE_S, Scenario, report
 from tests.cluster.shape import combined
-from tests.cluster.test_backup import URL, planned
 from tests.cluster.watch_health import check_healed, check_outage
 from tests.cluster.workloads import ORDER_PARTITIONS, ORDERS, TABLE, Table, Transactions, check_copy
 from tests.links.sites import COMPACTED, LINK, committed_records
@@ -40,7 +40,7 @@ _SINGLE = replace(calm(voters=1), session_ms=10_000, lag_ms_max=10_000, scrub_in
 def _scaled_down():
     """Fit two constants that are no settings to a run of a few seconds."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(conducting, "SAVE_S", 0.5)
+        patch.setattr(coordinator, "SAVE_S", 0.5)
         _set_coordinator_count(2)
         try:
             yield

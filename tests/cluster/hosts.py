@@ -11,14 +11,14 @@ from streambus_broker.broker import Broker
 from streambus_broker.config import BrokerConfig
 from streambus_broker.errors import DataDirectoryError
 from streambus_broker.liveness.registration import DuplicateBrokerError, RemovedBrokerError
-from streambus_broker.quorum.origin import JoinError
+from streambus_broker.quorum.bootstrap import JoinError
 from streambus_broker.telemetry.logs import Logger, LogSink
 from streambus_broker.testing import Machine, SimulatedBucket
 from streambus_storage.testing import SimulatedFileSystem
 from tests.support.clients import TOPIC
 
 if TYPE_CHECKING:
-    from streambus_broker.doors import Doors
+    from streambus_broker.environment import Doors
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica

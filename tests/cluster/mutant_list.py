@@ -29,7 +29,7 @@ _DURABILITY = [
         "len(members) < min(min_in_sync, len(record.in_sync))",
         "False",
         "the first unproven member that returns is elected",
-        "tests/cluster/test_election.py",
+        "tests/cluster/elections/test_election.py",
     ),
     Mutant(
         "short-metadata-log-votes",
@@ -38,7 +38,7 @@ _DURABILITY = [
         "if self._floor is None or self._end() >= self._floor:",
         "if True:",
         "a voter whose metadata log lost entries elects a controller without them",
-        "tests/cluster/test_data_loss.py",
+        "tests/cluster/elections/test_data_loss.py",
     ),
     Mutant(
         "own-sync-not-waited-for",
@@ -103,7 +103,7 @@ _DURABILITY = [
         '"""\n    if written.cuts != self._cuts:\n        return False',
         '"""',
         "a sync from before a truncation counts for what came in the place of the truncated",
-        "tests/cluster/test_replica_log.py",
+        "tests/cluster/replication/test_replica_log.py",
     ),
     Mutant(
         "end-of-later-append-is-synced",
@@ -325,7 +325,7 @@ _ELECTION = [
         "if leading is None or replica.stored.log.leader_epoch != record.leader_epoch:",
         "if leading is None:",
         "a re-elected leader keeps its old state",
-        "tests/cluster/test_epoch_jump.py",
+        "tests/cluster/replication/test_epoch_jump.py",
     ),
     Mutant(
         "reassignment-ends-too-early",
@@ -334,7 +334,7 @@ _ELECTION = [
         "set(record.adding) <= set(record.in_sync):",
         "set(record.adding) <= set(record.replicas):",
         "those that leave are dropped before the added ones have caught up",
-        "tests/cluster/test_state.py::test_a_move_adds_waits_for_them_and_drops_the_others",
+        "tests/cluster/controller/test_state.py::test_a_move_adds_waits_for_them_and_drops_the_others",
     ),
 ]
 
@@ -446,7 +446,7 @@ _LOGS = [
         "if answer.partition_id in self._changed:",
         "if False:",
         "an answer to a position that was left is carried out",
-        "tests/cluster/test_follower.py",
+        "tests/cluster/replication/test_follower.py",
     ),
     Mutant(
         "answer-of-old-epoch-appended",
@@ -455,7 +455,7 @@ _LOGS = [
         "if known is None or known.leader_epoch != answer.leader_epoch:",
         "if known is None:",
         "an answer of an earlier leader epoch is carried out",
-        "tests/cluster/test_follower.py",
+        "tests/cluster/replication/test_follower.py",
     ),
 ]
 

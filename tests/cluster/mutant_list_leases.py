@@ -36,7 +36,7 @@ LEASES = [
         "self.until_s = max(self.until_s, asked_s + lasts_s * (1 - DRIFT))",
         "self.until_s = max(self.until_s, asked_s + lasts_s)",
         "a lease is as long as the broker timeout, although clocks may run apart",
-        "tests/cluster/test_lease.py",
+        "tests/cluster/controller/test_lease.py",
     ),
     Mutant(
         "lease-by-the-wall-clock",
@@ -69,7 +69,7 @@ LEASES = [
         "if self._epochs.get(broker_id) != epoch:",
         "if broker_id not in self._ends_s:",
         "a restarted broker is fenced for its previous process's silence",
-        "tests/cluster/test_living.py",
+        "tests/cluster/controller/test_failure_detector.py",
     ),
     Mutant(
         "cut-off-is-taken-for-dead",
@@ -102,7 +102,7 @@ LEASES = [
         "self.lease.shortened(node.steady_s(), self._control.office.own_lease_s)",
         "pass",
         "a new controller keeps the longer lease that its predecessor granted",
-        "tests/regressions/test_a_late_grant_does_not_outlast_the_office.py",
+        "tests/cluster/controller/test_late_grant_does_not_outlast_the_office.py",
     ),
 ]
 
@@ -114,7 +114,7 @@ MOVES = [
         "moved = election.with_in_sync(moved, record.in_sync)",
         "moved = election.with_in_sync(moved, (*record.in_sync, *adding))",
         "a replica counts as in sync from the moment that it is added",
-        "tests/cluster/test_state.py::test_a_move_adds_waits_for_them_and_drops_the_others",
+        "tests/cluster/controller/test_state.py::test_a_move_adds_waits_for_them_and_drops_the_others",
     ),
     Mutant(
         "moves-leave-too-few",
@@ -123,7 +123,7 @@ MOVES = [
         "return max(0, need - len(left))",
         "return 0",
         "a reassignment ends, or is called off, with too few of the rest in sync",
-        "tests/cluster/test_reassignment.py",
+        "tests/cluster/replication/test_reassignment.py",
     ),
     Mutant(
         "asked-for-does-not-count-yet",

@@ -8,9 +8,9 @@ to fail with it.
 
 With ``--tries K`` there are K independent tries of each, including recorded tries. A mutant is
 given up as soon as it cannot come to 95 % any more. Each try goes into the record,
-``docs/internals/cluster-mutants.json``, at once. After an interruption the same command goes on.
+``docs/testing/cluster-mutants.json``, at once. After an interruption the same command goes on.
 Several may work at the same time, each at its ``--part``. ``--table`` makes the table in
-``docs/internals/cluster-mutants.md`` of it. Without ``--tries``, each is tried once and nothing is
+``docs/testing/cluster-mutants.md`` of it. Without ``--tries``, each is tried once and nothing is
 written.
 """
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 CPU_SECONDS_MAX = 60
 SHARE_MIN = 0.95
-_DOCS = Path(__file__).resolve().parents[2] / "docs" / "internals"
+_DOCS = Path(__file__).resolve().parents[2] / "docs" / "testing"
 RECORD, TABLE = _DOCS / "cluster-mutants.json", _DOCS / "cluster-mutants.md"
 _BEGIN, _END = "<!-- tries -->\n", "<!-- end of tries -->\n"
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from streambus_broker.coordinators.ends import ASK_S
-from streambus_broker.http.group_metrics import group_metrics
+from streambus_broker.coordinators.end_offsets import ASK_S
+from streambus_broker.http.metrics.groups import group_metrics
 from streambus_client import TopicPartition
 from tests.links.sites import TOPIC, Site
 

@@ -220,7 +220,7 @@ def test_replicas_that_reach_only_the_controller_cannot_commit():
 
 
 def test_the_guide_lists_every_code():
-    guide = (ROOT / "docs" / "guides" / "health.md").read_text(encoding="utf-8")
+    guide = (ROOT / "docs/operations/health.md").read_text(encoding="utf-8")
     assert re.findall(r"^\| `(\w+)` \|", guide, re.MULTILINE) == list(KINDS)
 
 

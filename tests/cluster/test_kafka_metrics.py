@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from streambus_broker.http.metrics import Metrics
+from streambus_broker.http.metrics.broker import Metrics
 from streambus_client import Admin, Producer
 from tests.cluster.conftest import running_cluster
 from tests.support.waiting import wait_until

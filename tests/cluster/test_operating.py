@@ -13,8 +13,8 @@ from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.liveness.registration import RemovedBrokerError
 from streambus_broker.log.keys import batch_key
 from streambus_client import Admin, Producer, TopicPartition
-from streambus_client._cli import cluster as cluster_command
-from streambus_client._cli import topic as topic_command
+from streambus_client._cli.commands import cluster as cluster_command
+from streambus_client._cli.commands import topic as topic_command
 from streambus_client.errors import BrokerError, ClientError
 from tests.cluster.conftest import Cluster, wait_for_failure
 from tests.support.ports import free_ports
@@ -106,7 +106,7 @@ def test_a_dead_broker_shows_in_the_check(cluster: Cluster) -> None:
 
 
 def test_the_metrics_tell_of_replication(cluster: Cluster) -> None:
-    from streambus_broker.http.metrics import Metrics
+    from streambus_broker.http.metrics.broker import Metrics
 
     with Admin(cluster.bootstrap) as admin:
         admin.create_topic("t", partitions=1, replication_factor=3)

@@ -17,7 +17,7 @@ import pytest
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.errors import DataDirectoryError, StoredStateError
 from streambus_broker.liveness.registration import DuplicateBrokerError
-from streambus_broker.quorum.origin import JoinError
+from streambus_broker.quorum.bootstrap import JoinError
 from streambus_client import Admin, Producer
 from streambus_protocol import ErrorCode, HandshakeRequest
 from streambus_storage import LSMTree

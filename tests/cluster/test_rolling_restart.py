@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 PARTITIONS = 3
-GUIDE = (ROOT / "docs" / "guides" / "upgrading.md").read_text(encoding="utf-8")
+GUIDE = (ROOT / "docs/operations/upgrading.md").read_text(encoding="utf-8")
 COMMANDS = dict.fromkeys(re.findall(r"^streambus .*$", GUIDE, re.MULTILINE))  # each one once
 assert "streambus cluster restart" in COMMANDS
 

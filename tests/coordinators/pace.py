@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 from unittest import mock
 
-from streambus_broker.coordinators.attendance import Patience
+from streambus_broker.coordinators.group.sessions import Patience
 from streambus_protocol import COORDINATION_PARTITIONS
 
 if TYPE_CHECKING:
@@ -64,10 +64,10 @@ class Pace:
 
 
 _COUNTING = (
-    "streambus_protocol._coordination",
-    "streambus_protocol._transaction_messages",
-    "streambus_client._transactions",
-    "streambus_broker.coordinators.reserving",
+    "streambus_protocol._messages.coordination",
+    "streambus_protocol._messages.transactions",
+    "streambus_client._producer.transactions",
+    "streambus_broker.coordinators.txn.reservation",
     "streambus_broker.coordinators.topic",
 )
 """The modules that know how many partitions the coordination log has."""
@@ -99,12 +99,12 @@ SHORT = Pace(
     coordinators=2,
     shape={"session_ms": 800, "scrub_interval_ms": -1, "transaction_timeout_ms": 1000},
     constants={
-        "streambus_broker.coordinators.attendance.PATIENCE": Patience(1.0, 0.3, 3.0),
+        "streambus_broker.coordinators.group.sessions.PATIENCE": Patience(1.0, 0.3, 3.0),
         "streambus_broker.coordinators.coordinator.SESSION_S": 1.0,
         "streambus_broker.coordinators.coordinator.BROKEN_S": 0.3,
         "streambus_broker.coordinators.coordinator.INTERVAL_S": 0.3,
-        "streambus_client._membership.BROKEN_S": 0.2,
-        "streambus_client._group_operations.LATE_S": 0.3,
+        "streambus_client._consumer.membership.BROKEN_S": 0.2,
+        "streambus_client._group.requests.LATE_S": 0.3,
         "streambus_client._aio._heartbeats.COMMIT_S": 0.1,
     },
 )

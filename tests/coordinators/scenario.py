@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.partitions.node import Node
     from streambus_broker.testing import SimulatedProcess
-    from streambus_client._membership import Claim
+    from streambus_client._consumer.membership import Claim
 
 TOPIC, GROUP = "t", "g"
 _TIMEOUTS: dict[str, Any] = {"request_timeout_ms": 1_500, "connect_timeout_ms": 700}

@@ -8,7 +8,7 @@ from collections import Counter
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from streambus_broker.coordinators.assignment import Placed, Reader, assign, assign_ranges
+from streambus_broker.coordinators.group.assignor import Placed, Reader, assign, assign_ranges
 
 TOPICS = "abcd"
 

@@ -6,9 +6,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.coordinators import claims, groups
-from streambus_broker.coordinators.assignment import Placed
-from streambus_broker.coordinators.claims import NewOffset
+from streambus_broker.coordinators.group import membership
+from streambus_broker.coordinators.group import offsets as claims
+from streambus_broker.coordinators.group.assignor import Placed
+from streambus_broker.coordinators.group.offsets import NewOffset
 from streambus_broker.errors import RefusedError
 from streambus_protocol import (
     NEW_PARTITION,
@@ -130,7 +131,7 @@ def test_operators_change_groups_without_members_only() -> None:
     assert refused.value.code is ErrorCode.GROUP_NOT_EMPTY
     with pytest.raises(RefusedError, match="stop them first"):
         claims.delete(coordinator.group)
-    coordinator.write(groups.leave(coordinator.group, ["me"]))
+    coordinator.write(membership.leave(coordinator.group, ["me"]))
     coordinator.settle(1.0)
     coordinator.write(claims.reset(coordinator.group, GROUP, order, 9))
     assert offsets(coordinator)[0] == 3
@@ -151,7 +152,7 @@ def test_a_group_reads_everything_of_partitions_that_are_younger() -> None:
     placed = coordinator.catalogue.topics["t"]
     younger = [Placed(3, "t", 2), Placed(4, "u", 0)]
     topics = {"t": (*placed, younger[0]), "u": (younger[1],)}
-    coordinator.catalogue = groups.Catalogue(topics, 5)
+    coordinator.catalogue = membership.Catalogue(topics, 5)
     coordinator.settle(1.0)
     assert offsets(coordinator) == [NO_OFFSET, NO_OFFSET, NEW_PARTITION]
 
@@ -161,8 +162,8 @@ def test_offsets_expire_by_the_time_without_members() -> None:
     (epoch,) = joined(coordinator, "me")
     commit(coordinator, "me", at(epoch, 10))
     assert claims.expire(coordinator.group, DAY_MS, 100 * DAY_MS) == []
-    coordinator.write(groups.leave(coordinator.group, ["me"]))
-    coordinator.write(groups.emptied(coordinator.group, 100 * DAY_MS))
+    coordinator.write(membership.leave(coordinator.group, ["me"]))
+    coordinator.write(membership.emptied(coordinator.group, 100 * DAY_MS))
     assert claims.expire(coordinator.group, DAY_MS, 101 * DAY_MS - 1) == []
     coordinator.write(claims.expire(coordinator.group, DAY_MS, 101 * DAY_MS))
     assert offsets(coordinator) == [OFFSET_EXPIRED]
@@ -205,17 +206,17 @@ def test_a_second_living_member_of_one_name_is_refused() -> None:
     ],
 )  # fmt: skip
 def test_patterns(pattern: str, name: str, matches: bool) -> None:
-    assert groups.fits(pattern, name) is matches
+    assert membership.fits(pattern, name) is matches
 
 
 def test_internal_topics_match_by_name_only() -> None:
-    catalogue = groups.Catalogue({"__coordination": (), "t": ()}, 1)
+    catalogue = membership.Catalogue({"__coordination": (), "t": ()}, 1)
     assert catalogue.matching("*") == ["t"]
     assert catalogue.matching("__coordination") == ["__coordination"]
-    assert groups.unmatched(catalogue, ("t", "x*", "y")) == ("x*", "y")
+    assert membership.unmatched(catalogue, ("t", "x*", "y")) == ("x*", "y")
 
 
 @pytest.mark.parametrize("name", ["", "x" * 250, "a\nb"])
 def test_names_that_are_none(name: str) -> None:
     with pytest.raises(RefusedError, match="printable"):
-        groups.check_name(name)
+        membership.check_name(name)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker import EmbeddedBroker
-from streambus_broker.coordinators import claims
+from streambus_broker.coordinators.group import offsets as claims
 from streambus_client import Admin, Consumer, Producer
 from streambus_client.errors import OffsetOutOfRangeError
 from streambus_protocol import ClaimOffset, CommitOffsetsRequest

@@ -12,7 +12,7 @@ from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin
 from streambus_protocol import ErrorCode, GroupHeartbeatRequest
 from tests.broker.raw import RawClient
-from tests.broker.test_pipeline import Stage
+from tests.broker.requests.test_pipeline import Stage
 from tests.cluster.mutant_planting import planted
 from tests.coordinators.scenario import GroupScenario
 from tests.support.seeded_bugs import Mutant

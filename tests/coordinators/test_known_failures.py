@@ -1,4 +1,4 @@
-"""Failures of other systems that no other test covers (`docs/internals/failures.md`)."""
+"""Failures of other systems that no other test covers (`docs/testing/failures.md`)."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 import anyio
 import pytest
 
-from streambus_broker.coordinators.attendance import RETURN_S
 from streambus_broker.coordinators.entries import Entry, GroupValue, encode_entry, group_key
-from streambus_broker.coordinators.playback import Playback
+from streambus_broker.coordinators.group.sessions import RETURN_S
+from streambus_broker.coordinators.replay import Playback
 from streambus_broker.coordinators.shard import Shard
 from streambus_broker.errors import RefusedError
 from streambus_broker.testing import SimulatedCluster

@@ -75,7 +75,7 @@ MUTANTS = [
     ),
     Mutant(
         "reads-on-without-claim",
-        "streambus_client._membership",
+        "streambus_client._consumer.membership",
         "Membership.may_read",
         "return now < self._reads_until",
         "return True",
@@ -85,7 +85,7 @@ MUTANTS = [
 OF_RECORDS = [
     Mutant(
         "record-in-hand-is-done",
-        "streambus_client._grouping",
+        "streambus_client._group.core",
         "GroupCore._hold",
         "claim.progress.hand(start, stop)",
         "claim.progress.hand(start, stop); claim.progress.done(start, stop)",
@@ -93,7 +93,7 @@ OF_RECORDS = [
     ),
     Mutant(
         "commits-last-not-next",
-        "streambus_client._progress",
+        "streambus_client._consumer.progress",
         "Progress.committable",
         "Committable(self.done_to,",
         "Committable(max(self.done_to - 1, 0),",
@@ -101,7 +101,7 @@ OF_RECORDS = [
     ),
     Mutant(
         "failure-is-no-offset",
-        "streambus_client._grouping",
+        "streambus_client._group.core",
         "GroupCore.follow",
         "if claim.begins >= 0:",
         "if claim.begins > 1000:",

@@ -8,7 +8,7 @@ import pytest
 
 from streambus_broker.config.topics import TopicSettings
 from streambus_broker.coordinators.entries import Entry, GroupValue, encode_entry, group_key
-from streambus_broker.coordinators.playback import Playback
+from streambus_broker.coordinators.replay import Playback
 from streambus_broker.log.partition import PartitionLog
 from streambus_broker.log.store import LogStore
 from streambus_broker.partitions.replica_log import ReplicaLog

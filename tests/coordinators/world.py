@@ -9,14 +9,15 @@ from __future__ import annotations
 import copy
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_broker.coordinators import claims, groups
-from streambus_broker.coordinators.assignment import Placed
-from streambus_broker.coordinators.attendance import SESSION_S, Attendance
 from streambus_broker.coordinators.entries import Entry, encode_entry
-from streambus_broker.coordinators.groups import Catalogue
+from streambus_broker.coordinators.group import membership as groups
+from streambus_broker.coordinators.group import offsets
+from streambus_broker.coordinators.group.assignor import Placed
+from streambus_broker.coordinators.group.membership import Catalogue
+from streambus_broker.coordinators.group.sessions import SESSION_S, Attendance
 from streambus_broker.coordinators.shard import Group, Shard
 from streambus_broker.errors import RefusedError
-from streambus_client._membership import Claim, Membership, Stage, claim_offset
+from streambus_client._consumer.membership import Claim, Membership, Stage, claim_offset
 from streambus_protocol import (
     ErrorCode,
     GroupHeartbeatRequest,
@@ -26,7 +27,7 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from streambus_client._progress import Committable
+    from streambus_client._consumer.progress import Committable
 
 GROUP = "g"
 RETENTION_MS = 1000 * 1000
@@ -295,7 +296,7 @@ class World:
         offset = claim_offset(commit.claim, commit.ready, 0)
         now_ms = int(self.now * 1000)
         try:
-            entries, [result] = claims.commit(
+            entries, [result] = offsets.commit(
                 self.coordinator.group, commit.member_id, [offset], now_ms
             )
         except RefusedError:

@@ -38,7 +38,7 @@ def test_the_drill_brings_every_record_back(tmp_path: Path) -> None:
 
 
 def test_the_symptoms_name_problem_codes_of_cluster_health() -> None:
-    guide = (ROOT / "docs" / "guides" / "disaster-recovery.md").read_text(encoding="utf-8")
+    guide = (ROOT / "docs/operations/disaster-recovery.md").read_text(encoding="utf-8")
     rows = "".join(re.findall(r"^\| \[.*", guide, re.MULTILINE))
     problems = {code for code, kind in KINDS.items() if not kind.is_warning}
     assert problems <= set(re.findall(r"`(\w+)`", rows)) <= set(KINDS)

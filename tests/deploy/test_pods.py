@@ -129,7 +129,7 @@ def test_with_a_secret_of_certificates_everything_is_encrypted(tmp_path: Path) -
     with ExitStack() as stack:
         pods = Pods(tmp_path, {"securitySecret": "certificates"}, secret)
         stack.callback(pods.end)
-        guide = (ROOT / "docs/guides/kubernetes.md").read_text(encoding="utf-8")
+        guide = (ROOT / "docs/operations/kubernetes.md").read_text(encoding="utf-8")
         (block,) = (each for each in guide.split("```") if "security init" in each)
         commands = block.removeprefix("sh\n").rpartition("kubectl")[0]
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"

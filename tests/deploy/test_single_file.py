@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_client import Consumer, Producer
-from tests.commands import single_file, single_file_start
 from tests.repository.test_distributions import wheel_of
+from tools import single_file, single_file_start
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -1,4 +1,4 @@
-"""Kafka Connect, with the configuration of docs/guides/kafka-connectors.md."""
+"""Kafka Connect, with the configuration of docs/kafka/connectors.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The examples of docs/guides/kafka-connectors.md: Streams, Flink, Spark and Debezium."""
+"""The examples of docs/kafka/connectors.md: Streams, Flink, Spark and Debezium."""
 
 from __future__ import annotations
 

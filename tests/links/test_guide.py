@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from streambus_broker import BrokerConfig, EmbeddedBroker
-from streambus_broker.http.metrics import Metrics
+from streambus_broker.http.metrics.broker import Metrics
 from streambus_client import Admin, Producer, TopicPartition
 from streambus_client.errors import NotAllowedError
 from tests.broker.secured import Certificates
@@ -22,7 +22,7 @@ from tests.repository.conftest import ROOT
 from tests.repository.test_command_guide import run_line
 from tests.support.waiting import wait_until
 
-GUIDE = (ROOT / "docs" / "guides" / "links.md").read_text(encoding="utf-8")
+GUIDE = (ROOT / "docs/operations/links.md").read_text(encoding="utf-8")
 BLOCKS = re.findall(r"^```sh\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)
 LINES = [line for block in BLOCKS for line in block.splitlines() if "streambus" in line]
 EAST = BrokerConfig(data_dir="east", listen="127.0.0.1:0", http="off")

@@ -9,8 +9,8 @@ import pytest
 
 from streambus_broker.config.topics import MOVED_TO
 from streambus_broker.controller.state import ClusterState
-from streambus_broker.coordinators.claims import Kept
-from streambus_broker.coordinators.transactions import hold
+from streambus_broker.coordinators.group.offsets import Kept
+from streambus_broker.coordinators.txn.state import hold
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from streambus_client.errors import BrokerError, RequestTimedOutError
 from streambus_protocol import TransactionMarker

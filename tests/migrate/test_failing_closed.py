@@ -10,7 +10,7 @@ import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Importer, Producer, TopicPartition
-from streambus_migrate.checking.comparison import Comparison, Piece, piece_of_kafka
+from streambus_migrate.comparison import Comparison, Piece, piece_of_kafka
 from streambus_protocol import kafka
 from tests.migrate.cluster import Move, fill
 from tests.migrate.real.programs import producer_of, read_all

@@ -1,7 +1,7 @@
 /* Leader election of one partition: three replicas, min_insync_replicas = 2.
  *
  * Checked: every leader has every committed record, although replica 0 may lose data at each of
- * its starts, in any order of starts. docs/cluster/election.md states the rule.
+ * its starts, in any order of starts. docs/design/cluster/election.md states the rule.
  *
  * A record is the leader epoch that wrote it. The metadata is one consistent copy, and each step
  * is atomic. A log holds two records, and a run has four leaders.

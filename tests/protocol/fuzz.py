@@ -2,7 +2,7 @@
 
 Each target feeds a decoder the fuzzer's input. A finding is any error but the package's own, a run
 above one second, or an allocation above 64 MiB. The fuzzer stops at the first one and writes the
-input to a file that it names; keep it as a test in tests/regressions.
+input to a file that it names; keep it as a regression test.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ with atheris.instrument_imports(include=["streambus_protocol"]):
         kafka,
         sasl,
     )
-    from streambus_protocol._batch_header import CHECKED_FROM, PREFIX
-    from streambus_protocol._codec import decompress
+    from streambus_protocol._records.compression import decompress
+    from streambus_protocol._records.header import CHECKED_FROM, PREFIX
     from streambus_protocol.kafka._compression import decompress_records
 
 from tests.protocol.kafka.random_messages import kinds

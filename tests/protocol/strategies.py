@@ -6,7 +6,7 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from streambus_protocol._shape import (
+from streambus_protocol._wire.shape import (
     IntShape,
     ListShape,
     MapShape,

@@ -28,7 +28,7 @@ from streambus_protocol import (
     set_append_time,
     stamp_batch,
 )
-from streambus_protocol._batch_header import CHECKED_HEADER, PREFIX
+from streambus_protocol._records.header import CHECKED_HEADER, PREFIX
 from streambus_protocol.errors import (
     BatchError,
     BatchTooLargeError,

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from streambus_protocol import Codec
-from streambus_protocol._codec import compress, decompress
+from streambus_protocol._records.compression import compress, decompress
 from streambus_protocol.errors import (
     BatchError,
     BatchTooLargeError,

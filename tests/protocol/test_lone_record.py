@@ -14,7 +14,7 @@ from streambus_protocol import (
     read_lone_record,
     stamp_batch,
 )
-from streambus_protocol._batch_header import CHECKED_FROM, PREFIX
+from streambus_protocol._records.header import CHECKED_FROM, PREFIX
 from streambus_protocol.errors import BatchError
 
 short = st.binary(max_size=255)

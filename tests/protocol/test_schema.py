@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 
 import streambus_protocol as protocol
 from streambus_protocol import APIS, Api, decode_message, encode_message
-from streambus_protocol._budget import OverBudgetError, check_budget
-from streambus_protocol._compiled import MismatchError, compiled_decoder
-from streambus_protocol._faults import find_fault
-from streambus_protocol._shape import Int32, Since, message_shape, newest_version
+from streambus_protocol._wire.budget import OverBudgetError, check_budget
+from streambus_protocol._wire.decoder import MismatchError, compiled_decoder
+from streambus_protocol._wire.diagnosis import find_fault
+from streambus_protocol._wire.shape import Int32, Since, message_shape, newest_version
 from streambus_protocol.errors import MalformedMessageError
 from tests.protocol.strategies import anything, messages
 

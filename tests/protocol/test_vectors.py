@@ -16,8 +16,8 @@ from streambus_protocol import (
     encode_frame,
     encode_message,
 )
-from tests.protocol.message_tables import DOCUMENT, render
-from tests.protocol.vectors import COMPRESSED, FOLDER, MESSAGES, batch_of, flat_of, messages, unhex
+from tools.message_tables import DOCUMENT, render
+from tools.protocol_vectors import COMPRESSED, FOLDER, MESSAGES, batch_of, flat_of, messages, unhex
 
 
 def load(name: str) -> list[Any]:
@@ -70,5 +70,5 @@ def test_batch_example_of_the_document_is_the_vector() -> None:
 
 def test_message_tables_of_the_document_are_the_declarations() -> None:
     assert DOCUMENT.read_text(encoding="utf-8") == render(), (
-        "docs/formats/messages.md is out of date: run python -m tests.protocol.message_tables"
+        "docs/formats/messages.md is out of date: run python -m tools.message_tables"
     )

@@ -2,7 +2,7 @@
 
 Coverage-guided: each target feeds a reader the fuzzer's input. A finding is any error but the
 package's own, a run above one second, or an allocation above 64 MiB. The fuzzer stops at the first
-one and writes the input to a file that it names; keep it as a test in tests/regressions.
+one and writes the input to a file that it names; keep it as a regression test.
 """
 
 from __future__ import annotations
@@ -14,13 +14,27 @@ import atheris
 
 with atheris.instrument_imports(include=["streambus_raft"]):
     from streambus_raft import Codec
-    from streambus_raft._checked import CheckedFileError, decode_checked, encode_checked
-    from streambus_raft._envelope import decode_envelope
-    from streambus_raft._forwarding import decode_forward
-    from streambus_raft._frames import FrameReader, decode_hello, decode_refused, encode_frame
-    from streambus_raft._log_records import RecordError, decode_log_record
-    from streambus_raft._segment import decode_record, encode_header, encode_record, scan_segment
-    from streambus_raft._snapshot_files import MAGIC, VERSION, stored_from_fields
+    from streambus_raft._model.envelope import decode_envelope
+    from streambus_raft._model.forwarding import decode_forward
+    from streambus_raft._storage.checksummed_file import (
+        CheckedFileError,
+        decode_checked,
+        encode_checked,
+    )
+    from streambus_raft._storage.log_records import RecordError, decode_log_record
+    from streambus_raft._storage.segment import (
+        decode_record,
+        encode_header,
+        encode_record,
+        scan_segment,
+    )
+    from streambus_raft._storage.snapshot_files import MAGIC, VERSION, stored_from_fields
+    from streambus_raft._transport.frames import (
+        FrameReader,
+        decode_hello,
+        decode_refused,
+        encode_frame,
+    )
     from streambus_raft.errors import RaftError
 
 from tests.support.fuzzing import fuzz

@@ -3,7 +3,7 @@
 Each mutant is the core with one change, made to a module's source while it is imported, in a
 process of its own. The simulator has to notice it within 60 CPU seconds, or, where it cannot get
 there, the named test. The list is in ``mutant_list``, the table in
-``docs/internals/raft-mutants.md``.
+``docs/testing/raft-mutants.md``.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 CPU_SECONDS_MAX = 60
 PACKAGE = "streambus_raft"
-TABLE = Path(__file__).resolve().parents[2] / "docs" / "internals" / "raft-mutants.md"
+TABLE = Path(__file__).resolve().parents[2] / "docs/testing/raft-mutants.md"
 
 
 class _PatchingLoader(importlib.machinery.SourceFileLoader):

@@ -22,8 +22,8 @@ from streambus_raft import (
     TcpTransport,
     Term,
 )
-from streambus_raft._envelope import Envelope, encode_envelope
-from streambus_raft._proposals import Group
+from streambus_raft._model.envelope import Envelope, encode_envelope
+from streambus_raft._server.proposals import Group
 from streambus_raft.errors import (
     ConfigError,
     EnvelopeError,

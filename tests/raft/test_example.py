@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "packages" / "streambus-raft"
 EXAMPLE = PACKAGE / "examples" / "locks_and_values.py"
-GUIDES = ROOT / "docs" / "guides"
+GUIDES = ROOT / "docs" / "libraries"
 
 
 def run(*arguments: str | Path) -> str:

@@ -23,7 +23,7 @@ from streambus_raft import (
     make_entries,
     new_membership,
 )
-from streambus_raft._snapshot_files import CHECKSUM_MASK
+from streambus_raft._storage.snapshot_files import CHECKSUM_MASK
 from streambus_raft.errors import LogDamagedError, StorageFailedError
 from streambus_raft.testing import PowerCut, SimulatedFileSystem
 

@@ -16,21 +16,11 @@ from streambus_raft import (
     NodeId,
     Term,
 )
-from streambus_raft._envelope import Envelope, SessionRequest, encode_envelope
-from streambus_raft._forwarding import decode_forward, encode_forward
-from streambus_raft._frames import (
-    FrameKind,
-    FrameReader,
-    Hello,
-    RefusalCode,
-    decode_hello,
-    encode_frame,
-    encode_hello,
-    encode_refused,
-)
-from streambus_raft._identity_file import Identity, decode_identity, encode_identity
-from streambus_raft._log_creation import encode_opening
-from streambus_raft._log_records import (
+from streambus_raft._model.envelope import Envelope, SessionRequest, encode_envelope
+from streambus_raft._model.forwarding import decode_forward, encode_forward
+from streambus_raft._storage.identity_file import Identity, decode_identity, encode_identity
+from streambus_raft._storage.log_creation import encode_opening
+from streambus_raft._storage.log_records import (
     CheckpointRecord,
     CompactRecord,
     EntriesRecord,
@@ -40,7 +30,17 @@ from streambus_raft._log_records import (
     encode_entries,
     encode_hard_state,
 )
-from streambus_raft._segment import encode_record, scan_segment
+from streambus_raft._storage.segment import encode_record, scan_segment
+from streambus_raft._transport.frames import (
+    FrameKind,
+    FrameReader,
+    Hello,
+    RefusalCode,
+    decode_hello,
+    encode_frame,
+    encode_hello,
+    encode_refused,
+)
 
 VECTORS = Path(__file__).resolve().parents[2] / "docs" / "formats" / "vectors"
 

@@ -10,7 +10,7 @@ import pytest
 import streambus_raft
 
 SHELL = {"anyio", "asyncio", "socket", "ssl", "threading"}
-FILE_LOG, TCP = "streambus_raft._file_storage", "streambus_raft._tcp_transport"
+FILE_LOG, TCP = "streambus_raft._storage.file", "streambus_raft._transport.tcp"
 
 
 def loaded_by(program: str) -> set[str]:
@@ -28,7 +28,7 @@ def test_core_loads_neither_event_loop_nor_network() -> None:
 
 def test_server_loads_neither_file_log_nor_tcp() -> None:
     loaded = loaded_by("from streambus_raft import RaftServer")
-    assert "streambus_raft._server" in loaded
+    assert "streambus_raft._server.server" in loaded
     assert not loaded & {FILE_LOG, TCP, "streambus_raft.testing"}
 
 

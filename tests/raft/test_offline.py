@@ -11,7 +11,7 @@ from streambus_raft import (
     new_membership,
     replay_log,
 )
-from streambus_raft._envelope import Envelope, encode_envelope
+from streambus_raft._model.envelope import Envelope, encode_envelope
 from streambus_raft.errors import EnvelopeVersionError
 
 

@@ -5,8 +5,14 @@ from __future__ import annotations
 from itertools import combinations, product
 
 from streambus_raft import Change, ChangeKind, Membership, NodeId
-from streambus_raft._membership import change_membership, leave_joint
-from streambus_raft._quorum import VoteResult, has_quorum, majority_value, quorum_value, vote_result
+from streambus_raft._core.quorum import (
+    VoteResult,
+    has_quorum,
+    majority_value,
+    quorum_value,
+    vote_result,
+)
+from streambus_raft._model.membership import change_membership, leave_joint
 
 NODES = tuple(map(NodeId, range(1, 6)))
 

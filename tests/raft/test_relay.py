@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_raft import Forward, ForwardRefused, NodeId, SessionRequest
-from streambus_raft._envelope import decode_envelope
-from streambus_raft._forwarding import BUSY, NOT_LEADER
-from streambus_raft._proposals import Proposals
-from streambus_raft._ready import Standing
-from streambus_raft._relay import Relay
+from streambus_raft._core.ready import Standing
+from streambus_raft._model.envelope import decode_envelope
+from streambus_raft._model.forwarding import BUSY, NOT_LEADER
+from streambus_raft._server.proposals import Proposals
+from streambus_raft._server.relay import Relay
 from streambus_raft._types import Role, Term
 from streambus_raft.errors import (
     BusyError,

@@ -16,8 +16,8 @@ from streambus_raft import (
     NodeId,
     RaftServer,
 )
-from streambus_raft._collector import Collector, Slot
-from streambus_raft._proposals import Proposals
+from streambus_raft._server.collector import Collector, Slot
+from streambus_raft._server.proposals import Proposals
 from streambus_raft.errors import (
     BusyError,
     ConfigError,

@@ -16,9 +16,9 @@ from streambus_raft import (
     SessionRequest,
     new_membership,
 )
-from streambus_raft._envelope import Envelope, decode_envelope, encode_envelope
-from streambus_raft._replica import Replica
-from streambus_raft._sessions import ANSWERS_MAX
+from streambus_raft._model.envelope import Envelope, decode_envelope, encode_envelope
+from streambus_raft._server.replica import Replica
+from streambus_raft._server.sessions import ANSWERS_MAX
 from streambus_raft.errors import (
     AnswerForgottenError,
     EnvelopeError,
@@ -330,7 +330,7 @@ def test_a_state_machine_sees_an_index_once_whatever_is_repeated() -> None:
 def test_a_session_pushed_out_within_its_entry_takes_nothing_along(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("streambus_raft._sessions.SESSIONS_MAX", 1)
+    monkeypatch.setattr("streambus_raft._server.sessions.SESSIONS_MAX", 1)
     replica, session = replica_with_session()
     requests = [SessionRequest(session, 1, 1), SessionRequest(0, 9, 0)]
     answers = replica.apply(2, Envelope(1, 2, [put("a", 1), b""], requests))

@@ -25,9 +25,9 @@ from streambus_raft import (
     TcpTransport,
     Term,
 )
-from streambus_raft._envelope import Envelope, encode_envelope
-from streambus_raft._forwarding import encode_forward
-from streambus_raft._frames import (
+from streambus_raft._model.envelope import Envelope, encode_envelope
+from streambus_raft._model.forwarding import encode_forward
+from streambus_raft._transport.frames import (
     VERSION,
     FrameKind,
     FrameReader,

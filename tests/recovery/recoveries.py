@@ -6,8 +6,8 @@ that serves afterwards.
 
 import asyncio
 
-from streambus_broker.backup.place import Place
-from streambus_broker.backup.reading import read_planner
+from streambus_broker.backup.reader import read_planner
+from streambus_broker.backup.repository import Place
 from streambus_broker.backup.topics import restore_cluster
 from streambus_broker.log.keys import partition_of
 from streambus_client import TopicPartition

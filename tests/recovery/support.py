@@ -7,7 +7,7 @@ import typer
 from typer.testing import CliRunner
 
 from streambus_broker.commands.recover import recover
-from streambus_broker.doors import Doors
+from streambus_broker.environment import Doors
 from streambus_broker.recovery.plan import make_plan
 from streambus_broker.recovery.reading import read_survivor
 from streambus_broker.recovery.report import describe

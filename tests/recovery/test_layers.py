@@ -5,10 +5,10 @@ import pytest
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Producer
 from streambus_client.errors import NotAllowedError, WrongClusterError
+from tests.broker.backup.test_backup import ran, saved
+from tests.broker.backup.test_restore_running_clients import kafka, kafka_producer
 from tests.broker.conftest import config_for
 from tests.broker.secured import Certificates
-from tests.broker.test_backup import ran, saved
-from tests.broker.test_restore_running_clients import kafka, kafka_producer
 from tests.cluster.conftest import Cluster
 from tests.recovery.support import recovered
 from tests.support.ports import free_ports

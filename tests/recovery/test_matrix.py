@@ -1,4 +1,4 @@
-"""Every recovery against every layer: the table of docs/cluster/consistency.md.
+"""Every recovery against every layer: the table of docs/design/cluster/consistency.md.
 
 One workload runs through each recovery; each test checks one layer of the outcome.
 """

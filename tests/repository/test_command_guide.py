@@ -17,7 +17,7 @@ from tests.repository.conftest import ROOT
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-GUIDE = (ROOT / "docs" / "guides" / "command-line.md").read_text(encoding="utf-8")
+GUIDE = (ROOT / "docs/reference/command-line.md").read_text(encoding="utf-8")
 BLOCKS = re.findall(r"^```sh\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)
 COUNTERPARTS = re.findall(r"^\| `[^`]+` \| `(streambus [^`]+)` \|$", GUIDE, re.MULTILINE)
 LINES = "alice:3 apples\nbob:1 pear\neve:\n"

@@ -12,8 +12,8 @@ import pytest
 from tests.cluster import mutants
 from tests.cluster.mutant_list import MUTANTS
 from tests.cluster.mutant_tries import Record
-from tests.repository import kafka_document, settings_document, versions_document
 from tests.repository.conftest import ROOT
+from tools import kafka_document, settings_document, versions_document
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -114,19 +114,19 @@ def test_change_log_builds() -> None:
 
 def test_settings_are_described_as_they_are() -> None:
     written = settings_document.DOCUMENT.read_text(encoding="utf-8")
-    remedy = "run: hatch run python -m tests.repository.settings_document"
+    remedy = "run: hatch run python -m tools.settings_document"
     assert written == settings_document.render(), remedy
 
 
 def test_versions_are_described_as_they_are() -> None:
     written = versions_document.DOCUMENT.read_text(encoding="utf-8")
-    remedy = "run: hatch run python -m tests.repository.versions_document"
+    remedy = "run: hatch run python -m tools.versions_document"
     assert written == versions_document.render(), remedy
 
 
 def test_what_kafka_clients_can_do_is_described_as_it_is() -> None:
     written = kafka_document.DOCUMENT.read_text(encoding="utf-8")
-    remedy = "run: hatch run python -m tests.repository.kafka_document"
+    remedy = "run: hatch run python -m tools.kafka_document"
     assert written == kafka_document.render(), remedy
 
 

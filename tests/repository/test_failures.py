@@ -8,7 +8,7 @@ import pytest
 
 from tests.repository.conftest import ROOT
 
-FOLDER = ROOT / "docs/internals"
+FOLDER = ROOT / "docs/testing"
 _ROW = re.compile(r"^\| (\d+) \|.*\| ([^|]+) \|$", re.MULTILINE)
 _TEST = re.compile(r"\[`(\w+)`\]\(([^)]+)\)")
 

@@ -27,7 +27,8 @@ def program(path: Path) -> str:
     return "\n\n".join(block for block in blocks if not block.startswith(NOT_RUN))
 
 
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs" / "guides").glob("*.md"))]
+FOLDERS = [ROOT / "docs" / name for name in ("", "clients", "kafka", "libraries", "operations")]
+PAGES = [ROOT / "README.md", *sorted(page for each in FOLDERS for page in each.glob("*.md"))]
 EXCERPTS = {"replicated-application", "schemas"}
 """Run elsewhere: parts of a program by tests/raft/test_example.py, and what needs an HTTP port by
 tests/schemas/test_guide.py."""

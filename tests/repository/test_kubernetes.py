@@ -15,7 +15,7 @@ from streambus_broker.errors import BrokerError
 from streambus_broker.kubernetes.command import manifests
 from streambus_broker.kubernetes.values import CHOICES, InvalidValueError, defaults, type_of
 from tests.client.test_command_line import streambus
-from tests.repository import chart_files
+from tools import chart_files
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -46,7 +46,7 @@ REFUSED = [
 
 
 def test_the_chart_is_written_from_the_description() -> None:
-    remedy = "run: hatch run python -m tests.repository.chart_files"
+    remedy = "run: hatch run python -m tools.chart_files"
     folder = chart_files.FOLDER
     found = {
         str(path.relative_to(folder)): path.read_text(encoding="utf-8")

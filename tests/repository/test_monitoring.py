@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker import BrokerConfig, EmbeddedBroker
-from streambus_broker.http import backup_metrics, security_metrics
 from streambus_broker.http.cluster_health import cluster_health, health_metrics
-from streambus_broker.http.cluster_metrics import PROBLEMS
-from streambus_broker.http.metrics import Metrics
+from streambus_broker.http.metrics import backup, security
+from streambus_broker.http.metrics.broker import Metrics
+from streambus_broker.http.metrics.cluster import PROBLEMS
 from streambus_broker.kubernetes.command import manifests
 from streambus_client import Admin, Producer
 from tests.client.test_command_line import streambus
-from tests.repository import monitoring_files
 from tests.repository.conftest import ROOT
-from tests.repository.monitoring_table import TABLE
+from tools import monitoring_files
+from tools.monitoring_table import TABLE
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -78,7 +78,7 @@ tests:
 
 
 def test_files_are_written_from_the_table() -> None:
-    remedy = "run: hatch run python -m tests.repository.monitoring_files"
+    remedy = "run: hatch run python -m tools.monitoring_files"
     folder = monitoring_files.FOLDER
     written = {path.name: path.read_text(encoding="utf-8") for path in folder.iterdir()}
     assert written == monitoring_files.files(), remedy
@@ -98,7 +98,7 @@ def test_every_metric_exists() -> None:
         ).decode()
     assert not re.search(r'[{,](job|instance)="', text), "Prometheus sets these labels itself"
     # These exist only with certificates, or with a backup.
-    text += inspect.getsource(security_metrics) + inspect.getsource(backup_metrics)
+    text += inspect.getsource(security) + inspect.getsource(backup)
     named = set(re.findall(r"\b(?:streambus|kafka|process)_\w+", " ".join(EXPRESSIONS)))
     assert len(named) > 25
     for name in named:
@@ -132,7 +132,7 @@ def test_dashboards_can_be_read() -> None:
 
 
 def test_the_commands_of_the_guide_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    guide = (ROOT / "docs" / "guides" / "watching.md").read_text(encoding="utf-8")
+    guide = (ROOT / "docs/operations/monitoring.md").read_text(encoding="utf-8")
     lines = re.findall(r"^streambus (?:top|diagnose).*$", guide, re.MULTILINE)
     assert len(lines) == 2
     monkeypatch.chdir(tmp_path)

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     import pytest
 
-GUIDE = (ROOT / "docs" / "guides" / "getting-started.md").read_text(encoding="utf-8")
+GUIDE = (ROOT / "docs/getting-started.md").read_text(encoding="utf-8")
 (RECIPE,) = (block for block in BLOCK.findall(GUIDE) if "sqlite3" in block)
 
 

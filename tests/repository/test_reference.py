@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.commands.reference import MODULES
 from tests.repository.conftest import ROOT
+from tools.reference import MODULES
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -26,7 +26,7 @@ def pages(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The reference, built once."""
     folder = tmp_path_factory.mktemp("reference")
     done = subprocess.run(
-        [sys.executable, "-m", "tests.commands.reference", str(folder), "--no-search"],
+        [sys.executable, "-m", "tools.reference", str(folder), "--no-search"],
         cwd=ROOT,
         capture_output=True,
         text=True,

@@ -19,7 +19,7 @@ from tests.repository.test_command_guide import run_line
 if TYPE_CHECKING:
     from pathlib import Path
 
-GUIDE = (ROOT / "docs" / "guides" / "schemas.md").read_text(encoding="utf-8")
+GUIDE = (ROOT / "docs/clients/schemas.md").read_text(encoding="utf-8")
 BLOCK = re.compile(r"^```(python|sh)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 

@@ -19,8 +19,8 @@ import pytest
 
 from streambus_broker.errors import SchemaError
 from streambus_broker.schemas.contents import OTHERS_MAX
-from streambus_broker.schemas.judge import Judge
 from streambus_broker.schemas.worker import pack
+from streambus_broker.schemas.worker_client import Judge
 from streambus_broker.schemas.worker_process import WorkerProcess
 from tests.schemas.test_api import record
 

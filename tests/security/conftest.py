@@ -13,8 +13,8 @@ from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Security
 from tests.broker.conftest import config_for
 from tests.broker.console.conftest import Site
+from tests.broker.requests.test_detours import Tried
 from tests.broker.secured import Certificates
-from tests.broker.test_detours import Tried
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

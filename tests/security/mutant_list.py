@@ -1,4 +1,4 @@
-"""For each row of docs/internals/security-failures.md, its guards taken out one at a time.
+"""For each row of docs/testing/security-failures.md, its guards taken out one at a time.
 
 A name begins with the number of its row. The row links to the test that has to fail.
 """
@@ -11,11 +11,11 @@ MUTANTS = (
     Mutant("1-large-frames", "network.connection", "Connection.greet",
            "if not self.server.wants_login(self):", "if True:",
            "a stranger sends frames of full size", "test_messages_before_a_login_stay_small"),
-    Mutant("2-no-budget", "streambus_protocol._schema", "decode_message", "check_budget(body)",
+    Mutant("2-no-budget", "streambus_protocol._messages.body", "decode_message", "check_budget(body)",
            "pass",
            "millions of objects are built",
            "test_message_of_16_mebibytes_of_small_objects_is_refused_unbuilt"),
-    Mutant("3-no-cap", "streambus_protocol._codec", "decompress", "size_bytes > size_bytes_max",
+    Mutant("3-no-cap", "streambus_protocol._records.compression", "decompress", "size_bytes > size_bytes_max",
            "False",
            "a batch expands without limit", "test_codec_bomb_takes_no_memory"),
     Mutant("3-no-cap-for-kafka", "streambus_protocol.kafka._compression", "decompress_records",

@@ -39,9 +39,9 @@ from streambus_protocol.kafka.messages.elect_leaders import ElectLeadersRequest
 from streambus_protocol.kafka.messages.find_coordinator import FindCoordinatorRequest
 from streambus_protocol.kafka.messages.init_producer_id import InitProducerIdRequest
 from tests.broker.console.conftest import Site
+from tests.broker.kafka.test_kafka_logins import upsertion
 from tests.broker.raw import RawClient
-from tests.broker.test_kafka_logins import upsertion
-from tests.broker.test_security import BETWEEN_BROKERS
+from tests.broker.security.test_security import BETWEEN_BROKERS
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 from tests.transactions.raw import PATIENCE_S, Transaction, Transactor

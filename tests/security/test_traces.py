@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, get_args
 from streambus_broker.controller.commands import Command, SetPassword
 from streambus_broker.controller.grants import parse_grant
 from streambus_broker.controller.state import ClusterState
-from streambus_broker.kafka.group_requests import GroupRequest
+from streambus_broker.kafka.group.classic_requests import GroupRequest
 from streambus_broker.kafka.table import SERVED
 from streambus_client import Producer
 from streambus_protocol import (
@@ -35,10 +35,10 @@ from streambus_protocol.kafka.messages.describe_user_scram_credentials import (
 )
 from streambus_protocol.kafka.messages.find_coordinator import FindCoordinatorRequest
 from streambus_protocol.kafka.messages.init_producer_id import InitProducerIdRequest
+from tests.broker.kafka.test_kafka_logins import upsertion
 from tests.broker.raw import RawClient
-from tests.broker.test_detours import commit
-from tests.broker.test_kafka_logins import upsertion
-from tests.broker.test_logins import keys_of
+from tests.broker.requests.test_detours import commit
+from tests.broker.security.test_logins import keys_of
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 from tests.transactions.raw import Transaction, Transactor

@@ -38,7 +38,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
-from streambus_storage import AsyncLSMTree, LSMTree, Options, WriteStallError, _worker_process
+from streambus_storage import AsyncLSMTree, LSMTree, Options, WriteStallError
+from streambus_storage._engine import worker_process
 from streambus_storage.testing import random_source
 from tests.storage.crash_expiry import PREFIX, Cache, CacheModel, Step, steps
 from tests.storage.crash_repair import DAMAGES, copy_of_killed, repair_under_kills
@@ -168,7 +169,7 @@ class Life:
     def live(self) -> None:
         """Write from threads, or in every other life from tasks."""
         # Every third life has helper processes for the smallest jobs: they outlive the kill.
-        _worker_process.LEAST_ENTRIES = 1 if self.number % 3 == 0 else sys.maxsize
+        worker_process.LEAST_ENTRIES = 1 if self.number % 3 == 0 else sys.maxsize
         options = real_options(random_source(self.seed, f"options {self.number}"))
         if self.number % 2:
             asyncio.run(self._with_tasks(options))

@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from streambus_storage import LSMTree, repair
-from streambus_storage._names import manifest_path, segment_path, sort_names, table_path
+from streambus_storage._env.filenames import manifest_path, segment_path, sort_names, table_path
 
 if TYPE_CHECKING:
     import random

@@ -3,7 +3,7 @@
 Each target feeds a stored format whatever the fuzzer finds, behind checksums that are right, so
 that the decoders themselves are reached. Anything but the package's own typed errors, more than
 a second or one allocation above 64 MiB for one input is a finding. The fuzzer stops at the first
-one and writes the input to a file that it names; keep it as a test in tests/regressions.
+one and writes the input to a file that it names; keep it as a regression test.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ from xxhash import xxh3_64_intdigest
 
 with atheris.instrument_imports(include=["streambus_storage"]):
     from streambus_storage import LSMTree, StorageError
-    from streambus_storage._block import seal
-    from streambus_storage._cache import BlockCache
-    from streambus_storage._levels import TableMeta
-    from streambus_storage._manifest_format import (
+    from streambus_storage._env.open_files import OpenFiles
+    from streambus_storage._manifest.format import (
         decode_current,
         decode_manifest,
         encode_manifest_header,
     )
-    from streambus_storage._open_files import OpenFiles
-    from streambus_storage._sstable_format import FOOTER_BYTES, Footer, encode_footer
-    from streambus_storage._sstable_reader import Table
-    from streambus_storage._wal_format import (
+    from streambus_storage._manifest.version import TableMeta
+    from streambus_storage._sstable.block import seal
+    from streambus_storage._sstable.cache import BlockCache
+    from streambus_storage._sstable.format import FOOTER_BYTES, Footer, encode_footer
+    from streambus_storage._sstable.reader import Table
+    from streambus_storage._wal.format import (
         WAL_HEADER_BYTES,
         WalRecord,
         check_wal_header,
@@ -36,7 +36,7 @@ with atheris.instrument_imports(include=["streambus_storage"]):
         newest_durable_mark,
         wal_seed,
     )
-    from streambus_storage._wal_reader import scan_segment
+    from streambus_storage._wal.reader import scan_segment
     from streambus_storage.testing import SimulatedFileSystem, SimulatedWorld, random_source
 
 from tests.support.fuzzing import fuzz

@@ -17,7 +17,7 @@ from streambus_storage import (
     TreeFailedError,
     WriteBatch,
 )
-from streambus_storage._pressure import STANDING
+from streambus_storage._compaction.write_stall import STANDING
 from streambus_storage.testing import SimulatedWorld
 from streambus_storage.testing._handles import SimulatedAppendFile
 from tests.storage.scenarios.disk import contents, new_world, open_tree, rebuilt, tables
@@ -25,7 +25,7 @@ from tests.storage.scenarios.disk import contents, new_world, open_tree, rebuilt
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from streambus_storage._filesystem import Buffer
+    from streambus_storage._env.filesystem import Buffer
 
 
 def runs(tree: LSMTree, count: int = 3, keys: int = 40) -> dict[bytes, bytes]:

@@ -10,9 +10,7 @@ import pytest
 from xxhash import xxh3_64_intdigest
 
 from streambus_storage import CorruptionError, FormatVersionError
-from streambus_storage._block import CODEC_LZ4, CODEC_ZSTD, seal, unseal
-from streambus_storage._levels import VersionEdit
-from streambus_storage._manifest_format import (
+from streambus_storage._manifest.format import (
     ManifestEdit,
     Segment,
     decode_current,
@@ -20,8 +18,10 @@ from streambus_storage._manifest_format import (
     encode_edit,
     encode_manifest_header,
 )
-from streambus_storage._sstable_format import Footer, decode_footer, encode_footer
-from streambus_storage._wal_format import (
+from streambus_storage._manifest.version import VersionEdit
+from streambus_storage._sstable.block import CODEC_LZ4, CODEC_ZSTD, seal, unseal
+from streambus_storage._sstable.format import Footer, decode_footer, encode_footer
+from streambus_storage._wal.format import (
     WAL_HEADER_BYTES,
     check_wal_header,
     decode_record,

@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_storage import CorruptionError, FormatVersionError, LSMTree, RealFileSystem
-from streambus_storage import _checkpoint as checkpoint_module
-from streambus_storage import _filesystem as filesystem_module
-from streambus_storage import _manifest as manifest_module
-from streambus_storage._block import seal, unseal
-from streambus_storage._bloom import from_bytes
-from streambus_storage._errors_io import translated
-from streambus_storage._levels import TableMeta, Version, VersionEdit, VersionError
-from streambus_storage._manifest_format import decode_current, decode_manifest, encode_current
-from streambus_storage._sstable_format import Footer, decode_footer, encode_footer
+from streambus_storage._env import filesystem as filesystem_module
+from streambus_storage._env.os_errors import translated
+from streambus_storage._maintenance import checkpoint as checkpoint_module
+from streambus_storage._manifest import manifest as manifest_module
+from streambus_storage._manifest.format import decode_current, decode_manifest, encode_current
+from streambus_storage._manifest.version import TableMeta, Version, VersionEdit, VersionError
+from streambus_storage._sstable.block import seal, unseal
+from streambus_storage._sstable.bloom import from_bytes
+from streambus_storage._sstable.format import Footer, decode_footer, encode_footer
 from streambus_storage.errors import DiskFullError, StorageIOError
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ def test_footer_of_a_wrong_shape_is_refused() -> None:
         decode_footer(good[:-1] + b"!", "x", 30)
     from xxhash import xxh3_64_intdigest
 
-    from streambus_storage import _sstable_format as table
+    from streambus_storage._sstable import format as table
 
     for version, magic, error in (
         (3, table.TABLE_MAGIC, FormatVersionError),

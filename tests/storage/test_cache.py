@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_storage import LSMTree, Options
-from streambus_storage._cache import MISSES_TO_ENTER
+from streambus_storage._sstable.cache import MISSES_TO_ENTER
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

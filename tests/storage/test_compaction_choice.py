@@ -8,7 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from streambus_storage import Options
-from streambus_storage._compaction_choice import (
+from streambus_storage._compaction.jobs import MergeJob
+from streambus_storage._compaction.picker import (
     DEEPEST,
     Drop,
     Merge,
@@ -20,8 +21,7 @@ from streambus_storage._compaction_choice import (
     targets,
     whole_range,
 )
-from streambus_storage._jobs import MergeJob
-from streambus_storage._levels import TableMeta, Version, VersionEdit
+from streambus_storage._manifest.version import TableMeta, Version, VersionEdit
 
 OPTIONS = Options(level0_trigger=3, level1_bytes=1024, level_multiplier=2, holes_max=2)
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_storage import LSMTree
-from streambus_storage._expiring import DEADLINES, ENTRIES
+from streambus_storage._api.ttl import DEADLINES, ENTRIES
 from tests.storage.crash import ExpectedState, Loop
 from tests.storage.crash_expiry import PREFIX, Cache, CacheModel, steps
 from tests.storage.crash_repair import DAMAGES

@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from streambus_storage import _recovery
-from streambus_storage._group_commit import GroupCommit
-from streambus_storage._manifest import Manifest
-from streambus_storage._wal_format import WalRecord
-from streambus_storage._wal_reader import scan_segment
-from streambus_storage._wal_writer import SegmentWriter
+from streambus_storage._engine import recovery
+from streambus_storage._manifest.manifest import Manifest
+from streambus_storage._wal.format import WalRecord
+from streambus_storage._wal.group_commit import GroupCommit
+from streambus_storage._wal.reader import scan_segment
+from streambus_storage._wal.writer import SegmentWriter
 from streambus_storage.testing import SimulatedFileSystem
 from streambus_storage.testing._handles import SimulatedAppendFile
 from tests.storage.cuts import BrokenPromiseError, Run
@@ -42,7 +42,7 @@ def names_are_not_synced(patch: Patch) -> None:
 
 
 def recovery_does_not_sync_what_it_serves(patch: Patch) -> None:
-    patch.setattr(_recovery, "_sync_segment", nothing)
+    patch.setattr(recovery, "_sync_segment", nothing)
 
 
 def tables_are_not_synced(patch: Patch) -> None:
@@ -72,7 +72,7 @@ def recovery_skips_a_record(patch: Patch) -> None:
             else:
                 yield item
 
-    patch.setattr("streambus_storage._wal_reader.scan_segment", skipping)
+    patch.setattr("streambus_storage._wal.reader.scan_segment", skipping)
 
 
 @pytest.mark.parametrize(

@@ -153,7 +153,7 @@ def test_damage_is_told_at_once_and_shows_nothing_new(tmp_path: Path) -> None:
 def test_reader_gives_up_on_a_writer_that_is_always_faster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("streambus_storage._following.ATTEMPT_SECONDS_MAX", 0.1)
+    monkeypatch.setattr("streambus_storage._engine.secondary.ATTEMPT_SECONDS_MAX", 0.1)
     with LSMTree.open(tmp_path / "tree", Options(helper_processes=False)) as tree:
 
         class Late(ThreadScheduler):

@@ -8,19 +8,19 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_storage import CorruptionError, LSMTree, Options, RealFileSystem
-from streambus_storage._levels import VersionEdit
-from streambus_storage._manifest import Manifest
-from streambus_storage._manifest_format import ManifestEdit, ManifestState
-from streambus_storage._names import table_path
-from streambus_storage._piece import Piece
-from streambus_storage._sstable_writer import TableWriter
+from streambus_storage._env.filenames import table_path
+from streambus_storage._manifest.format import ManifestEdit, ManifestState
+from streambus_storage._manifest.manifest import Manifest
+from streambus_storage._manifest.version import VersionEdit
+from streambus_storage._sstable.piece import Piece
+from streambus_storage._sstable.writer import TableWriter
 from tests.storage.scenarios.disk import SMALL, new_world, open_tree, tables
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from streambus_storage._levels import TableMeta
+    from streambus_storage._manifest.version import TableMeta
 
 KEYS = [b"%02d" % number for number in range(40)]
 SMALL_BLOCKS = Options(block_bytes=64, raw_value_bytes=64)

@@ -11,22 +11,22 @@ import pytest
 from xxhash import xxh3_64_intdigest
 
 from streambus_storage import FormatVersionError, Options, RealFileSystem
-from streambus_storage._cache import BlockCache
-from streambus_storage._data_block import MISSING, RawValue
-from streambus_storage._jobs import single_table
-from streambus_storage._levels import TableMeta
-from streambus_storage._manifest_format import (
+from streambus_storage._compaction.jobs import single_table
+from streambus_storage._env.open_files import OpenFiles
+from streambus_storage._manifest.format import (
     decode_current,
     decode_manifest,
     encode_current,
     encode_edit,
     encode_manifest_header,
 )
-from streambus_storage._open_files import OpenFiles
-from streambus_storage._piece import Piece
-from streambus_storage._sstable_reader import Table
-from streambus_storage._sstable_writer import TableWriter
-from streambus_storage._wal_format import (
+from streambus_storage._manifest.version import TableMeta
+from streambus_storage._sstable.cache import BlockCache
+from streambus_storage._sstable.data_block import MISSING, RawValue
+from streambus_storage._sstable.piece import Piece
+from streambus_storage._sstable.reader import Table
+from streambus_storage._sstable.writer import TableWriter
+from streambus_storage._wal.format import (
     WAL_HEADER_BYTES,
     WalRecord,
     check_wal_header,
@@ -65,7 +65,7 @@ def test_wal_vector_decodes_and_encodes_again() -> None:
 
 
 def test_wal_header_of_a_later_version_is_refused() -> None:
-    from streambus_storage import _wal_format as wal
+    from streambus_storage._wal import format as wal
 
     head = wal._HEADER.pack(wal.WAL_MAGIC, 2, 0, 7)
     later = head + wal._CHECKSUM.pack(xxh3_64_intdigest(head))

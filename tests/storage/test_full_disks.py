@@ -20,8 +20,8 @@ from streambus_storage import (
     RealFileSystem,
     TreeFailedError,
 )
-from streambus_storage._compaction_worker import Compactor
-from streambus_storage._flush import Flusher
+from streambus_storage._engine.compaction_worker import Compactor
+from streambus_storage._engine.flush import Flusher
 from streambus_storage.testing import SimulatedWorld
 from tests.storage.scenarios.disk import (
     PATH,

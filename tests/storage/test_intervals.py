@@ -7,7 +7,7 @@ import itertools
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streambus_storage._intervals import (
+from streambus_storage._memtable.range_tombstones import (
     Intervals,
     covers,
     flatten,

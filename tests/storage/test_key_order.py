@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_storage._key_order import RUN_KEYS, SPAN_KEYS, KeyOrder, Moment
+from streambus_storage._memtable.key_order import RUN_KEYS, SPAN_KEYS, KeyOrder, Moment
 
 if TYPE_CHECKING:
     from collections.abc import Callable

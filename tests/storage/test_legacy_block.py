@@ -8,13 +8,13 @@ import msgpack
 import pytest
 
 from streambus_storage import CorruptionError, LSMTree, Options, RealFileSystem, repair
-from streambus_storage._block import CODECS, seal
-from streambus_storage._data_block import Packed
-from streambus_storage._legacy_block import columns_to_rows
-from streambus_storage._levels import TableMeta, VersionEdit
-from streambus_storage._manifest import Manifest
-from streambus_storage._manifest_format import ManifestEdit, ManifestState
-from streambus_storage._sstable_format import Footer, encode_footer
+from streambus_storage._manifest.format import ManifestEdit, ManifestState
+from streambus_storage._manifest.manifest import Manifest
+from streambus_storage._manifest.version import TableMeta, VersionEdit
+from streambus_storage._sstable.block import CODECS, seal
+from streambus_storage._sstable.data_block import Packed
+from streambus_storage._sstable.format import Footer, encode_footer
+from streambus_storage._sstable.legacy_block import columns_to_rows
 
 VECTOR = json.loads((Path(__file__).parents[2] / "docs/formats/vectors/sstable.json").read_text())
 

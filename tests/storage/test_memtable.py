@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streambus_storage._memtable import MemTable
+from streambus_storage._memtable.memtable import MemTable
 
 if TYPE_CHECKING:
-    from streambus_storage._intervals import Intervals
+    from streambus_storage._memtable.range_tombstones import Intervals
 
 keys = st.integers(0, 30).map(lambda number: b"%02d" % number)
 operations = st.lists(

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_storage import LSMTree, Options
-from streambus_storage._key_order import RUN_KEYS
-from streambus_storage._table_builder import TableBuilder
+from streambus_storage._memtable.key_order import RUN_KEYS
+from streambus_storage._sstable.builder import TableBuilder
 from streambus_storage.testing import random_source
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pathlib import Path
     from random import Random
 
-    from streambus_storage._jobs import FlushJob
+    from streambus_storage._compaction.jobs import FlushJob
 
 WRITES = 5 * RUN_KEYS
 

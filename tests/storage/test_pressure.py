@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_storage import LSMTree, Options, Pressure, WriteBatch, WriteStallError
-from streambus_storage._pressure import (
+from streambus_storage._compaction.write_stall import (
     BYTES_PER_SECOND_MAX,
     HALVINGS,
     LUMP_SECONDS,

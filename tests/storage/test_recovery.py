@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from streambus_storage import CorruptionError, LSMTree
-from streambus_storage._log_files import LogFiles
-from streambus_storage._manifest_format import Segment
-from streambus_storage._names import segment_path
-from streambus_storage._wal_format import encode_put, encode_wal_header, wal_seed
-from streambus_storage._wal_reader import RecoveryReport, replay
+from streambus_storage._env.filenames import segment_path
+from streambus_storage._manifest.format import Segment
+from streambus_storage._wal.format import encode_put, encode_wal_header, wal_seed
+from streambus_storage._wal.log_files import LogFiles
+from streambus_storage._wal.reader import RecoveryReport, replay
 from streambus_storage.testing import SimulatedFileSystem, SimulatedWorld
 from tests.storage.scenarios.disk import (
     PATH,

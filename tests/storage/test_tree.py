@@ -28,7 +28,7 @@ from streambus_storage import (
     WriteBatch,
     WriteStallError,
 )
-from streambus_storage._block import CODEC_LZ4, CODEC_ZSTD, compress
+from streambus_storage._sstable.block import CODEC_LZ4, CODEC_ZSTD, compress
 
 SMALL = Options(memtable_bytes=4096, table_bytes=4096, block_bytes=256, raw_value_bytes=512)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streambus_storage._wal_format import (
+from streambus_storage._wal.format import (
     WAL_HEADER_BYTES,
     WalRecord,
     decode_record,
@@ -15,7 +15,7 @@ from streambus_storage._wal_format import (
     encode_wal_header,
     wal_seed,
 )
-from streambus_storage._wal_reader import judge, scan_segment
+from streambus_storage._wal.reader import judge, scan_segment
 
 HEADER = encode_wal_header(3, 99)
 SEED = wal_seed(HEADER)

@@ -17,22 +17,17 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_storage import (
-    DiskFullError,
-    LSMTree,
-    Options,
-    _jobs,
-    _worker_process,
-    _worker_process_main,
-)
-from streambus_storage._pacer import Cancelled
+from streambus_storage import DiskFullError, LSMTree, Options
+from streambus_storage._compaction import jobs, worker_process_main
+from streambus_storage._engine import worker_process
+from streambus_storage._env.pacer import Cancelled
 from tests.storage.scenarios.disk import new_world, open_tree
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from streambus_storage import KeyPartitioner
-    from streambus_storage._worker_process import Helper
+    from streambus_storage._engine.worker_process import Helper
 
 COUNT = 1_500
 
@@ -44,7 +39,7 @@ def partition_of(key: bytes) -> bytes:
 
 @pytest.fixture(autouse=True)
 def _every_job_counts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_worker_process, "LEAST_ENTRIES", 100)
+    monkeypatch.setattr(worker_process, "LEAST_ENTRIES", 100)
 
 
 def helpers(tree: LSMTree) -> list[Helper]:
@@ -215,7 +210,7 @@ def test_what_is_no_message_ends_the_conversation() -> None:
     reader, writer = os.pipe()
     os.write(writer, b"site customized\n")
     with pytest.raises(EOFError, match="b'site'"):
-        _worker_process_main.receive(reader)
+        worker_process_main.receive(reader)
     os.close(reader)
     os.close(writer)
 
@@ -249,7 +244,7 @@ def test_damaged_segment_is_flushed_from_memory(tmp_path: Path) -> None:
 
 
 def test_idle_helper_is_ended(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_worker_process, "IDLE_SECONDS", 0.05)
+    monkeypatch.setattr(worker_process, "IDLE_SECONDS", 0.05)
     with LSMTree.open(str(tmp_path / "tree")) as tree:
         write_everything(tree)
         ended = threading.Event()
@@ -274,14 +269,14 @@ def test_closing_does_not_wait_for_a_helper_that_hangs(
         for number in range(COUNT):
             tree.put(b"%05d" % number, b"w")
         store = tree._store
-        job = _jobs.FlushJob(str(path), _worker_process.portable(store.options), 1, 0, 1, 1)
+        job = jobs.FlushJob(str(path), worker_process.portable(store.options), 1, 0, 1, 1)
         with pytest.raises(Cancelled):
             helpers(tree)[0].run(job, lambda: True)
         assert not running(tree)
         tree.flush()
         [process] = running(tree)
         process.send_signal(signal.SIGSTOP)
-        monkeypatch.setattr(_worker_process, "_EXIT_SECONDS", 0.1)
+        monkeypatch.setattr(worker_process, "_EXIT_SECONDS", 0.1)
     with LSMTree.open(str(path)) as tree:
         assert set(dict(tree.scan()).values()) == {b"w"}
 
@@ -295,7 +290,7 @@ class ThreadInsteadOfProcess:
         self.stdin, self.stdout = open(requests, "wb", 0), open(answers, "rb", 0)  # noqa: SIM115 - closed by its user
 
         def run() -> None:
-            _worker_process_main.main(child_reads, child_writes)
+            worker_process_main.main(child_reads, child_writes)
             os.close(child_reads)
             os.close(child_writes)
 
@@ -337,7 +332,7 @@ def test_helper_offers_its_core_after_each_slice_and_keeps_to_its_rate(
         offers += 1
 
     monkeypatch.setattr("os.sched_yield", count)
-    monkeypatch.setattr(_worker_process_main, "SLICE_SECONDS", 0.0)
+    monkeypatch.setattr(worker_process_main, "SLICE_SECONDS", 0.0)
     with LSMTree.open(str(tmp_path / "offers")) as tree:
         source = random.Random(1)
         for number in source.sample(range(20 * COUNT), 20 * COUNT):
@@ -364,7 +359,7 @@ def test_helper_offers_its_core_while_it_starts_and_is_left_in_peace_afterwards(
         "import os, signal, sys\n"
         "offers = []\n"
         "os.sched_yield = lambda: offers.append(None)\n"
-        f"{_worker_process._BOOTSTRAP}\n"  # ends at once: nobody has a request
+        f"{worker_process._BOOTSTRAP}\n"  # ends at once: nobody has a request
         "print(len(offers), signal.getitimer(signal.ITIMER_REAL), file=sys.stderr)"
     )
     ran = subprocess.run(
@@ -407,13 +402,13 @@ def test_helper_ends_when_its_tree_goes_in_the_middle(tmp_path: Path, in_threads
             store = tree._store
             assert store.segment_length(1) is None, "it is still written to"
             length = store.target[0].file.size
-            job = _jobs.FlushJob(path, _worker_process.portable(store.options), 1, length, 1, COUNT)
-            helper = _worker_process.Helper(store)  # one of the test's own: no worker has it
+            job = jobs.FlushJob(path, worker_process.portable(store.options), 1, length, 1, COUNT)
+            helper = worker_process.Helper(store)  # one of the test's own: no worker has it
             requests, answers = helper._start()
             if after != "nothing":
-                _worker_process_main.send(requests, pickle.dumps(job))
+                worker_process_main.send(requests, pickle.dumps(job))
             if after == "number":
-                assert pickle.loads(_worker_process_main.receive(answers)) == ("number", None)
+                assert pickle.loads(worker_process_main.receive(answers)) == ("number", None)
             process = helper._process
             assert process is not None
             process.kill()
@@ -439,7 +434,7 @@ def test_full_disk_is_told_by_the_helper(
         for number in range(COUNT):
             tree.put(b"%05d" % number, b"v")
         with monkeypatch.context() as patch:
-            patch.setattr("streambus_storage._table_builder.TableBuilder.finish", full)
+            patch.setattr("streambus_storage._sstable.builder.TableBuilder.finish", full)
             with pytest.raises(DiskFullError):
                 tree.flush()
         tree.flush()
@@ -449,7 +444,7 @@ def test_full_disk_is_told_by_the_helper(
 def test_large_batches_start_the_helper_ahead_of_the_flush(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_worker_process, "IDLE_SECONDS", 600.0)
+    monkeypatch.setattr(worker_process, "IDLE_SECONDS", 600.0)
     with LSMTree.open(tmp_path / "tree", Options(memtable_bytes=1 << 20)) as tree:
         for number in range(COUNT):
             tree.put(b"%05d" % number, b"v")

@@ -8,7 +8,7 @@ from tests.repository.conftest import ROOT
 
 
 def commands(guide: str, heading: str = "") -> list[str]:
-    """Return the ``sh`` blocks of ``docs/guides/GUIDE.md``, or of one of its sections."""
-    text = (ROOT / "docs" / "guides" / f"{guide}.md").read_text(encoding="utf-8")
+    """Return the ``sh`` blocks of ``docs/operations/GUIDE.md``, or of one of its sections."""
+    text = (ROOT / "docs" / "operations" / f"{guide}.md").read_text(encoding="utf-8")
     section = text.split(f"\n## {heading}\n")[1].partition("\n## ")[0] if heading else text
     return re.findall(r"^```sh\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)

@@ -5,7 +5,6 @@ from contextlib import suppress
 
 import pytest
 
-from streambus_broker.coordinators import transactions
 from streambus_broker.coordinators.entries import (
     Entry,
     Key,
@@ -15,9 +14,10 @@ from streambus_broker.coordinators.entries import (
     State,
     TransactionValue,
 )
+from streambus_broker.coordinators.txn import state as transactions
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_TOPIC
-from tests.regressions.test_old_metadata_leaves_no_transaction_hanging import (
+from tests.transactions.test_old_metadata_leaves_no_transaction_hanging import (
     FULL,
     MOVED,
     node_of,

@@ -1,4 +1,4 @@
-"""Failures of other systems that no other test covers (`docs/internals/failures.md`)."""
+"""Failures of other systems that no other test covers (`docs/testing/failures.md`)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from streambus_broker.log.producers import ProducerLimits, ProducerStates
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import Admin, AsyncAdmin, AsyncConsumer, AsyncProducer, Consumer, Producer
-from streambus_client import _transactions as client_transactions
+from streambus_client._producer import transactions as client_transactions
 from streambus_client.errors import ClientError
 from streambus_protocol import ErrorCode
 from tests.cluster.batches import header_of

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from streambus_broker.http.group_metrics import group_metrics
+from streambus_broker.http.metrics.groups import group_metrics
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
 

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.coordinators import limits, transactions
 from streambus_broker.coordinators.entries import Entry, decode_entry, encode_entry
-from streambus_broker.coordinators.named_producers import NAME_LENGTH_MAX
+from streambus_broker.coordinators.txn import limits, state
+from streambus_broker.coordinators.txn.transactional_ids import NAME_LENGTH_MAX
 from streambus_broker.errors import RefusedError
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin
@@ -83,13 +83,13 @@ def test_each_writer_leaves_room_for_the_next_also_after_a_replay():
             for address in "abca"
         ]
         assert accepted == [LIMIT, LIMIT // 2, LIMIT // 4, 0]
-        replayed = transactions.Transactions()
+        replayed = state.Transactions()
         for transaction_id, value in transactor.known.by_id.items():
-            entry = Entry(transactions.key_of(transaction_id), value)
+            entry = Entry(state.key_of(transaction_id), value)
             replayed.apply(decode_entry(*encode_entry(entry)))
         assert [replayed.outcome_usage.of(f"client {each}") for each in "abc"] == accepted[:3]
         for transaction_id in transactor.known.by_id:
-            replayed.apply(Entry(transactions.key_of(transaction_id), None))
+            replayed.apply(Entry(state.key_of(transaction_id), None))
         assert replayed.outcome_usage.total == replayed.open_usage.total == 0
 
     play(script)
@@ -122,8 +122,8 @@ def test_names_are_limited_in_number_and_length() -> None:
 
 def test_room_comes_back_though_one_batch_cannot_name_all(monkeypatch: pytest.MonkeyPatch) -> None:
     count = 4200
-    monkeypatch.setattr(transactions, "KEEP_MS", 0)
-    monkeypatch.setattr(transactions, "KEEP_NAME_MS", 0)
+    monkeypatch.setattr(state, "KEEP_MS", 0)
+    monkeypatch.setattr(state, "KEEP_NAME_MS", 0)
 
     async def script(transactor: Transactor) -> None:
         names = [str(number).ljust(NAME_LENGTH_MAX, "\N{BUS}") for number in range(count)]

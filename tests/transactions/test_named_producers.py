@@ -6,8 +6,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.coordinators import named_producers, transactions
-from streambus_broker.coordinators.claims import Kept
 from streambus_broker.coordinators.entries import (
     Entry,
     Key,
@@ -17,7 +15,9 @@ from streambus_broker.coordinators.entries import (
     State,
     encode_entry,
 )
+from streambus_broker.coordinators.group.offsets import Kept
 from streambus_broker.coordinators.shard import Shard
+from streambus_broker.coordinators.txn import state, transactional_ids
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
 
@@ -36,7 +36,7 @@ class Log:
         self.records: list[tuple[bytes, bytes | None]] = []
 
     @property
-    def known(self) -> transactions.Transactions:
+    def known(self) -> state.Transactions:
         return self.shard.transactions
 
     def write(self, entries: Iterable[Entry]) -> None:
@@ -46,17 +46,17 @@ class Log:
             self.records.append(record)
 
     def enlist(self, number: int, epoch: int = 0) -> None:
-        self.write(transactions.enlist(self.known, number, epoch, WHERE, "", 0, reused=True))
+        self.write(state.enlist(self.known, number, epoch, WHERE, "", 0, reused=True))
 
     def end(self, number: int, *, commit: bool) -> None:
-        self.write(transactions.end(self.known, number, 0, commit=commit, wrote=True))
-        self.write(transactions.told(self.known, number, {1}))
+        self.write(state.end(self.known, number, 0, commit=commit, wrote=True))
+        self.write(state.told(self.known, number, {1}))
 
 
 @pytest.fixture
 def log() -> Log:
     log = Log()
-    log.write(named_producers.initialize(log.known, "copier", None, OLD, 1000, 0))
+    log.write(transactional_ids.initialize(log.known, "copier", None, OLD, 1000, 0))
     return log
 
 
@@ -64,33 +64,35 @@ def test_an_id_is_used_for_one_transaction_after_the_other(log: Log) -> None:
     for commit in (True, False, True):
         log.enlist(OLD)
         assert log.known.by_id[OLD].state is State.OPEN
-        log.write(transactions.end(log.known, OLD, 0, commit=commit, wrote=True))
+        log.write(state.end(log.known, OLD, 0, commit=commit, wrote=True))
         with pytest.raises(RefusedError, match="on its way"):  # a marker is not there yet
             log.enlist(OLD)
-        log.write(transactions.told(log.known, OLD, {1}))
+        log.write(state.told(log.known, OLD, {1}))
 
 
 def test_a_successor_ends_what_is_open_and_fences(log: Log) -> None:
     log.enlist(OLD)
-    log.write(named_producers.initialize(log.known, "copier", None, NEW, 1000, 0))
+    log.write(transactional_ids.initialize(log.known, "copier", None, NEW, 1000, 0))
     assert log.known.by_id[OLD].state is State.ABORTED
     with pytest.raises(RefusedError) as refused:
         log.enlist(OLD)
     assert refused.value.code is ErrorCode.INVALID_PRODUCER_EPOCH
-    log.write(transactions.told(log.known, OLD, {1}))
+    log.write(state.told(log.known, OLD, {1}))
     log.enlist(OLD, epoch=1)
 
 
 @pytest.mark.parametrize("timed_out", [False, True])
 def test_a_name_gets_a_new_id_after_its_last_epoch(log: Log, timed_out: bool) -> None:
-    last = named_producers.EPOCHS_END - 1
+    last = transactional_ids.EPOCHS_END - 1
     log.write([Entry(Key(Kind.PRODUCER, "copier", ""), ProducerValue(OLD, last, 1000, 0))])
     log.enlist(OLD, last)
     if timed_out:
-        log.write(transactions.abort(log.known, OLD, 0))
+        log.write(state.abort(log.known, OLD, 0))
     for spare in (NEW, 7 << 32):  # the first answer is lost
         log.write(
-            named_producers.end(log.known, "copier", (OLD, last), spare, 0, commit=False, bump=True)
+            transactional_ids.end(
+                log.known, "copier", (OLD, last), spare, 0, commit=False, bump=True
+            )
         )
         assert log.known.producers["copier"][:2] == (NEW, 0)
     assert log.known.by_id[OLD].state is State.ABORTED
@@ -98,31 +100,31 @@ def test_a_name_gets_a_new_id_after_its_last_epoch(log: Log, timed_out: bool) ->
 
 def test_a_producer_hears_that_its_transaction_was_aborted_without_it(log: Log) -> None:
     log.enlist(OLD)
-    log.write(transactions.abort(log.known, OLD, 0))
-    log.write(transactions.told(log.known, OLD, {1}))
+    log.write(state.abort(log.known, OLD, 0))
+    log.write(state.told(log.known, OLD, {1}))
     with pytest.raises(RefusedError):
-        transactions.check_producer(log.known, OLD, 0, "copier")
+        state.check_producer(log.known, OLD, 0, "copier")
 
 
 def test_offsets_are_held_until_the_end_and_survive_the_coordinator(log: Log) -> None:
     first, second = (Kept(1, "t", 0, offset, -1, "") for offset in (5, 9))
-    log.write(transactions.hold(log.known, "g", OLD, 1, [first]))
-    log.write(transactions.hold(log.known, "g", OLD, 1, [second]))
+    log.write(state.hold(log.known, "g", OLD, 1, [first]))
+    log.write(state.hold(log.known, "g", OLD, 1, [second]))
     successor = Log()
     for place, record in enumerate(log.records):
         successor.shard.play(place, *record)
-    assert not transactions.held_for(successor.known, OLD, 0), "a late marker releases nothing"
-    assert transactions.held_for(successor.known, OLD, 1) == {"g": [second]}
-    log.write([transactions.release("g", OLD)])
-    assert transactions.held_for(log.known, OLD, 1) == {}
+    assert not state.held_for(successor.known, OLD, 0), "a late marker releases nothing"
+    assert state.held_for(successor.known, OLD, 1) == {"g": [second]}
+    log.write([state.release("g", OLD)])
+    assert state.held_for(log.known, OLD, 1) == {}
 
 
 def test_a_name_is_kept_while_it_is_used(log: Log) -> None:
     log.enlist(OLD)
     log.end(OLD, commit=True)
-    log.write(transactions.forget(log.known, transactions.KEEP_NAME_MS))
+    log.write(state.forget(log.known, state.KEEP_NAME_MS))
     assert OLD not in log.known.by_id
     assert list(log.known.producers) == ["copier"]
-    log.write(transactions.forget(log.known, 2 * transactions.KEEP_NAME_MS))
+    log.write(state.forget(log.known, 2 * state.KEEP_NAME_MS))
     assert not log.known.producers
     assert not log.known.names

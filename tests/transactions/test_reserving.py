@@ -8,7 +8,7 @@ import random
 import pytest
 
 from streambus_broker.coordinators.entries import State
-from streambus_broker.coordinators.reserving import next_transaction
+from streambus_broker.coordinators.txn.reservation import next_transaction
 from streambus_client import AsyncAdmin, AsyncProducer
 from tests.cluster.calm import CalmCluster
 from tests.cluster.mutant_planting import planted

@@ -9,9 +9,10 @@ from __future__ import annotations
 import copy
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from streambus_broker.coordinators import reserving, transactions
 from streambus_broker.coordinators.entries import Participant, State, encode_entry
 from streambus_broker.coordinators.shard import Shard
+from streambus_broker.coordinators.txn import reservation
+from streambus_broker.coordinators.txn import state as transactions
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.transactions import (
     TRANSACTIONAL,
@@ -99,7 +100,7 @@ class World:
 
     def __init__(self, transaction_count: int = 2) -> None:
         self.transaction_count = transaction_count
-        self.reservations = reserving.Reservations()
+        self.reservations = reservation.Reservations()
         self.partitions = [Partition() for _ in range(PARTITIONS)]
         self.log: list[tuple[bytes, bytes | None]] = []
         self.shard = Shard()
@@ -278,11 +279,11 @@ class World:
 
     def _withdraw(self, _: int) -> None:
         """The time of reservations is over."""
-        self.write(self.reservations.withdraw(self.shard.transactions, 2 * reserving.BUSY_S))
+        self.write(self.reservations.withdraw(self.shard.transactions, 2 * reservation.BUSY_S))
 
     def _replace(self, _: int) -> None:
         """Another broker coordinates: it has the log, and no more."""
-        self.shard, self.reservations = Shard(), reserving.Reservations()
+        self.shard, self.reservations = Shard(), reservation.Reservations()
         for offset, (key, value) in enumerate(self.log):
             self.shard.play(offset, key, value)
         self._tell(list(self.shard.transactions.unsettled))

@@ -1,4 +1,4 @@
-# Written by `python -m tests.repository.chart_files`; do not edit by hand.
+# Written by `python -m tools.chart_files`; do not edit by hand.
 {{- $replicas := ternary 1 (int .Values.replicas) (kindIs "invalid" .Values.replicas) }}
 {{- $voters := int .Values.voters }}
 {{- if and (gt $replicas 0) (lt $replicas $voters) }}

@@ -1,4 +1,4 @@
-# The operator, with rights in its own namespace only. docs/guides/kubernetes-operator.md
+# The operator, with rights in its own namespace only. docs/operations/kubernetes-operator.md
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: streambus-operator}

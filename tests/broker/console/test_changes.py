@@ -19,8 +19,8 @@ from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer, TopicPartition
 from tests.broker.conftest import config_for
 from tests.broker.console.conftest import HOSTILE, Page
+from tests.broker.lifecycle.test_process import Process
 from tests.broker.secured import Certificates
-from tests.broker.test_process import Process
 from tests.repository.test_command_guide import run_line
 from tests.support.waiting import wait_until
 

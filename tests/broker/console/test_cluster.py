@@ -17,7 +17,7 @@ from streambus_broker.http.console.positions import NAMED_MAX
 from streambus_client import Admin, Consumer, Producer, TopicPartition
 from tests.broker.conftest import config_for
 from tests.broker.console.conftest import Site
-from tests.broker.test_process import Process
+from tests.broker.lifecycle.test_process import Process
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:

@@ -16,12 +16,12 @@ import pytest
 
 from streambus_broker import Broker
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.http.console.finding import Budget, Found, find
 from streambus_broker.http.console.live import rest_s
 from streambus_broker.http.console.positions import Positions, read_positions, write_positions
 from streambus_broker.http.console.query import parse
 from streambus_broker.http.console.reading import Reader
-from streambus_broker.http.visitor import Visitor
+from streambus_broker.http.console.search import Budget, Found, find
+from streambus_broker.http.local_connection import Visitor
 from streambus_client import Admin, Consumer, Producer
 from streambus_protocol import (
     ACKS_LEADER,

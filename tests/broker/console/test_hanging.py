@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker import EmbeddedBroker
-from streambus_broker.coordinators.classic import assigned_partitions
+from streambus_broker.coordinators.group.classic import assigned_partitions
 from streambus_broker.http.console import groups
 from streambus_broker.requests.groups import without_hidden_topics
 from streambus_client import Admin, Consumer, Producer

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from streambus_broker.http.console.formatting import lasting, moment, number, size
 from streambus_broker.http.console.positions import Positions, read_positions, write_positions
-from streambus_broker.http.console.showing import Form, preview, show
-from streambus_broker.http.console.wording import lasting, moment, number, size
+from streambus_broker.http.console.render import Form, preview, show
 
 OURS = {"div", "pre", "details", "summary", "ul", "li", "b", "i", "small", "span"}
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from streambus_protocol import BatchFlags, ProducerStamp, flatten_headers, kafka
-from tests.protocol.vectors import FOLDER
+from tools.protocol_vectors import FOLDER
 
 VECTORS = FOLDER / "kafka-batch.json"
 

@@ -57,7 +57,7 @@ def test_foreign_codecs_agree_about_new_random_messages() -> None:
 
 
 def test_declarations_are_those_of_the_schemas() -> None:
-    from tests.commands.kafka_messages import PACKAGE, render
+    from tools.kafka_messages import PACKAGE, render
 
     try:
         files = render(with_errors=are_wanted())

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from streambus_storage._filesystem import FileSystem, RealFileSystem
+from streambus_storage._env.filesystem import FileSystem, RealFileSystem
 from streambus_storage.testing import (
     CUT_MODES,
     Call,

@@ -16,20 +16,20 @@ from typing import TYPE_CHECKING, Any, Self, TextIO
 import anyio
 
 from streambus_broker._compat import BrokerAliases
-from streambus_broker.backup.conducting import Conductor
+from streambus_broker.backup.coordinator import Conductor
 from streambus_broker.config.addresses import OFF, split_address
 from streambus_broker.config.advertised import check_advertised
 from streambus_broker.controller.commands import DeleteTopic
 from streambus_broker.controller.state import ClusterState
-from streambus_broker.coordinators.ends import ASK_S, Ends
-from streambus_broker.coordinators.enlisting import Enlisting
-from streambus_broker.coordinators.hanging import CHECK_S as HANGING_S
-from streambus_broker.coordinators.hanging import HangingTransactions
-from streambus_broker.coordinators.markers import Markers
-from streambus_broker.coordinators.office import EXPIRE_S, Coordinators
-from streambus_broker.coordinators.office import LOOK_S as COORDINATE_S
+from streambus_broker.coordinators.add_partitions import Enlisting
+from streambus_broker.coordinators.end_offsets import ASK_S, Ends
+from streambus_broker.coordinators.service import EXPIRE_S, Coordinators
+from streambus_broker.coordinators.service import LOOK_S as COORDINATE_S
+from streambus_broker.coordinators.txn.hanging import CHECK_S as HANGING_S
+from streambus_broker.coordinators.txn.hanging import HangingTransactions
+from streambus_broker.coordinators.txn.markers import Markers
 from streambus_broker.data_directory import DataDirectory
-from streambus_broker.doors import Doors, steady_clock_s
+from streambus_broker.environment import Doors, steady_clock_s
 from streambus_broker.errors import DataDirectoryError, RefusedError, StoredStateError
 from streambus_broker.http.history import History
 from streambus_broker.jobs import Jobs
@@ -54,11 +54,11 @@ from streambus_broker.partitions.node import Node
 from streambus_broker.partitions.stamps import LOOK_S as STAMP_S
 from streambus_broker.partitions.throttle import Throttle
 from streambus_broker.partitions.upkeep import CHECKPOINT_S, Upkeep
+from streambus_broker.quorum.bootstrap import find_origin
 from streambus_broker.quorum.identity import keep_group, note_damage, note_repair
 from streambus_broker.quorum.joining import be_taken_in, seeds, withdraw
 from streambus_broker.quorum.metadata import MetadataQuorum
 from streambus_broker.quorum.opening import identify, inspect
-from streambus_broker.quorum.origin import find_origin
 from streambus_broker.quorum.raft_log import LogGapError
 from streambus_broker.requests.guarding import begin_upkeep, problems, set_rules
 from streambus_broker.requests.links import LinksApi
@@ -67,7 +67,7 @@ from streambus_broker.requests.pipeline import Pipeline
 from streambus_broker.requests.table import Handlers, link_rows, make_handlers, make_table
 from streambus_broker.requests.tracing import trace_requests
 from streambus_broker.schemas.registry import Registry
-from streambus_broker.scrubbing.rounds import Scrubber, scrub
+from streambus_broker.scrubbing.scrubber import Scrubber, scrub
 from streambus_broker.security.loading import load_credentials
 from streambus_broker.status.reporter import StatusReporter
 from streambus_broker.status.stalls import LOOK_S as STALLS_S
@@ -287,7 +287,7 @@ class Broker(BrokerAliases):
     async def _listen_for_kafka(self, server: DataServer) -> None:
         """Open the port for Kafka's clients."""
         from streambus_broker.kafka.connection import KafkaConnection  # imported only if used
-        from streambus_broker.kafka.groups import KafkaGroups
+        from streambus_broker.kafka.group.service import KafkaGroups
 
         config, node, pipeline = self.config, self.node, self.pipeline
         groups = KafkaGroups(node, self.coordinators)

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from streambus_broker.config.broker import BrokerConfig
-    from streambus_broker.doors import Doors
+    from streambus_broker.environment import Doors
     from streambus_broker.telemetry.logs import Logger
 
 DAMAGE_REMEDY = (

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Self, TextIO
 from streambus_broker.broker import Broker
 from streambus_broker.config.addresses import OFF
 from streambus_broker.config.broker import BrokerConfig, LeftOpen
-from streambus_broker.doors import event_loop
+from streambus_broker.environment import event_loop
 from streambus_broker.errors import ServeTimeoutError
 from streambus_broker.system import require_supported_system
 

@@ -14,6 +14,30 @@ from typing import TYPE_CHECKING, Any
 from streambus_client._version import __version__
 
 if TYPE_CHECKING:
+    from streambus_client._admin.backup import BackupStatus
+    from streambus_client._admin.cluster import (
+        ClusterDescription,
+        ClusterMember,
+        Election,
+        PartitionTrouble,
+    )
+    from streambus_client._admin.groups import (
+        GroupInfo,
+        GroupListing,
+        GroupPartitionInfo,
+        MemberInfo,
+    )
+    from streambus_client._admin.imports import ImportPosition, LogSlice
+    from streambus_client._admin.links import LinkStatus, LinkTopic
+    from streambus_client._admin.reassignments import (
+        ClusterSetting,
+        CopyProgress,
+        ReplicaCopy,
+        ReplicaMove,
+    )
+    from streambus_client._admin.replica_check import ReplicaDifference
+    from streambus_client._admin.transactions import TransactionInfo
+    from streambus_client._admin.users import User
     from streambus_client._aio._admin import AsyncAdmin
     from streambus_client._aio._consumer import AsyncConsumer
     from streambus_client._aio._futures import AsyncSendFuture, AsyncSendManyFuture
@@ -21,7 +45,6 @@ if TYPE_CHECKING:
     from streambus_client._aio._link_client import AsyncLinkClient
     from streambus_client._aio._producer import AsyncProducer
     from streambus_client._aio._transactions import AsyncTransaction
-    from streambus_client._backup_operations import BackupStatus
     from streambus_client._blocking._admin import Admin
     from streambus_client._blocking._consumer import Consumer
     from streambus_client._blocking._futures import SendFuture, SendManyFuture
@@ -31,32 +54,10 @@ if TYPE_CHECKING:
     from streambus_client._circuit import BrokerCircuit
     from streambus_client._cli._json_records import record_as_json
     from streambus_client._cli._places import parse_time
-    from streambus_client._cluster_operations import (
-        ClusterDescription,
-        ClusterMember,
-        Election,
-        PartitionTrouble,
-    )
-    from streambus_client._comparing import ReplicaDifference
-    from streambus_client._copies import (
-        ClusterSetting,
-        CopyProgress,
-        ReplicaCopy,
-        ReplicaMove,
-    )
-    from streambus_client._group_admin import (
-        GroupInfo,
-        GroupListing,
-        GroupPartitionInfo,
-        MemberInfo,
-    )
-    from streambus_client._group_options import ConsumerHealth, Retry
+    from streambus_client._group.options import ConsumerHealth, Retry
     from streambus_client._health.assessment import assess_cluster
     from streambus_client._health.report import ClusterFacts, ClusterHealth, HealthProblem
-    from streambus_client._importing import ImportPosition, LogSlice
-    from streambus_client._links import LinkStatus, LinkTopic
     from streambus_client._security import Security
-    from streambus_client._transaction_admin import TransactionInfo
     from streambus_client._types import (
         BrokerHealth,
         BrokerInfo,
@@ -75,7 +76,6 @@ if TYPE_CHECKING:
         TopicListing,
         TopicPartition,
     )
-    from streambus_client._users import User
     from streambus_client._waits import Waiting
     from streambus_client.errors import ClientError
 
@@ -148,12 +148,12 @@ __all__ = [
 ]
 
 _HOMES = {
-    "Retry": "streambus_client._group_options",
-    "MemberInfo": "streambus_client._group_admin",
-    "GroupPartitionInfo": "streambus_client._group_admin",
-    "GroupListing": "streambus_client._group_admin",
-    "GroupInfo": "streambus_client._group_admin",
-    "ConsumerHealth": "streambus_client._group_options",
+    "Retry": "streambus_client._group.options",
+    "MemberInfo": "streambus_client._admin.groups",
+    "GroupPartitionInfo": "streambus_client._admin.groups",
+    "GroupListing": "streambus_client._admin.groups",
+    "GroupInfo": "streambus_client._admin.groups",
+    "ConsumerHealth": "streambus_client._group.options",
     "Admin": "streambus_client._blocking._admin",
     "AsyncAdmin": "streambus_client._aio._admin",
     "AsyncConsumer": "streambus_client._aio._consumer",
@@ -161,45 +161,45 @@ _HOMES = {
     "AsyncProducer": "streambus_client._aio._producer",
     "AsyncSendFuture": "streambus_client._aio._futures",
     "AsyncTransaction": "streambus_client._aio._transactions",
-    "TransactionInfo": "streambus_client._transaction_admin",
+    "TransactionInfo": "streambus_client._admin.transactions",
     "Transaction": "streambus_client._blocking._transactions",
     "AsyncSendManyFuture": "streambus_client._aio._futures",
     "BrokerCircuit": "streambus_client._circuit",
-    "BackupStatus": "streambus_client._backup_operations",
+    "BackupStatus": "streambus_client._admin.backup",
     "BrokerHealth": "streambus_client._types",
     "BrokerInfo": "streambus_client._types",
     "ClientError": "streambus_client.errors",
     "ClientHealth": "streambus_client._types",
-    "ClusterDescription": "streambus_client._cluster_operations",
+    "ClusterDescription": "streambus_client._admin.cluster",
     "ClusterFacts": "streambus_client._health.report",
     "ClusterHealth": "streambus_client._health.report",
     "HealthProblem": "streambus_client._health.report",
     "assess_cluster": "streambus_client._health.assessment",
     "ClusterInfo": "streambus_client._types",
-    "ClusterMember": "streambus_client._cluster_operations",
-    "ClusterSetting": "streambus_client._copies",
-    "AuditCheck": "streambus_client._audit",
-    "CopyProgress": "streambus_client._copies",
-    "ReplicaCopy": "streambus_client._copies",
-    "ReplicaDifference": "streambus_client._comparing",
-    "ReplicaMove": "streambus_client._copies",
+    "ClusterMember": "streambus_client._admin.cluster",
+    "ClusterSetting": "streambus_client._admin.reassignments",
+    "AuditCheck": "streambus_client._admin.audit",
+    "CopyProgress": "streambus_client._admin.reassignments",
+    "ReplicaCopy": "streambus_client._admin.reassignments",
+    "ReplicaDifference": "streambus_client._admin.replica_check",
+    "ReplicaMove": "streambus_client._admin.reassignments",
     "ComponentStatus": "streambus_client._types",
     "Consumer": "streambus_client._blocking._consumer",
-    "Election": "streambus_client._cluster_operations",
+    "Election": "streambus_client._admin.cluster",
     "Headers": "streambus_client._types",
     "AsyncLinkClient": "streambus_client._aio._link_client",
-    "LinkStatus": "streambus_client._links",
-    "LinkTopic": "streambus_client._links",
+    "LinkStatus": "streambus_client._admin.links",
+    "LinkTopic": "streambus_client._admin.links",
     "record_as_json": "streambus_client._cli._json_records",
-    "LogSlice": "streambus_client._importing",
+    "LogSlice": "streambus_client._admin.imports",
     "Importer": "streambus_client._blocking._importer",
-    "ImportPosition": "streambus_client._importing",
+    "ImportPosition": "streambus_client._admin.imports",
     "PartitionInfo": "streambus_client._types",
     "PartitionOffsets": "streambus_client._types",
-    "PartitionTrouble": "streambus_client._cluster_operations",
+    "PartitionTrouble": "streambus_client._admin.cluster",
     "Producer": "streambus_client._blocking._producer",
     "Security": "streambus_client._security",
-    "User": "streambus_client._users",
+    "User": "streambus_client._admin.users",
     "Record": "streambus_client._types",
     "RecordColumns": "streambus_client._types",
     "RecordMetadata": "streambus_client._types",

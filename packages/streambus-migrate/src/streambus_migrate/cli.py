@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import typer
 
-from streambus_migrate import changing, converting, describing, moving, securing
+from streambus_migrate.commands import acls, config, copy, cutover, schemas
 
 app = typer.Typer(
     name="migrate",
@@ -18,19 +18,19 @@ app = typer.Typer(
     pretty_exceptions_enable=False,
 )
 for command in (
-    converting.config,
-    moving.plan,
-    moving.topics,
-    moving.copy,
-    moving.verify,
-    changing.groups,
-    changing.status,
-    changing.cutover,
-    changing.dual_write,
-    changing.rollback,
-    describing.schemas,
-    securing.acls,
-    securing.users,
+    config.config,
+    copy.plan,
+    copy.topics,
+    copy.copy,
+    copy.verify,
+    cutover.groups,
+    cutover.status,
+    cutover.cutover,
+    cutover.dual_write,
+    cutover.rollback,
+    schemas.schemas,
+    acls.acls,
+    acls.users,
 ):
     app.command()(command)
 

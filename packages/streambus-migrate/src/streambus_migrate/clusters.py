@@ -6,10 +6,10 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_client import AsyncAdmin, AsyncImporter, AsyncProducer
+from streambus_migrate.checkpoints import Checkpoints
 from streambus_migrate.errors import StoppedError
 from streambus_migrate.source.access import read_access
 from streambus_migrate.source.cluster import KafkaCluster
-from streambus_migrate.switching.checkpoints import Checkpoints
 from streambus_migrate.target import target_security
 
 if TYPE_CHECKING:

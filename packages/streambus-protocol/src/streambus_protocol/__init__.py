@@ -6,7 +6,42 @@ Start here: ``FrameDecoder`` cuts frames out of a stream, and ``APIS`` lists the
 storage and replication. ``docs/formats`` describes the bytes for other languages.
 """
 
-from streambus_protocol._apis import (
+from streambus_protocol._audit import AUDIT_START, FORGOTTEN, AuditReader, seal_entry
+from streambus_protocol._compat import BrokerHeartbeatRequest, BrokerHeartbeatResponse
+from streambus_protocol._error_code import ErrorCode
+from streambus_protocol._messages.admin import (
+    AlterClusterRequest,
+    AlterClusterResponse,
+    AlterGrantsRequest,
+    AlterGrantsResponse,
+    AlterQuotaRequest,
+    AlterQuotaResponse,
+    AuditHead,
+    ClusterSetting,
+    DescribeReplicasRequest,
+    DescribeReplicasResponse,
+    EpochStart,
+    ImportRequest,
+    ImportResponse,
+    PartitionReplicas,
+    PlannedMove,
+    ReadAuditRequest,
+    ReadAuditResponse,
+    RebalanceRequest,
+    RebalanceResponse,
+    RenewCertificateRequest,
+    RenewCertificateResponse,
+    ReplaceBrokerRequest,
+    ReplaceBrokerResponse,
+    ReplicaDigestRequest,
+    ReplicaDigestResponse,
+    ReplicaProgress,
+    RevokeCertificatesRequest,
+    RevokeCertificatesResponse,
+    SchemasRequest,
+    SchemasResponse,
+)
+from streambus_protocol._messages.apis import (
     APIS,
     Api,
     ApiKey,
@@ -16,8 +51,19 @@ from streambus_protocol._apis import (
     supported_ranges,
     version_for,
 )
-from streambus_protocol._audit import AUDIT_START, FORGOTTEN, AuditReader, seal_entry
-from streambus_protocol._backup_messages import (
+from streambus_protocol._messages.auth import (
+    AlterUserRequest,
+    AlterUserResponse,
+    AuthenticateRequest,
+    AuthenticateResponse,
+    EnrolRequest,
+    EnrolResponse,
+    NewTokenRequest,
+    NewTokenResponse,
+    PasswordKeys,
+    UserInfo,
+)
+from streambus_protocol._messages.backup import (
     BackupCheckRequest,
     BackupCheckResponse,
     BackupEndsRequest,
@@ -36,24 +82,8 @@ from streambus_protocol._backup_messages import (
     SavedObject,
     SavedPiece,
 )
-from streambus_protocol._batch_header import (
-    BATCH_HEADER_BYTES,
-    KAFKA_MAGIC,
-    NO_PRODUCER_ID,
-    RECORDS_MAX,
-    BatchFlags,
-    BatchHeader,
-    check_batch,
-    check_produced_batch,
-    detach_batch,
-    iterate_batches,
-    read_batch_header,
-    set_append_time,
-    set_producer,
-    set_settled,
-    stamp_batch,
-)
-from streambus_protocol._cluster_messages import (
+from streambus_protocol._messages.body import decode_message, encode_message
+from streambus_protocol._messages.cluster import (
     AlterMemberRequest,
     AlterMemberResponse,
     ClusterMember,
@@ -87,94 +117,12 @@ from streambus_protocol._cluster_messages import (
     SetReplicationFactorResponse,
     TopicPartition,
 )
-from streambus_protocol._codec import DECOMPRESSED_BYTES_MAX, Codec
-from streambus_protocol._columns import (
-    HEADERS_MAX,
-    NO_PRODUCER,
-    Columns,
-    Headers,
-    ProducerStamp,
-    decode_columns,
-    encode_batch,
-    flatten_headers,
-)
-from streambus_protocol._compat import BrokerHeartbeatRequest, BrokerHeartbeatResponse
-from streambus_protocol._coordination import (
+from streambus_protocol._messages.coordination import (
     COORDINATION_PARTITIONS,
     COORDINATION_TOPIC,
     coordination_partition,
 )
-from streambus_protocol._error_code import ErrorCode
-from streambus_protocol._frame import (
-    FRAME_BYTES_MAX,
-    HANDSHAKE_FRAME_BYTES_MAX,
-    Frame,
-    FrameDecoder,
-    FrameFlags,
-    encode_frame,
-)
-from streambus_protocol._group_messages import (
-    NEW_PARTITION,
-    NO_OFFSET,
-    OFFSET_EXPIRED,
-    AlterGroupRequest,
-    AlterGroupResponse,
-    BusyRange,
-    ClaimOffset,
-    ClaimResult,
-    CommitOffsetsRequest,
-    CommitOffsetsResponse,
-    CountMarkersRequest,
-    CountMarkersResponse,
-    DescribeGroupsRequest,
-    DescribeGroupsResponse,
-    GroupClaim,
-    GroupDescription,
-    GroupHeartbeatRequest,
-    GroupHeartbeatResponse,
-    GroupMember,
-    GroupOffset,
-    GroupPartition,
-    MarkerQuery,
-    OffsetRange,
-)
-from streambus_protocol._link_messages import (
-    AlterLinkRequest,
-    CopyDescription,
-    DescribeLinksRequest,
-    DescribeLinksResponse,
-    LinkData,
-    LinkDescription,
-    LinkFetchRequest,
-    LinkFetchResponse,
-    LinkGroupsRequest,
-    LinkGroupsResponse,
-    LinkOffset,
-    LinkOffsetsRequest,
-    LinkPosition,
-    LinkProgress,
-    LinkProgressRequest,
-    LinkProgressResponse,
-    LinkResponse,
-    LinkTopicsRequest,
-    LinkTopicsResponse,
-    LogEnd,
-    SourceTopic,
-)
-from streambus_protocol._login_messages import (
-    AlterUserRequest,
-    AlterUserResponse,
-    AuthenticateRequest,
-    AuthenticateResponse,
-    EnrolRequest,
-    EnrolResponse,
-    NewTokenRequest,
-    NewTokenResponse,
-    PasswordKeys,
-    UserInfo,
-)
-from streambus_protocol._lone_record import LoneRecord, read_lone_record
-from streambus_protocol._messages import (
+from streambus_protocol._messages.data import (
     ACKS_ALL,
     ACKS_LEADER,
     ACKS_NONE,
@@ -219,64 +167,62 @@ from streambus_protocol._messages import (
     TopicSetting,
     TopicSettings,
 )
-from streambus_protocol._operation_messages import (
-    AlterClusterRequest,
-    AlterClusterResponse,
-    AlterGrantsRequest,
-    AlterGrantsResponse,
-    AlterQuotaRequest,
-    AlterQuotaResponse,
-    AuditHead,
-    ClusterSetting,
-    DescribeReplicasRequest,
-    DescribeReplicasResponse,
-    EpochStart,
-    ImportRequest,
-    ImportResponse,
-    PartitionReplicas,
-    PlannedMove,
-    ReadAuditRequest,
-    ReadAuditResponse,
-    RebalanceRequest,
-    RebalanceResponse,
-    RenewCertificateRequest,
-    RenewCertificateResponse,
-    ReplaceBrokerRequest,
-    ReplaceBrokerResponse,
-    ReplicaDigestRequest,
-    ReplicaDigestResponse,
-    ReplicaProgress,
-    RevokeCertificatesRequest,
-    RevokeCertificatesResponse,
-    SchemasRequest,
-    SchemasResponse,
-)
-from streambus_protocol._packing import pack_value
-from streambus_protocol._plain_answers import (
+from streambus_protocol._messages.fast_responses import (
     Fetched,
     PlainFetched,
     PlainProduced,
     plain_fetched,
     plain_produced,
 )
-from streambus_protocol._schema import decode_message, encode_message
-from streambus_protocol._status_messages import (
-    BrokerCondition,
-    BrokerStatusRequest,
-    BrokerStatusResponse,
-    ClusterLayout,
-    PartitionName,
-    PartitionPlacement,
-    replication_problem,
+from streambus_protocol._messages.groups import (
+    NEW_PARTITION,
+    NO_OFFSET,
+    OFFSET_EXPIRED,
+    AlterGroupRequest,
+    AlterGroupResponse,
+    BusyRange,
+    ClaimOffset,
+    ClaimResult,
+    CommitOffsetsRequest,
+    CommitOffsetsResponse,
+    CountMarkersRequest,
+    CountMarkersResponse,
+    DescribeGroupsRequest,
+    DescribeGroupsResponse,
+    GroupClaim,
+    GroupDescription,
+    GroupHeartbeatRequest,
+    GroupHeartbeatResponse,
+    GroupMember,
+    GroupOffset,
+    GroupPartition,
+    MarkerQuery,
+    OffsetRange,
 )
-from streambus_protocol._thinning import thin_batch
-from streambus_protocol._trace import (
-    TRACE_CONTEXT_BYTES,
-    TRACEPARENT_HEADER,
-    TraceContext,
-    split_trace,
+from streambus_protocol._messages.links import (
+    AlterLinkRequest,
+    CopyDescription,
+    DescribeLinksRequest,
+    DescribeLinksResponse,
+    LinkData,
+    LinkDescription,
+    LinkFetchRequest,
+    LinkFetchResponse,
+    LinkGroupsRequest,
+    LinkGroupsResponse,
+    LinkOffset,
+    LinkOffsetsRequest,
+    LinkPosition,
+    LinkProgress,
+    LinkProgressRequest,
+    LinkProgressResponse,
+    LinkResponse,
+    LinkTopicsRequest,
+    LinkTopicsResponse,
+    LogEnd,
+    SourceTopic,
 )
-from streambus_protocol._transaction_messages import (
+from streambus_protocol._messages.transactions import (
     TRANSACTIONS_PER_PRODUCER,
     AbortTransactionRequest,
     AbortTransactionResponse,
@@ -300,8 +246,62 @@ from streambus_protocol._transaction_messages import (
     transaction_id,
     transaction_producer,
 )
+from streambus_protocol._records.columns import (
+    HEADERS_MAX,
+    NO_PRODUCER,
+    Columns,
+    Headers,
+    ProducerStamp,
+    decode_columns,
+    encode_batch,
+    flatten_headers,
+)
+from streambus_protocol._records.compression import DECOMPRESSED_BYTES_MAX, Codec
+from streambus_protocol._records.filter import thin_batch
+from streambus_protocol._records.header import (
+    BATCH_HEADER_BYTES,
+    KAFKA_MAGIC,
+    NO_PRODUCER_ID,
+    RECORDS_MAX,
+    BatchFlags,
+    BatchHeader,
+    check_batch,
+    check_produced_batch,
+    detach_batch,
+    iterate_batches,
+    read_batch_header,
+    set_append_time,
+    set_producer,
+    set_settled,
+    stamp_batch,
+)
+from streambus_protocol._records.single_record import LoneRecord, read_lone_record
+from streambus_protocol._status_messages import (
+    BrokerCondition,
+    BrokerStatusRequest,
+    BrokerStatusResponse,
+    ClusterLayout,
+    PartitionName,
+    PartitionPlacement,
+    replication_problem,
+)
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol._version import __version__
+from streambus_protocol._wire.frame import (
+    FRAME_BYTES_MAX,
+    HANDSHAKE_FRAME_BYTES_MAX,
+    Frame,
+    FrameDecoder,
+    FrameFlags,
+    encode_frame,
+)
+from streambus_protocol._wire.packing import pack_value
+from streambus_protocol._wire.trace import (
+    TRACE_CONTEXT_BYTES,
+    TRACEPARENT_HEADER,
+    TraceContext,
+    split_trace,
+)
 from streambus_protocol.errors import ProtocolError
 
 __all__ = [

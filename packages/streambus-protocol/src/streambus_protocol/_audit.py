@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from streambus_protocol._operation_messages import AuditHead
+    from streambus_protocol._messages.admin import AuditHead
 
 AUDIT_START = "0" * 64
 """The hash before the first line of all."""

@@ -1,9 +1,9 @@
 """BROKER_STATUS: the facts from which the health of a cluster is assessed."""
 
-from streambus_protocol._cluster_messages import ClusterMember
-from streambus_protocol._messages import HealthResponse
-from streambus_protocol._shape import Int32, Int64
+from streambus_protocol._messages.cluster import ClusterMember
+from streambus_protocol._messages.data import HealthResponse
 from streambus_protocol._tuples import NamedTuple
+from streambus_protocol._wire.shape import Int32, Int64
 
 
 class BrokerStatusRequest(NamedTuple):

@@ -8,21 +8,24 @@ duties of the core's owner.
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from streambus_raft._codec import Codec
-from streambus_raft._config import Config
-from streambus_raft._core import Proposal, RaftCore
-from streambus_raft._entry import Entry, EntryKind, entries_bytes, limit_bytes, make_entries
-from streambus_raft._envelope import SessionRequest
-from streambus_raft._forwarding import Forward, ForwardRefused, PeerMessage
-from streambus_raft._hard_state import HardState
-from streambus_raft._membership import (
+from streambus_raft._core.config import Config
+from streambus_raft._core.core import Proposal, RaftCore
+from streambus_raft._core.progress import ProgressState
+from streambus_raft._core.ready import ReadState, Ready, Standing
+from streambus_raft._core.status import MemberStatus, Status
+from streambus_raft._model.codec import Codec
+from streambus_raft._model.entry import Entry, EntryKind, entries_bytes, limit_bytes, make_entries
+from streambus_raft._model.envelope import SessionRequest
+from streambus_raft._model.forwarding import Forward, ForwardRefused, PeerMessage
+from streambus_raft._model.hard_state import HardState
+from streambus_raft._model.membership import (
     Change,
     ChangeKind,
     Membership,
     decode_membership,
     new_membership,
 )
-from streambus_raft._messages import (
+from streambus_raft._model.messages import (
     AppendReply,
     AppendRequest,
     Heartbeat,
@@ -37,12 +40,7 @@ from streambus_raft._messages import (
     VoteReply,
     VoteRequest,
 )
-from streambus_raft._metrics import Leadership, ServerMetrics
-from streambus_raft._progress import ProgressState
-from streambus_raft._ready import ReadState, Ready, Standing
-from streambus_raft._state_machine import StateMachine
-from streambus_raft._status import MemberStatus, Status
-from streambus_raft._storage import (
+from streambus_raft._model.storage import (
     EMPTY_SNAPSHOT,
     LogReader,
     LogStorage,
@@ -52,41 +50,48 @@ from streambus_raft._storage import (
     Write,
     bootstrap_snapshot,
 )
-from streambus_raft._transport import Receiver, Transport, TransportMetrics
+from streambus_raft._server.metrics import Leadership, ServerMetrics
+from streambus_raft._server.state_machine import StateMachine
+from streambus_raft._transport.interface import Receiver, Transport, TransportMetrics
 from streambus_raft._types import NO_NODE, NUMBER_MAX, Dice, Index, NodeId, Role, Term
 from streambus_raft._version import __version__
 
 if TYPE_CHECKING:
-    from streambus_raft._client_session import ClientSession
-    from streambus_raft._file_storage import FileLogStorage
-    from streambus_raft._files import AppendFile, DirectoryLock, FileSystem, RealFileSystem
-    from streambus_raft._log_recovery import TornTail
-    from streambus_raft._memory_storage import MemoryLogStorage
-    from streambus_raft._memory_transport import MemoryNetwork, MemoryTransport
     from streambus_raft._offline import Replayed, encode_snapshot, replay_log
-    from streambus_raft._persister import SelfSyncing
-    from streambus_raft._server import RaftServer
-    from streambus_raft._tcp_transport import TcpOptions, TcpTransport
+    from streambus_raft._server.client_session import ClientSession
+    from streambus_raft._server.persister import SelfSyncing
+    from streambus_raft._server.server import RaftServer
+    from streambus_raft._storage.file import FileLogStorage
+    from streambus_raft._storage.filesystem import (
+        AppendFile,
+        DirectoryLock,
+        FileSystem,
+        RealFileSystem,
+    )
+    from streambus_raft._storage.log_recovery import TornTail
+    from streambus_raft._storage.memory import MemoryLogStorage
+    from streambus_raft._transport.memory import MemoryNetwork, MemoryTransport
+    from streambus_raft._transport.tcp import TcpOptions, TcpTransport
 else:
     # A program that uses `RaftCore` alone shall not load the event loop, sockets and TLS.
     _LOADED_AT_FIRST_USE = {
-        "ClientSession": "_client_session",
-        "FileLogStorage": "_file_storage",
-        "AppendFile": "_files",
-        "DirectoryLock": "_files",
-        "FileSystem": "_files",
-        "RealFileSystem": "_files",
-        "TornTail": "_log_recovery",
-        "MemoryLogStorage": "_memory_storage",
-        "MemoryNetwork": "_memory_transport",
-        "MemoryTransport": "_memory_transport",
+        "ClientSession": "_server.client_session",
+        "FileLogStorage": "_storage.file",
+        "AppendFile": "_storage.filesystem",
+        "DirectoryLock": "_storage.filesystem",
+        "FileSystem": "_storage.filesystem",
+        "RealFileSystem": "_storage.filesystem",
+        "TornTail": "_storage.log_recovery",
+        "MemoryLogStorage": "_storage.memory",
+        "MemoryNetwork": "_transport.memory",
+        "MemoryTransport": "_transport.memory",
         "Replayed": "_offline",
         "encode_snapshot": "_offline",
         "replay_log": "_offline",
-        "SelfSyncing": "_persister",
-        "RaftServer": "_server",
-        "TcpOptions": "_tcp_transport",
-        "TcpTransport": "_tcp_transport",
+        "SelfSyncing": "_server.persister",
+        "RaftServer": "_server.server",
+        "TcpOptions": "_transport.tcp",
+        "TcpTransport": "_transport.tcp",
     }
 
     def __getattr__(name: str) -> object:

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_raft._entry import EntryKind
-from streambus_raft._envelope import decode_envelope
-from streambus_raft._membership import decode_membership
-from streambus_raft._replica import Replica, sessions_prefix
-from streambus_raft._sessions import Sessions
-from streambus_raft._storage import READ_BYTES, snapshot_chunks
+from streambus_raft._model.entry import EntryKind
+from streambus_raft._model.envelope import decode_envelope
+from streambus_raft._model.membership import decode_membership
+from streambus_raft._model.storage import READ_BYTES, snapshot_chunks
+from streambus_raft._server.replica import Replica, sessions_prefix
+from streambus_raft._server.sessions import Sessions
 from streambus_raft.errors import EnvelopeError, EnvelopeVersionError
 
 if TYPE_CHECKING:
-    from streambus_raft._membership import Membership
-    from streambus_raft._state_machine import StateMachine
-    from streambus_raft._storage import LogReader
+    from streambus_raft._model.membership import Membership
+    from streambus_raft._model.storage import LogReader
+    from streambus_raft._server.state_machine import StateMachine
     from streambus_raft._types import Index, Term
 
 

@@ -13,12 +13,17 @@ A tree and its parts offer the same reads: `_reading` is common to `LSMTree`, `S
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from streambus_storage import _lives  # noqa: F401 - its exit handler must come before the user's
 from streambus_storage._batch import WriteBatch
-from streambus_storage._block import CodecMissingError
-from streambus_storage._estimate import Estimate
-from streambus_storage._filesystem import AppendFile, FileLock, FileSystem, ReadFile, RealFileSystem
-from streambus_storage._jobs import CompactionFilterError
+from streambus_storage._compaction.jobs import CompactionFilterError
+from streambus_storage._env import finalizers  # noqa: F401 - its exit handler must come before the user's
+from streambus_storage._env.filesystem import (
+    AppendFile,
+    FileLock,
+    FileSystem,
+    ReadFile,
+    RealFileSystem,
+)
+from streambus_storage._env.scheduler import Scheduler, ThreadScheduler, Worker
 from streambus_storage._options import (
     KEY_BYTES_MAX,
     VALUE_BYTES_MAX,
@@ -27,10 +32,11 @@ from streambus_storage._options import (
     KeyPartitioner,
     Options,
 )
-from streambus_storage._scheduler import Scheduler, ThreadScheduler, Worker
-from streambus_storage._sstable_reader import ValueLocation
+from streambus_storage._read.estimate import Estimate
+from streambus_storage._sstable.block import CodecMissingError
+from streambus_storage._sstable.reader import ValueLocation
 from streambus_storage._version import __version__
-from streambus_storage._wal_reader import RecoveryReport, TornTail
+from streambus_storage._wal.reader import RecoveryReport, TornTail
 from streambus_storage.errors import (
     BackgroundError,
     ClosedError,
@@ -54,44 +60,44 @@ from streambus_storage.errors import (
 )
 
 if TYPE_CHECKING:
-    from streambus_storage._aio import AsyncLSMTree
-    from streambus_storage._cursor import Cursor
-    from streambus_storage._destroying import destroy
-    from streambus_storage._expiring import Expiring
-    from streambus_storage._locking import is_locked
-    from streambus_storage._pressure import Pressure
-    from streambus_storage._repairing import Loss, RepairReport, repair
-    from streambus_storage._scan import Scan
-    from streambus_storage._scrubbing import Damage, Scrubbed
-    from streambus_storage._snapshot import Snapshot
-    from streambus_storage._stats import LevelStats, TreeStats
-    from streambus_storage._transaction import Transaction
-    from streambus_storage._tree import LSMTree
-    from streambus_storage._tree_view import TreeView
-    from streambus_storage._verify import Problem, VerifyReport
+    from streambus_storage._api.aio import AsyncLSMTree
+    from streambus_storage._api.snapshot import Snapshot
+    from streambus_storage._api.transaction import Transaction
+    from streambus_storage._api.tree import LSMTree
+    from streambus_storage._api.tree_view import TreeView
+    from streambus_storage._api.ttl import Expiring
+    from streambus_storage._compaction.write_stall import Pressure
+    from streambus_storage._env.locking import is_locked
+    from streambus_storage._maintenance.destroy import destroy
+    from streambus_storage._maintenance.repair import Loss, RepairReport, repair
+    from streambus_storage._maintenance.scrub import Damage, Scrubbed
+    from streambus_storage._maintenance.stats import LevelStats, TreeStats
+    from streambus_storage._maintenance.verify import Problem, VerifyReport
+    from streambus_storage._read.cursor import Cursor
+    from streambus_storage._read.scan import Scan
 else:
     # Opening a tree must not load rarely used modules, and a helper process needs no tree.
     _LOADED_AT_FIRST_USE = {
-        "AsyncLSMTree": "_aio",
-        "Cursor": "_cursor",
-        "Damage": "_scrubbing",
-        "Expiring": "_expiring",
-        "LSMTree": "_tree",
-        "LevelStats": "_stats",
-        "Loss": "_repairing",
-        "Pressure": "_pressure",
-        "Problem": "_verify",
-        "RepairReport": "_repairing",
-        "Scan": "_scan",
-        "Scrubbed": "_scrubbing",
-        "Snapshot": "_snapshot",
-        "Transaction": "_transaction",
-        "TreeStats": "_stats",
-        "TreeView": "_tree_view",
-        "VerifyReport": "_verify",
-        "destroy": "_destroying",
-        "is_locked": "_locking",
-        "repair": "_repairing",
+        "AsyncLSMTree": "_api.aio",
+        "Cursor": "_read.cursor",
+        "Damage": "_maintenance.scrub",
+        "Expiring": "_api.ttl",
+        "LSMTree": "_api.tree",
+        "LevelStats": "_maintenance.stats",
+        "Loss": "_maintenance.repair",
+        "Pressure": "_compaction.write_stall",
+        "Problem": "_maintenance.verify",
+        "RepairReport": "_maintenance.repair",
+        "Scan": "_read.scan",
+        "Scrubbed": "_maintenance.scrub",
+        "Snapshot": "_api.snapshot",
+        "Transaction": "_api.transaction",
+        "TreeStats": "_maintenance.stats",
+        "TreeView": "_api.tree_view",
+        "VerifyReport": "_maintenance.verify",
+        "destroy": "_maintenance.destroy",
+        "is_locked": "_env.locking",
+        "repair": "_maintenance.repair",
     }
 
     def __getattr__(name: str) -> object:

@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING
 
 from streambus_storage._keys import UNCHECKED_BYTES_MAX, as_key, as_value
 from streambus_storage._options import KEY_BYTES_MAX, VALUE_BYTES_MAX
-from streambus_storage._prefixes import Divisible, prefixed_bounds, prefixed_key
+from streambus_storage._read.prefixes import Divisible, prefixed_bounds, prefixed_key
 from streambus_storage.errors import InvalidArgumentError, InvalidTypeError
 
 if TYPE_CHECKING:
-    from streambus_storage._filesystem import Buffer
-    from streambus_storage._wal_format import RangeOperation
+    from streambus_storage._env.filesystem import Buffer
+    from streambus_storage._wal.format import RangeOperation
 
 
 class WriteBatch(Divisible["WriteBatch"]):

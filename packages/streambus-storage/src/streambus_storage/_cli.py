@@ -16,8 +16,8 @@ import os
 import sys
 from typing import TYPE_CHECKING
 
-from streambus_storage._repairing import repair
-from streambus_storage._tree import LSMTree
+from streambus_storage._api.tree import LSMTree
+from streambus_storage._maintenance.repair import repair
 from streambus_storage.errors import CorruptionError, NotATreeError, StorageError
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from streambus_storage._engine import Engine
+    from streambus_storage._engine.engine import Engine
 
 
 class TreeAliases:

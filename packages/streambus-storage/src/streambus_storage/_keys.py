@@ -12,7 +12,7 @@ from streambus_storage._options import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from streambus_storage.errors import InvalidArgumentError, InvalidTypeError
 
 if TYPE_CHECKING:
-    from streambus_storage._filesystem import Buffer
+    from streambus_storage._env.filesystem import Buffer
 
 END_OF_KEYS = b"\xff" * (KEY_BYTES_MAX + 1)
 """Greater than every allowed key: the stop of a range without end."""

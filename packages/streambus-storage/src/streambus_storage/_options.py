@@ -8,11 +8,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from streambus_storage._filesystem import FileSystem, RealFileSystem
+from streambus_storage._env.filesystem import FileSystem, RealFileSystem
 from streambus_storage.errors import InvalidArgumentError, InvalidTypeError
 
 if TYPE_CHECKING:
-    from streambus_storage._scheduler import Scheduler
+    from streambus_storage._env.scheduler import Scheduler
 
 KEY_BYTES_MAX = 65_535
 """Longest key. Keys are held in memory by indexes and filters; a limit on everything."""
@@ -108,7 +108,7 @@ class Options:
         slice_seconds: Background work holds the interpreter for about this long at a time,
             before it lets other threads run.
         reserve_bytes: Room kept back on the disk at least, ≥ 0, 0 for none. When the disk is full
-            it lets range deletes through, and the tables under them go; see docs/storage.md.
+            it lets range deletes through, and the tables under them go; see docs/design/storage.md.
         reserve_for_all_writes: Let every write use the reserve on a full disk. For a small tree
             whose writes must go on while something else fills the disk.
         helper_processes: Run large flushes and merges in two helper processes, which frees the

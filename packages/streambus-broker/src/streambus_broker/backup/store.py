@@ -18,7 +18,7 @@ from streambus_storage import RealFileSystem
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from streambus_broker.doors import ObjectStore
+    from streambus_broker.environment import ObjectStore
 
 _AnswerT = TypeVar("_AnswerT")
 

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import DamagedObjectError, PackedObjects
 from streambus_broker.backup.later_moments import narrow_access, returning_access, skip_ids
-from streambus_broker.backup.reading import history
-from streambus_broker.backup.restoring import restore_records
+from streambus_broker.backup.reader import history
+from streambus_broker.backup.restore import restore_records
 from streambus_broker.config.table import parse_setting, setting_text
 from streambus_broker.config.topics import TopicSettings
 from streambus_broker.controller.backup import marked, other_moment, source_of
@@ -26,8 +26,8 @@ from streambus_broker.errors import BackupError
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from streambus_broker.backup.place import Place
     from streambus_broker.backup.plan import Plan
+    from streambus_broker.backup.repository import Place
     from streambus_client import AsyncAdmin, AsyncImporter
 
 _TAKEN = "give the restored one another name with --as, or delete this one first"

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Annotated, NoReturn
 
 import typer
 
-from streambus_broker.backup.place import opener
-from streambus_broker.backup.reading import stretches, verify
+from streambus_broker.backup.reader import stretches, verify
+from streambus_broker.backup.repository import opener
 from streambus_broker.commands.certificates import SERVERS, Brokers, TimeoutS
 from streambus_broker.commands.output import Output, OutputOption, write_json
 from streambus_broker.config.table import INT64_MAX, MIB, MINUTE_MS, parse_setting, setting
@@ -25,7 +25,7 @@ from streambus_client.inputs import options
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streambus_broker.backup.place import Place
+    from streambus_broker.backup.repository import Place
     from streambus_client import BackupStatus
 
 EXIT_FAILED, EXIT_EXISTS, EXIT_CHECK_FAILED = 1, 6, 8

@@ -9,7 +9,7 @@ import typer
 
 from streambus_broker.commands.confirmation import confirm
 from streambus_broker.commands.output import Output, OutputOption, write_json
-from streambus_broker.doors import Doors
+from streambus_broker.environment import Doors
 from streambus_broker.errors import BrokerError, RecoveryError
 from streambus_broker.recovery.plan import make_plan
 from streambus_broker.recovery.reading import read_survivor

@@ -1,4 +1,4 @@
-"""The process in which a controller rehearses a restore (`streambus_broker.backup.rehearsing`).
+"""The process in which a controller rehearses a restore (`streambus_broker.backup.restore_test`).
 
 It takes the steps of ``streambus restore`` against a new broker in a scratch folder, and reads the
 records back. That broker has a certificate authority of its own, so nobody else can connect.
@@ -16,9 +16,9 @@ from pathlib import Path
 from random import SystemRandom
 from typing import TYPE_CHECKING
 
-from streambus_broker.backup.place import opener
 from streambus_broker.backup.plan import NEWEST_MS
-from streambus_broker.backup.reading import read_planner
+from streambus_broker.backup.reader import read_planner
+from streambus_broker.backup.repository import opener
 from streambus_broker.backup.sampling import sampled
 from streambus_broker.backup.topics import restore_cluster, without_retention
 from streambus_broker.embedded import EmbeddedBroker
@@ -29,8 +29,8 @@ from streambus_client import AsyncAdmin, AsyncImporter, Security, TopicPartition
 from streambus_protocol import COORDINATION_TOPIC, check_batch, iterate_batches
 
 if TYPE_CHECKING:
-    from streambus_broker.backup.place import Place
     from streambus_broker.backup.plan import Plan
+    from streambus_broker.backup.repository import Place
 
 _TIMEOUT_MS = 600_000
 """The process has the lowest priority, and a busy machine leaves it little time."""

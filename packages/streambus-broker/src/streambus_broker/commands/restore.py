@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from streambus_broker.backup.plan import NEWEST_MS, NoMomentError
-from streambus_broker.backup.reading import read_planner
+from streambus_broker.backup.reader import read_planner
 from streambus_broker.backup.topics import (
     choose,
     restore_cluster,
@@ -22,14 +22,14 @@ from streambus_broker.backup.topics import (
 from streambus_broker.commands.backup import Key, open_backup, reading, when
 from streambus_broker.commands.certificates import SERVERS, Brokers, TimeoutS
 from streambus_broker.commands.confirmation import confirm
-from streambus_broker.doors import event_loop, wall_clock_ms
+from streambus_broker.environment import event_loop, wall_clock_ms
 from streambus_broker.errors import BackupError
 from streambus_client import AsyncAdmin, AsyncImporter, Security
 from streambus_client.inputs import options
 
 if TYPE_CHECKING:
-    from streambus_broker.backup.place import Place
     from streambus_broker.backup.plan import Plan
+    from streambus_broker.backup.repository import Place
 
 _TIMEOUT_S = 120.0
 _TELL_S = 1.0

@@ -20,7 +20,7 @@ from streambus_broker.commands.supervision import begin_anew, notify, stop_on_si
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.loading import load_config
 from streambus_broker.config.table import setting_text, settings_of
-from streambus_broker.doors import wall_clock_ms
+from streambus_broker.environment import wall_clock_ms
 from streambus_broker.errors import BrokerError, BrokerFailedError, ConfigError
 from streambus_broker.network.descriptors import raise_descriptor_limit
 from streambus_broker.system import require_supported_system
@@ -101,7 +101,7 @@ def run(config: BrokerConfig, log_stream: TextIO) -> bool:
     Returns:
         Whether a restart was requested (`streambus cluster restart`).
     """
-    from streambus_broker.doors import event_loop
+    from streambus_broker.environment import event_loop
 
     with asyncio.Runner(loop_factory=event_loop) as runner:
         return runner.run(_serve(config, log_stream))

@@ -514,7 +514,7 @@ class Restore:
 
 @_kind(72, level=2)
 class AddBackupWriter:
-    """Note an id that manifests of the backup will carry (`streambus_broker.backup.writing`).
+    """Note an id that manifests of the backup will carry (`streambus_broker.backup.fencing`).
 
     Attributes:
         url: The backup's folder or bucket.

@@ -16,16 +16,16 @@ import msgpack
 from streambus_broker.controller import (
     acls,
     backup,
+    cluster_version,
     election,
     in_sync,
     join_tokens,
-    levels,
     link_commands,
     links,
     placement,
     quotas,
     reassignment,
-    registering,
+    registration,
     replacing,
     schemas,
     topic_defaults,
@@ -245,7 +245,7 @@ class ClusterState:
             RefusedError: It cannot be carried out.
         """
         if isinstance(command, c.RegisterBroker):
-            return registering.register(self, index, command)
+            return registration.register(self, index, command)
         return _JUDGES[type(command)](self, command)
 
     def plan(self, command: Any) -> Changes:
@@ -523,12 +523,12 @@ class ClusterState:
 
 _JUDGES: dict[type, Callable[..., Changes]] = {
     c.FormCluster: ClusterState._form,
-    c.FenceBroker: registering.fence,
-    c.LeaveBroker: registering.leave,
-    c.SetMaintenance: registering.maintain,
-    c.SetReadOnly: registering.set_read_only,
-    c.NoteStamp: registering.note_stamp,
-    c.RemoveBroker: registering.remove,
+    c.FenceBroker: registration.fence,
+    c.LeaveBroker: registration.leave,
+    c.SetMaintenance: registration.maintain,
+    c.SetReadOnly: registration.set_read_only,
+    c.NoteStamp: registration.note_stamp,
+    c.RemoveBroker: registration.remove,
     c.AlterInSync: in_sync.alter,
     c.AlterInSyncs: in_sync.alter_many,
     c.Reassign: ClusterState._reassign,
@@ -539,7 +539,7 @@ _JUDGES: dict[type, Callable[..., Changes]] = {
     c.SetVote: ClusterState._set_vote,
     c.SetClusterSettings: ClusterState._set_settings,
     c.ReportTopicDefaults: topic_defaults.note,
-    c.SetLevel: levels.set_level,
+    c.SetLevel: cluster_version.set_level,
     c.AlterGrants: alter,
     c.AlterAcls: acls.alter,
     c.AlterQuota: quotas.alter,

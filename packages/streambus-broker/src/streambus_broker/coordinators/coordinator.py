@@ -17,18 +17,20 @@ import math
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.coordinators import claims, groups, recovery
-from streambus_broker.coordinators.answers import Answers
-from streambus_broker.coordinators.attendance import BROKEN_S, SESSION_S, Attendance
+from streambus_broker.coordinators import recovery
+from streambus_broker.coordinators.deferred_responses import Answers
 from streambus_broker.coordinators.entries import Kind, encode_entry
-from streambus_broker.coordinators.groups import NO_NEWS
-from streambus_broker.coordinators.lines import Line, Lines, shared_end
+from streambus_broker.coordinators.group import membership
+from streambus_broker.coordinators.group import offsets as claims
+from streambus_broker.coordinators.group.membership import NO_NEWS
+from streambus_broker.coordinators.group.pending_heartbeats import Line, Lines, shared_end
+from streambus_broker.coordinators.group.sessions import BROKEN_S, SESSION_S, Attendance
 from streambus_broker.coordinators.shard import Group
-from streambus_broker.coordinators.transactions import overwrite
 from streambus_broker.coordinators.transactor import Transactor
+from streambus_broker.coordinators.txn.state import overwrite
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import Later
-from streambus_broker.partitions.appending import append
+from streambus_broker.partitions.append import append
 from streambus_broker.partitions.committing import committed, when_committed
 from streambus_protocol import (
     ACKS_ALL,
@@ -45,11 +47,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from streambus_broker.controller.truncations import Truncations
-    from streambus_broker.coordinators.claims import NewOffset
     from streambus_broker.coordinators.entries import ClaimValue, Entry, Key
-    from streambus_broker.coordinators.groups import Catalogue
-    from streambus_broker.coordinators.markers import Markers
-    from streambus_broker.coordinators.playback import Playback
+    from streambus_broker.coordinators.group.membership import Catalogue
+    from streambus_broker.coordinators.group.offsets import NewOffset
+    from streambus_broker.coordinators.replay import Playback
+    from streambus_broker.coordinators.txn.markers import Markers
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.node import Node
@@ -175,7 +177,7 @@ class Coordinator:
         if attendance.is_overtaken(request):
             self._answer(Later(call), self._told(request.topics, NO_NEWS))  # nobody waits for it
             return
-        entries = groups.heartbeat(group, attendance, request, call.connection.address)
+        entries = membership.heartbeat(group, attendance, request, call.connection.address)
         if entries:
             self._decide(name, entries)
         line = self._lines.heard(name, request, call.connection)
@@ -222,7 +224,7 @@ class Coordinator:
             False, False, member.name, member.client_id, member.rack, member.topics, line.held,
             (), (), presence.takes_more, fields[14], self._nothing_new.interval_ms,
         )  # fmt: skip
-        if fields[4:16] != same or kind != groups.KINDS[0] or sequence < presence.sequence:
+        if fields[4:16] != same or kind != membership.KINDS[0] or sequence < presence.sequence:
             return False
         if attendance.asked_back or not attendance.settled or name in self.foreign:
             return False
@@ -322,7 +324,7 @@ class Coordinator:
 
     def current_claims(self, group: Group) -> list[ClaimValue]:
         """A group's claims, without those of deleted topics that `look` has not dropped yet."""
-        gone = groups.deleted_partitions(group, self._catalogue())
+        gone = membership.deleted_partitions(group, self._catalogue())
         return [claim for part, claim in group.claims.items() if part not in gone]
 
     def now_s(self) -> float:
@@ -435,17 +437,17 @@ class Coordinator:
         group, attendance = self._group(name), self._attendance_of(name)
         attendance.meet(group, now_s)
         attendance.settled = False  # until all of it is stored
-        silent = groups.dead(group, attendance, now_s)
+        silent = membership.dead(group, attendance, now_s)
         if silent:
-            self._decide(name, groups.leave(group, silent))
+            self._decide(name, membership.leave(group, silent))
             for line in filter(None, (self._lines.find(name, each) for each in silent)):
                 self._lines.forget(line)
             self._node.cluster_logger.info(
                 "group", "members were silent for too long", group=name, members=silent
             )
-        self._write(groups.emptied(group, self._node.own_time_ms()))
+        self._write(membership.emptied(group, self._node.own_time_ms()))
         unstable = self.shard.transactions.unstable(name)
-        placed = groups.place(group, attendance, self._catalogue(), now_s, unstable)
+        placed = membership.place(group, attendance, self._catalogue(), now_s, unstable)
         self._write(placed.entries)
         attendance.follow(placed.asked_back, self._group(name), now_s)
         self._tell(name, placed.concerned)
@@ -460,14 +462,14 @@ class Coordinator:
                 assert later is not None
                 self._answer(later, self._told(line.topics, news))
 
-    def _news(self, line: Line) -> groups.News:
+    def _news(self, line: Line) -> membership.News:
         name = line.group
-        return groups.news(
+        return membership.news(
             self._group(name), self._attendance_of(name), line.member_id, line.held, line.returning
         )
 
-    def _told(self, topics: Iterable[str], news: groups.News) -> GroupHeartbeatResponse:
-        unmatched = groups.unmatched(self._catalogue(), topics)
+    def _told(self, topics: Iterable[str], news: membership.News) -> GroupHeartbeatResponse:
+        unmatched = membership.unmatched(self._catalogue(), topics)
         if news is NO_NEWS and not unmatched:
             return self._nothing_new
         return GroupHeartbeatResponse(*self._nothing_new[:4], *news, unmatched)

@@ -16,15 +16,15 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.truncations import lost_from
 from streambus_broker.coordinators.entries import ClaimValue, Entry, Key, Kind, RecoveryValue, State
-from streambus_broker.coordinators.named_producers import fence_all
-from streambus_broker.coordinators.transactions import abort
+from streambus_broker.coordinators.txn.state import abort
+from streambus_broker.coordinators.txn.transactional_ids import fence_all
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from streambus_broker.controller.truncations import Truncations
     from streambus_broker.coordinators.shard import Shard
-    from streambus_broker.coordinators.transactions import Transactions
+    from streambus_broker.coordinators.txn.state import Transactions
 
 
 def unhandled(shard: Shard, known: Truncations) -> dict[int, int]:

@@ -23,7 +23,7 @@ from streambus_broker.coordinators.entries import (
     Value,
     decode_entry,
 )
-from streambus_broker.coordinators.transactions import OF_TRANSACTIONS, Transactions
+from streambus_broker.coordinators.txn.state import OF_TRANSACTIONS, Transactions
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

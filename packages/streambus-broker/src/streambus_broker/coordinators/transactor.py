@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.controller.grants import SOME_TOPIC
-from streambus_broker.coordinators import claims, named_producers, recovery, reserving, transactions
+from streambus_broker.coordinators import recovery
 from streambus_broker.coordinators.entries import (
     Key,
     Kind,
@@ -22,11 +22,14 @@ from streambus_broker.coordinators.entries import (
     State,
     TransactionValue,
 )
-from streambus_broker.coordinators.hanging import CHECK_S
-from streambus_broker.coordinators.limits import charge, owner_of
+from streambus_broker.coordinators.group import offsets as claims
 from streambus_broker.coordinators.shard import Group
+from streambus_broker.coordinators.txn import reservation, transactional_ids
+from streambus_broker.coordinators.txn import state as transactions
+from streambus_broker.coordinators.txn.hanging import CHECK_S
+from streambus_broker.coordinators.txn.limits import charge, owner_of
 from streambus_broker.errors import RefusedError
-from streambus_broker.partitions.appending import leading_of
+from streambus_broker.partitions.append import leading_of
 from streambus_broker.security.principal import USER, Principal
 from streambus_protocol import (
     Enlistment,
@@ -39,10 +42,10 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from streambus_broker.coordinators.claims import Kept
     from streambus_broker.coordinators.coordinator import Coordinator
     from streambus_broker.coordinators.entries import Entry
-    from streambus_broker.coordinators.markers import Markers
+    from streambus_broker.coordinators.group.offsets import Kept
+    from streambus_broker.coordinators.txn.markers import Markers
     from streambus_broker.partitions.node import Node
     from streambus_protocol import EndTransactionRequest, OpenTransaction, TransactionMarker
 
@@ -65,7 +68,7 @@ class Transactor:
         self._node = node
         self._coordinator = coordinator
         self._markers = markers
-        self._reservations = reserving.Reservations()
+        self._reservations = reservation.Reservations()
         self._expires_s: dict[int, float] = {}
         self._commits_from_s = -math.inf
         self._telling: set[int] = set()  # transactions whose markers are in flight
@@ -119,7 +122,7 @@ class Transactor:
             try:
                 self.authorise(first.user, transaction_id)
                 if first.reused:
-                    named_producers.check_added(self.known, transaction_id, epoch, partitions)
+                    transactional_ids.check_added(self.known, transaction_id, epoch, partitions)
                 entries = transactions.enlist(
                     self.known, transaction_id, epoch, partitions, first.client, now_ms,
                     reused=first.reused,
@@ -160,7 +163,7 @@ class Transactor:
             kept = recovery.without_lost(offsets.entries, self._node.state.truncations)
             entries += self._coordinator.overwriting(name, kept, moved)
             entries = claims.in_transaction(group, name, entries)
-        if entries and commit and self._node.state.cluster.level >= reserving.LEVEL:
+        if entries and commit and self._node.state.cluster.level >= reservation.LEVEL:
             now_s = self._node.loop.time()
             entries += self._reservations.reserve(self.known, request.transaction_id, now_s, now_ms)
         self._store(entries, owner)
@@ -221,7 +224,7 @@ class Transactor:
             RefusedError: The producer is fenced, or as `_settle`.
         """
         now_ms = self._node.own_time_ms()
-        entries = named_producers.initialize(
+        entries = transactional_ids.initialize(
             self.known, name, claimed, spare_id, timeout_ms, now_ms
         )
         return await self._settle(name, entries, owner)
@@ -254,7 +257,7 @@ class Transactor:
             RefusedError: The producer is fenced, or as `_settle`.
         """
         now_ms = self._node.own_time_ms()
-        entries = named_producers.end(
+        entries = transactional_ids.end(
             self.known, name, claimed, spare_id, now_ms, commit=commit, bump=bump
         )
         return await self._settle(name, entries)

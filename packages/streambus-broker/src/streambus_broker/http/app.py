@@ -19,14 +19,14 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
 from streambus_broker.config.addresses import split_address
+from streambus_broker.http.auth import gated
 from streambus_broker.http.console_mount import console_routes
-from streambus_broker.http.gate import gated
+from streambus_broker.http.cross_site import OwnNames
 from streambus_broker.http.health import health_routes
-from streambus_broker.http.metrics import metrics_routes
+from streambus_broker.http.https import HttpsPort
+from streambus_broker.http.metrics.broker import metrics_routes
 from streambus_broker.http.protocol import HttpProtocol
 from streambus_broker.http.schemas import SchemaPaths
-from streambus_broker.http.secure_port import HttpsPort
-from streambus_broker.http.sites import OwnNames
 from streambus_broker.http.view import is_open
 from streambus_broker.jobs import set_or_later
 from streambus_broker.telemetry.logs import LibraryMessages

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from prometheus_client.metrics_core import GaugeMetricFamily
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.visitor import Visitor
+from streambus_broker.http.local_connection import Visitor
 from streambus_broker.network.peers import PeerError
 from streambus_broker.status.reporter import redact_topics
 from streambus_client import ClusterFacts, assess_cluster

@@ -14,10 +14,10 @@ from urllib.parse import unquote
 from starlette.datastructures import QueryParams
 from starlette.responses import StreamingResponse
 
-from streambus_broker.http.sites import is_from_page
-from streambus_broker.http.visitor import Visitor
+from streambus_broker.http.cross_site import is_from_page
+from streambus_broker.http.local_connection import Visitor
 from streambus_broker.requests.meters import BYTES_IN, BYTES_OUT, CHANGES
-from streambus_broker.schemas.paths import ROOTS, Ask, Text, answer
+from streambus_broker.schemas.rest import ROOTS, Ask, Text, answer
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

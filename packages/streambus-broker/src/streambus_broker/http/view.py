@@ -12,9 +12,9 @@ if TYPE_CHECKING:
 
     from prometheus_client.metrics_core import Metric
 
-    from streambus_broker.backup.conducting import Conductor
-    from streambus_broker.coordinators.ends import Ends
-    from streambus_broker.coordinators.office import Coordinators
+    from streambus_broker.backup.coordinator import Conductor
+    from streambus_broker.coordinators.end_offsets import Ends
+    from streambus_broker.coordinators.service import Coordinators
     from streambus_broker.http.history import History
     from streambus_broker.jobs import Jobs
     from streambus_broker.liveness.control import Control
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from streambus_broker.requests.pipeline import Pipeline
     from streambus_broker.requests.table import Handlers
     from streambus_broker.schemas.registry import Registry
-    from streambus_broker.scrubbing.rounds import Scrubber
+    from streambus_broker.scrubbing.scrubber import Scrubber
     from streambus_broker.status.reporter import StatusReporter
     from streambus_broker.telemetry.health import Health
     from streambus_broker.telemetry.lag import LoopLag

@@ -18,10 +18,10 @@ from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.kafka.group_requests import GroupRequest
-from streambus_broker.kafka.lanes import ID_FROM, ID_TO, make_lane
+from streambus_broker.kafka.authorization import Refused, refuse_repeated_parts, split
+from streambus_broker.kafka.fast_path import ID_FROM, ID_TO, make_lane
+from streambus_broker.kafka.group.classic_requests import GroupRequest
 from streambus_broker.kafka.offsets_topic import may_name_it, renamed
-from streambus_broker.kafka.parts import Refused, refuse_repeated_parts, split
 from streambus_broker.kafka.produce import has_failed
 from streambus_broker.kafka.sasl import (
     SASL_HANDSHAKE,
@@ -40,8 +40,8 @@ from streambus_protocol.kafka.messages.sasl_authenticate import SaslAuthenticate
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from streambus_broker.kafka.groups import KafkaGroups
-    from streambus_broker.kafka.lanes import Lane
+    from streambus_broker.kafka.fast_path import Lane
+    from streambus_broker.kafka.group.service import KafkaGroups
     from streambus_broker.kafka.table import Served
     from streambus_broker.kafka.translation import Translation
     from streambus_broker.partitions.node import Node

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.backup import is_restoring
+from streambus_broker.kafka.leader_hints import Successors
 from streambus_broker.kafka.offsets_topic import FETCH_BYTES_MAX, OffsetRecords
-from streambus_broker.kafka.successors import Successors
 from streambus_broker.kafka.translation import READ_COMMITTED, Translation, kafka_code
 from streambus_protocol import (
     COORDINATION_TOPIC,

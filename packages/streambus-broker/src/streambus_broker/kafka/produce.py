@@ -9,7 +9,7 @@ from weakref import WeakKeyDictionary
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.first_batches import FirstBatches, Stream
-from streambus_broker.kafka.successors import Successors
+from streambus_broker.kafka.leader_hints import Successors
 from streambus_broker.kafka.translation import Translation, kafka_code
 from streambus_broker.network.calls import TURN_S
 from streambus_protocol import (

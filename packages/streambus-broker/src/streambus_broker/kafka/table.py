@@ -8,46 +8,55 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.kafka.acl_requests import CreateAcls, DeleteAcls, DescribeAcls
-from streambus_broker.kafka.configs import (
+from streambus_broker.kafka.admin.acl_requests import CreateAcls, DeleteAcls, DescribeAcls
+from streambus_broker.kafka.admin.configs import (
     ChangeConfigsTranslation,
     DescribeConfigsTranslation,
     ReplaceConfigsTranslation,
 )
-from streambus_broker.kafka.consumer_requests import ConsumerHeartbeat, DescribeConsumerGroups
-from streambus_broker.kafka.delete_records import DeleteRecords
-from streambus_broker.kafka.fetch import FetchTranslation
-from streambus_broker.kafka.group_admin import (
-    DeleteGroups,
-    DeleteOffsets,
-    DescribeGroups,
-    ListGroups,
-)
-from streambus_broker.kafka.group_offsets import FindCoordinator, OffsetCommit, OffsetFetch
-from streambus_broker.kafka.group_requests import Heartbeat, JoinGroup, LeaveGroup, SyncGroup
-from streambus_broker.kafka.inspection import (
+from streambus_broker.kafka.admin.delete_records import DeleteRecords
+from streambus_broker.kafka.admin.inspection import (
     AlterReplicaLogDirs,
     DescribeLogDirs,
     DescribeTopicPartitions,
     ListConfigResources,
 )
-from streambus_broker.kafka.metadata import DescribeClusterTranslation, MetadataTranslation
-from streambus_broker.kafka.offsets import EpochEndsTranslation, ListOffsetsTranslation
-from streambus_broker.kafka.produce import ProduceTranslation
-from streambus_broker.kafka.quorum import DescribeQuorum
-from streambus_broker.kafka.replicas import AlterReassignments, ElectLeaders, ListReassignments
-from streambus_broker.kafka.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE, SaslAuthenticate
-from streambus_broker.kafka.scram_users import AlterScramUsers, DescribeScramUsers
-from streambus_broker.kafka.topics import (
+from streambus_broker.kafka.admin.quorum import DescribeQuorum
+from streambus_broker.kafka.admin.replicas import (
+    AlterReassignments,
+    ElectLeaders,
+    ListReassignments,
+)
+from streambus_broker.kafka.admin.scram_users import AlterScramUsers, DescribeScramUsers
+from streambus_broker.kafka.admin.topics import (
     CreatePartitionsTranslation,
     CreateTopicsTranslation,
     DeleteTopicsTranslation,
 )
-from streambus_broker.kafka.transaction_admin import (
+from streambus_broker.kafka.admin.transaction_admin import (
     DescribeProducers,
     DescribeTransactions,
     ListTransactions,
 )
+from streambus_broker.kafka.fetch import FetchTranslation
+from streambus_broker.kafka.group.admin import (
+    DeleteGroups,
+    DeleteOffsets,
+    DescribeGroups,
+    ListGroups,
+)
+from streambus_broker.kafka.group.classic_requests import (
+    Heartbeat,
+    JoinGroup,
+    LeaveGroup,
+    SyncGroup,
+)
+from streambus_broker.kafka.group.consumer_requests import ConsumerHeartbeat, DescribeConsumerGroups
+from streambus_broker.kafka.group.offsets import FindCoordinator, OffsetCommit, OffsetFetch
+from streambus_broker.kafka.metadata import DescribeClusterTranslation, MetadataTranslation
+from streambus_broker.kafka.offsets import EpochEndsTranslation, ListOffsetsTranslation
+from streambus_broker.kafka.produce import ProduceTranslation
+from streambus_broker.kafka.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE, SaslAuthenticate
 from streambus_broker.kafka.transactions import (
     AddOffsetsToTxn,
     AddPartitionsToTxn,

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.config.table import DAY_MS
 from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.coordinators.entries import Participant
-from streambus_broker.coordinators.limits import owner_of
-from streambus_broker.coordinators.transactions import EPOCHS_END
+from streambus_broker.coordinators.txn.limits import owner_of
+from streambus_broker.coordinators.txn.state import EPOCHS_END
 from streambus_broker.errors import RefusedError
-from streambus_broker.kafka.group_offsets import OffsetCommit
-from streambus_broker.kafka.group_requests import GroupRequest
-from streambus_broker.kafka.groups import group_code
+from streambus_broker.kafka.group.classic_requests import GroupRequest
+from streambus_broker.kafka.group.offsets import OffsetCommit
+from streambus_broker.kafka.group.service import group_code
 from streambus_broker.requests.producer_ids import ProducerIdentity
 from streambus_broker.security.principal import user_of
 from streambus_protocol import (

@@ -11,7 +11,7 @@ from streambus_protocol.kafka import kafka_code_of
 
 if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
-    from streambus_broker.requests.rules import Operation
+    from streambus_broker.requests.authorizer import Operation
     from streambus_broker.security.principal import Principal
     from streambus_protocol import ApiKey
     from streambus_protocol.kafka import KafkaErrorCode

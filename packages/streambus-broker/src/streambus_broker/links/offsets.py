@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.coordinators.claims import USE_NOTED_MS
 from streambus_broker.coordinators.entries import (
     NOBODY,
     ClaimValue,
@@ -22,6 +21,7 @@ from streambus_broker.coordinators.entries import (
     Kind,
     group_key,
 )
+from streambus_broker.coordinators.group.offsets import USE_NOTED_MS
 from streambus_protocol import OffsetRange
 
 if TYPE_CHECKING:

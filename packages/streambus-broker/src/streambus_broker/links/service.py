@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.controller.link_records import FOLLOWING, REWINDING
 from streambus_broker.coordinators.shard import Group
 from streambus_broker.errors import RefusedError
+from streambus_broker.links.admin import alter_link, describe_link
+from streambus_broker.links.link import RunningLink
 from streambus_broker.links.local import Local
 from streambus_broker.links.offsets import follow, set_back
-from streambus_broker.links.operating import alter_link, describe_link
 from streambus_broker.links.planning import Link
-from streambus_broker.links.running import RunningLink
-from streambus_broker.links.serving import Serving, catch_up
+from streambus_broker.links.source_handlers import Serving, catch_up
 from streambus_protocol import (
     AlterLinkRequest,
     DescribeLinksRequest,
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.coordinators.coordinator import Coordinator
-    from streambus_broker.coordinators.office import Coordinators
+    from streambus_broker.coordinators.service import Coordinators
     from streambus_broker.jobs import Jobs
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node

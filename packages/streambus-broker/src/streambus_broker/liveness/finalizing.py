@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.controller.cluster_version import highest
 from streambus_broker.controller.commands import LEVEL_MAX, SetLevel
-from streambus_broker.controller.levels import highest
 from streambus_broker.controller.settings import in_force
 from streambus_broker.errors import RefusedError, UncertainError
 

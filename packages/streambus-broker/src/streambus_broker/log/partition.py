@@ -15,7 +15,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from streambus_broker.doors import Doors
+from streambus_broker.environment import Doors
 from streambus_broker.log.compaction import NO_COMPACTION
 from streambus_broker.log.keys import (
     STAMP_BYTES,

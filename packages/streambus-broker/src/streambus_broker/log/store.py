@@ -33,7 +33,7 @@ from streambus_broker.log.keys import (
     state_key,
 )
 from streambus_broker.log.partition import NO_TIMESTAMP
-from streambus_broker.log.producer_marks import learn, learn_producers, load_mark, store_mark
+from streambus_broker.log.producer_snapshots import learn, learn_producers, load_mark, store_mark
 from streambus_broker.log.tail import TailCache
 from streambus_protocol import (
     BatchHeader,

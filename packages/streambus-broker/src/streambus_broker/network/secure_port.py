@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_broker.network.connection import error_frame
-from streambus_broker.network.remainder import end_after_requests
+from streambus_broker.network.drain import end_after_requests
 from streambus_broker.network.tls_port import TlsPort
 from streambus_protocol import ApiKey, ErrorCode
 

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any, Protocol
 from streambus_broker.config.addresses import join_address, split_address
 from streambus_broker.errors import AddressInUseError
 from streambus_broker.network.admission import Admission, Arrival
+from streambus_broker.network.busy_poll import Vigil, core_count
 from streambus_broker.network.coalescing import Coalescing
 from streambus_broker.network.connection import Connection, Route
 from streambus_broker.network.descriptors import descriptors_for_connections
 from streambus_broker.network.handshakes import Handshakes
 from streambus_broker.network.listener import bind
-from streambus_broker.network.vigil import Vigil, core_count
 from streambus_broker.security.principal import BROKER, principal_of
 
 if TYPE_CHECKING:

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING
 import anyio.to_thread
 
 from streambus_broker.errors import CompactionError, RefusedError
-from streambus_broker.log.cleaning import clean
+from streambus_broker.log.cleaner import clean
 from streambus_broker.log.compaction import DIRTY_BYTES_MIN, NO_MARK, Aged, encode_mark, next_mark
 from streambus_broker.log.keys import batch_key, partition_prefix
-from streambus_broker.partitions.appending import append_own
+from streambus_broker.partitions.append import append_own
 from streambus_protocol.errors import BatchError
 from streambus_storage import StorageError
 

@@ -17,12 +17,12 @@ from streambus_broker.controller.election import PROOF_LEVEL, min_in_sync_of
 from streambus_broker.controller.lease import NEVER_S
 from streambus_broker.controller.settings import REPLICATION_FACTOR_MAX, in_force
 from streambus_broker.errors import RefusedError
+from streambus_broker.log.delayed_fetch import WaitSet
 from streambus_broker.log.durability import DurabilityQueue
 from streambus_broker.log.keys import partition_prefix, start_mark_key
 from streambus_broker.log.partition import PartitionLog
 from streambus_broker.log.producers import ProducerLimits, ProducerStates
 from streambus_broker.log.retention import RetentionClock
-from streambus_broker.log.waits import WaitSet
 from streambus_broker.partitions.committing import synced_later, watermark_moved
 from streambus_broker.partitions.disk_guard import DiskGuard
 from streambus_broker.partitions.repaired import RepairedLogs
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.changes import Changes
     from streambus_broker.controller.records import PartitionRecord, TopicRecord
     from streambus_broker.controller.state import ClusterState
-    from streambus_broker.doors import Doors
+    from streambus_broker.environment import Doors
     from streambus_broker.log.store import LogStore
     from streambus_broker.network.server import DataServer
     from streambus_broker.partitions.fetch_sessions import FetchSessions

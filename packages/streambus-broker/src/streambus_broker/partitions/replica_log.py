@@ -24,7 +24,7 @@ from streambus_broker.log.keys import (
     start_mark_key,
     state_key,
 )
-from streambus_broker.log.producer_marks import (
+from streambus_broker.log.producer_snapshots import (
     learn,
     learn_producers,
     load_mark,

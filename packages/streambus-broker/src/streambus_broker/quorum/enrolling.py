@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.config.addresses import is_every_address, split_address
 from streambus_broker.network.peers import PeerConnection, PeerError
-from streambus_broker.quorum.origin import JOIN_PATIENCE_S, JOIN_TIMEOUT_S, JoinError
+from streambus_broker.quorum.bootstrap import JOIN_PATIENCE_S, JOIN_TIMEOUT_S, JoinError
 from streambus_broker.security.join_token import TokenText, hash_of
 from streambus_broker.security.principal import BROKER, principal_of
 from streambus_client.errors import InputError

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.config.addresses import parse_voters, split_address
 from streambus_broker.network.lineage import is_recovered
 from streambus_broker.network.peers import PeerError
-from streambus_broker.quorum.origin import JOIN_TIMEOUT_S, JoinError, ask_member
+from streambus_broker.quorum.bootstrap import JOIN_TIMEOUT_S, JoinError, ask_member
 from streambus_protocol import (
     AlterMemberRequest,
     AlterMemberResponse,

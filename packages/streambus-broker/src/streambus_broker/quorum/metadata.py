@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller import format_1, votes
+from streambus_broker.controller.cluster_version import check_rise
 from streambus_broker.controller.commands import (
     LEVEL_MAX,
     LEVEL_MIN,
@@ -27,16 +28,15 @@ from streambus_broker.controller.commands import (
     encode_command,
     level_needed,
 )
-from streambus_broker.controller.levels import check_rise
 from streambus_broker.controller.settings import level_of_setting
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.controller.validation import check_changes, check_command
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.peers import PeerError
 from streambus_broker.quorum.identity import note_cluster_id, noted_cluster_id
-from streambus_broker.quorum.patience import Patience
 from streambus_broker.quorum.raft_log import TreeLogStorage
 from streambus_broker.quorum.raft_transport import RaftTransport
+from streambus_broker.quorum.shared_timeout import Patience
 from streambus_broker.quorum.vote_floor import VoteFloor
 from streambus_broker.security.principal import BROKER
 from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, ErrorCode
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.network.peers import PeerConnection
     from streambus_broker.partitions.node import Node
-    from streambus_broker.quorum.origin import Origin
+    from streambus_broker.quorum.bootstrap import Origin
     from streambus_broker.security.credentials import Credentials
     from streambus_broker.telemetry.logs import Logger
     from streambus_protocol import RaftMessagesRequest

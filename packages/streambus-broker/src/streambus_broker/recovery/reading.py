@@ -9,7 +9,7 @@ from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.topics import TopicSettings
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.coordinators.entries import encode_entry
-from streambus_broker.coordinators.playback import Playback
+from streambus_broker.coordinators.replay import Playback
 from streambus_broker.data_directory import DataDirectory
 from streambus_broker.errors import DataDirectoryError
 from streambus_broker.log.keys import ALL_PARTITIONS, STAMP_KEY
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from streambus_broker.coordinators.shard import Shard
-    from streambus_broker.doors import Doors
+    from streambus_broker.environment import Doors
     from streambus_storage import LSMTree
 
 SURVEYS_KEY = b"recovery/surveys"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.backup.conducting import behind
+from streambus_broker.backup.coordinator import behind
 from streambus_broker.backup.store import check_url
 from streambus_broker.controller.commands import Restore, SetBackup
 from streambus_broker.controller.settings import ClusterSettings, check_defaults
@@ -20,7 +20,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from streambus_broker.backup.conducting import Conductor
+    from streambus_broker.backup.coordinator import Conductor
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum

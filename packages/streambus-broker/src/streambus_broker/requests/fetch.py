@@ -14,13 +14,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.truncations import lost_from
+from streambus_broker.log.delayed_fetch import Wait
 from streambus_broker.log.transactions import committed_only
-from streambus_broker.log.waits import Wait
 from streambus_broker.network.calls import Later
 from streambus_broker.network.connection import response_frame
 from streambus_broker.network.repeats import refuse_repeated_partitions
-from streambus_broker.partitions.closest import InSyncReplica, closest_replica
-from streambus_broker.requests.lanes import remember_fetch
+from streambus_broker.partitions.replica_selector import InSyncReplica, closest_replica
+from streambus_broker.requests.fast_path import remember_fetch
 from streambus_protocol import (
     FRAME_BYTES_MAX,
     ApiKey,
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.leader import LeaderReplication
     from streambus_broker.partitions.node import Node
-    from streambus_broker.requests.lanes import FetchLane
+    from streambus_broker.requests.fast_path import FetchLane
     from streambus_protocol import FetchPartition
 
 _ROOM_BYTES = 256 * 1024  # reserved in a frame for everything but records

@@ -9,10 +9,10 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.authorizer import is_allowed
-from streambus_broker.coordinators.claims import NewOffset
-from streambus_broker.coordinators.classic import assigned_partitions, classic_members
 from streambus_broker.coordinators.coordinator import unknown_group
-from streambus_broker.coordinators.groups import check_name
+from streambus_broker.coordinators.group.classic import assigned_partitions, classic_members
+from streambus_broker.coordinators.group.membership import check_name
+from streambus_broker.coordinators.group.offsets import NewOffset
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import Turn
 from streambus_broker.requests.heartbeat_lane import heartbeat_lane
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.state import ClusterState
     from streambus_broker.coordinators.coordinator import Coordinator
-    from streambus_broker.coordinators.office import Coordinators
+    from streambus_broker.coordinators.service import Coordinators
     from streambus_broker.coordinators.shard import Group
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node

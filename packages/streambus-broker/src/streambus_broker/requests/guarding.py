@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.quorum.current import check_current
 from streambus_broker.requests.audit import NOTE_S, note_head
+from streambus_broker.requests.authorizer import GrantRules
 from streambus_broker.requests.certificates import Renewal
-from streambus_broker.requests.rules import GrantRules
 from streambus_broker.security.audit import TEND_S
 from streambus_broker.security.loading import RELOAD_S
 from streambus_broker.security.principal import BROKER

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import msgpack
 
 if TYPE_CHECKING:
-    from streambus_broker.coordinators.office import Coordinators
+    from streambus_broker.coordinators.service import Coordinators
     from streambus_broker.network.connection import Connection
     from streambus_broker.requests.pipeline import Serve
 

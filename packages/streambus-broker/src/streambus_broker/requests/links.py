@@ -9,8 +9,8 @@ from streambus_broker.errors import RefusedError
 from streambus_protocol import DescribeLinksResponse, ErrorCode
 
 if TYPE_CHECKING:
-    from streambus_broker.coordinators.office import Coordinators
-    from streambus_broker.doors import Doors
+    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.environment import Doors
     from streambus_broker.jobs import Jobs
     from streambus_broker.links.service import LinkService
     from streambus_broker.network.calls import Call

@@ -18,9 +18,9 @@ from streambus_broker.controller.settings import (
 from streambus_broker.controller.truncations import TRUNCATIONS_LEVEL
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerError
-from streambus_broker.partitions.comparing import PIECE_BYTES, digest_of
-from streambus_broker.partitions.copying import is_copied, progress_of
-from streambus_broker.partitions.ranking import fullest_replicas
+from streambus_broker.partitions.catch_up import is_copied, progress_of
+from streambus_broker.partitions.digest import PIECE_BYTES, digest_of
+from streambus_broker.partitions.unclean_election import fullest_replicas
 from streambus_broker.quorum.describe import describe_cluster
 from streambus_broker.requests.metadata import LISTED_S
 from streambus_protocol import (

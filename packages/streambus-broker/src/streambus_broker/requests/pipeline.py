@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Meter
     from streambus_broker.network.connection import Connection
     from streambus_broker.network.server import DataServer
-    from streambus_broker.requests.rules import Callers, Operation, Resource, Rules
+    from streambus_broker.requests.authorizer import Callers, Operation, Resource, Rules
     from streambus_broker.security.audit import AuditLog
 
     Serve = Callable[[Connection, int, int, bytes], bytes | None]

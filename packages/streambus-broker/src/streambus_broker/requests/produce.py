@@ -10,9 +10,9 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.log.transactions import TRANSACTIONAL
 from streambus_broker.network.calls import TURN_S, Call, Later
 from streambus_broker.network.connection import response_frame
-from streambus_broker.partitions.appending import append, is_unannounced
+from streambus_broker.partitions.append import append, is_unannounced
 from streambus_broker.partitions.committing import call_when_committed
-from streambus_broker.requests.lanes import batch_behind, remember_produce
+from streambus_broker.requests.fast_path import batch_behind, remember_produce
 from streambus_broker.security.principal import user_of
 from streambus_protocol import (
     ACKS_ALL,
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.leader import LeaderReplication
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica, Waiting
-    from streambus_broker.requests.lanes import ProduceLane
+    from streambus_broker.requests.fast_path import ProduceLane
     from streambus_protocol import PartitionAnswer
 
 _Result = tuple[int, str | None, int, int, int]

@@ -9,9 +9,21 @@ from streambus_broker.controller.settings import LEVEL
 from streambus_broker.liveness.log_comparison import tell_ends
 from streambus_broker.partitions.marker_counts import count_markers
 from streambus_broker.requests.audit import AuditApi
+from streambus_broker.requests.audit_diff import tell_changes
+from streambus_broker.requests.authorizer import (
+    ACLS,
+    AUDIT,
+    BACKUP_PLACE,
+    CLUSTER,
+    GRANTS,
+    LINK_SOURCES,
+    WRITABLE,
+    Callers,
+    Operation,
+    Resource,
+)
 from streambus_broker.requests.backup import BackupApi
 from streambus_broker.requests.certificates import CertificatesApi
-from streambus_broker.requests.changed import tell_changes
 from streambus_broker.requests.fetch import FetchApi, encode_fetched
 from streambus_broker.requests.grants import GrantsApi
 from streambus_broker.requests.groups import GroupsApi, without_hidden_topics
@@ -24,18 +36,6 @@ from streambus_broker.requests.pipeline import Row
 from streambus_broker.requests.produce import ProduceApi, encode_produced
 from streambus_broker.requests.producer_ids import ProducersApi
 from streambus_broker.requests.quotas import QuotasApi
-from streambus_broker.requests.rules import (
-    ACLS,
-    AUDIT,
-    BACKUP_PLACE,
-    CLUSTER,
-    GRANTS,
-    LINK_SOURCES,
-    WRITABLE,
-    Callers,
-    Operation,
-    Resource,
-)
 from streambus_broker.requests.schemas import SchemasApi
 from streambus_broker.requests.topics import TopicsApi
 from streambus_broker.requests.transactions import TransactionsApi
@@ -46,9 +46,9 @@ from streambus_protocol import AlterGrantsRequest, ApiKey, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from streambus_broker.backup.conducting import Conductor
-    from streambus_broker.coordinators.enlisting import Enlisting
-    from streambus_broker.coordinators.office import Coordinators
+    from streambus_broker.backup.coordinator import Conductor
+    from streambus_broker.coordinators.add_partitions import Enlisting
+    from streambus_broker.coordinators.service import Coordinators
     from streambus_broker.liveness.control import Control
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum

@@ -1,6 +1,6 @@
 """Requests of producers, operators and other brokers about transactions.
 
-A coordinator decides (`streambus_broker.coordinators.transactions`); another broker's answer is
+A coordinator decides (`streambus_broker.coordinators.txn.state`); another broker's answer is
 NOT_LEADER.
 """
 
@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.coordinators.hanging import decide
-from streambus_broker.coordinators.limits import owner_of
 from streambus_broker.coordinators.roles import check_coordinator
+from streambus_broker.coordinators.txn.hanging import decide
+from streambus_broker.coordinators.txn.limits import owner_of
 from streambus_broker.errors import RefusedError
-from streambus_broker.partitions.marking import write_markers
+from streambus_broker.partitions.markers import write_markers
 from streambus_broker.security.principal import user_of
 from streambus_protocol import (
     AbortTransactionRequest,
@@ -33,8 +33,8 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from streambus_broker.coordinators.enlisting import Enlisting
-    from streambus_broker.coordinators.office import Coordinators
+    from streambus_broker.coordinators.add_partitions import Enlisting
+    from streambus_broker.coordinators.service import Coordinators
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
 

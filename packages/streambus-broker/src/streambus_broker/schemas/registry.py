@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, TypeVar
 from streambus_broker.errors import RefusedError, SchemaError, UncertainError
 from streambus_broker.quorum.current import check_current
 from streambus_broker.schemas import changing, contents, inheriting
-from streambus_broker.schemas.judge import Judge
+from streambus_broker.schemas.worker_client import Judge
 from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:

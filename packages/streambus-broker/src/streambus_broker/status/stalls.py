@@ -10,7 +10,7 @@ from streambus_protocol import COORDINATION_TOPIC, BrokerCondition, PartitionNam
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streambus_broker.coordinators.office import Coordinators
+    from streambus_broker.coordinators.service import Coordinators
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
 

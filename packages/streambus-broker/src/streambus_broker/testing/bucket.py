@@ -38,7 +38,7 @@ class SimulatedBucket:
             raise OSError(f"the bucket fails: {name}")
 
     async def create(self, name: str, data: bytes | memoryview) -> None:
-        """See `streambus_broker.doors.ObjectStore`."""
+        """See `streambus_broker.environment.ObjectStore`."""
         if self._random.random() < self.failing / 2:
             self.objects.setdefault(name, bytes(data))
             raise OSError(f"the bucket has stored {name}, and does not say so")
@@ -48,21 +48,21 @@ class SimulatedBucket:
         self.objects[name] = bytes(data)
 
     async def read(self, name: str) -> bytes:
-        """See `streambus_broker.doors.ObjectStore`."""
+        """See `streambus_broker.environment.ObjectStore`."""
         await self._serve(name)
         if name not in self.objects:
             raise FileNotFoundError(name)
         return self.objects[name]
 
     async def names(self, folder: str, after: str = "") -> list[str]:
-        """See `streambus_broker.doors.ObjectStore`."""
+        """See `streambus_broker.environment.ObjectStore`."""
         await self._serve(folder)
         return sorted(
             name for name in self.objects if name.startswith(f"{folder}/") and name > after
         )
 
     async def delete(self, names: Sequence[str]) -> None:
-        """See `streambus_broker.doors.ObjectStore`."""
+        """See `streambus_broker.environment.ObjectStore`."""
         for name in names:
             await self._serve(name)
             self.objects.pop(name, None)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.broker import Broker
 from streambus_broker.config import BrokerConfig
-from streambus_broker.quorum.origin import JoinError
+from streambus_broker.quorum.bootstrap import JoinError
 from streambus_broker.testing.bucket import SimulatedBucket
 from streambus_broker.testing.loop import SimulationError
 from streambus_broker.testing.machine import Machine

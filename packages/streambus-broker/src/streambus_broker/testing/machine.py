@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.doors import Doors
+from streambus_broker.environment import Doors
 from streambus_broker.testing.bucket import SimulatedBucket
 from streambus_storage.testing import SimulatedFileSystem, SimulatedScheduler
 

@@ -4,7 +4,28 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_client._admin_operations import (
+from streambus_client._admin.cluster import (
+    alter_member,
+    describe_cluster,
+    elect_leaders,
+    reassign,
+    set_replication_factor,
+)
+from streambus_client._admin.groups import (
+    delete_group,
+    describe_group,
+    list_groups,
+    reset_offsets,
+)
+from streambus_client._admin.reassignments import (
+    alter_cluster,
+    copy_progress,
+    rebalance,
+    replace_broker,
+)
+from streambus_client._admin.replica_check import compare_replicas
+from streambus_client._admin.settings import alteration_text, config_text
+from streambus_client._admin.topics import (
     alter_topic,
     broker_health,
     cluster_info,
@@ -20,42 +41,21 @@ from streambus_client._aio._schema_admin import AsyncSchemaAdmin
 from streambus_client._aio._transaction_admin import AsyncTransactionAdmin
 from streambus_client._aio._user_admin import AsyncUserAdmin
 from streambus_client._arguments import flag_of
-from streambus_client._cluster_operations import (
-    alter_member,
-    describe_cluster,
-    elect_leaders,
-    reassign,
-    set_replication_factor,
-)
-from streambus_client._comparing import compare_replicas
-from streambus_client._copies import (
-    alter_cluster,
-    copy_progress,
-    rebalance,
-    replace_broker,
-)
-from streambus_client._group_admin import (
-    delete_group,
-    describe_group,
-    list_groups,
-    reset_offsets,
-)
 from streambus_client._health.survey import cluster_health
 from streambus_client._options import ClientOptions, wall_clock_ms
-from streambus_client._settings import alteration_text, config_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
     from random import Random
 
-    from streambus_client._cluster_operations import (
+    from streambus_client._admin.cluster import (
         ClusterDescription,
         Election,
         MemberAction,
     )
-    from streambus_client._comparing import ReplicaDifference
-    from streambus_client._copies import ClusterSetting, CopyProgress, ReplicaMove
-    from streambus_client._group_admin import GroupInfo, GroupListing
+    from streambus_client._admin.groups import GroupInfo, GroupListing
+    from streambus_client._admin.reassignments import ClusterSetting, CopyProgress, ReplicaMove
+    from streambus_client._admin.replica_check import ReplicaDifference
     from streambus_client._health.report import ClusterHealth
     from streambus_client._security import Security
     from streambus_client._types import (

@@ -13,8 +13,8 @@ import anyio
 
 from streambus_client._aio._signal import Signal
 from streambus_client._callbacks import call_back
-from streambus_client._encoding import encode_pending
-from streambus_client._operations import Call, refresh
+from streambus_client._network.operations import Call, refresh
+from streambus_client._producer.encoding import encode_pending
 from streambus_client.errors import ClientError, ConnectionLostError
 
 if TYPE_CHECKING:
@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 
     from streambus_client._aio._pool import AsyncConnectionPool
     from streambus_client._aio._tasks import Tasks
-    from streambus_client._operations import Look
-    from streambus_client._producing import ProducerCore
-    from streambus_client._sender import Callbacks, CallResult, ProduceCall
+    from streambus_client._network.operations import Look
+    from streambus_client._producer.core import ProducerCore
+    from streambus_client._producer.sender import Callbacks, CallResult, ProduceCall
     from streambus_protocol import ProduceResponse
 
 _AFTER_BUG_S = 0.5

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_client._admin.backup import alter_backup, restore_metadata
 from streambus_client._aio._driver import AsyncClient
-from streambus_client._backup_operations import alter_backup, restore_metadata
 
 if TYPE_CHECKING:
-    from streambus_client._backup_operations import BackupStatus
+    from streambus_client._admin.backup import BackupStatus
 
 
 class AsyncBackupAdmin(AsyncClient):

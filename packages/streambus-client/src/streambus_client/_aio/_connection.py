@@ -17,16 +17,16 @@ from typing import TYPE_CHECKING, Any
 import anyio
 from anyio.abc import SocketAttribute
 
-from streambus_client._connection import (
+from streambus_client._network.connection import (
     CLOSED_AT_ONCE,
     LOGIN_S,
     TLS_CLOSED_AT_ONCE,
     Answer,
     ConnectionCore,
 )
-from streambus_client._operations import OVERDUE_S, Looks
-from streambus_client._sockets import NO_TLS, prepare, refusal_in
-from streambus_client._sockets import reason_of as reason_of_socket
+from streambus_client._network.operations import OVERDUE_S, Looks
+from streambus_client._network.sockets import NO_TLS, prepare, refusal_in
+from streambus_client._network.sockets import reason_of as reason_of_socket
 from streambus_client.errors import (
     ClientError,
     ConnectionLostError,
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from anyio.abc import ByteStream
 
     from streambus_client._addresses import Address
-    from streambus_client._operations import Session
+    from streambus_client._network.operations import Session
     from streambus_client._security import Security
 
 RECEIVE_BYTES = 256 * 1024
@@ -156,7 +156,7 @@ class AsyncConnection:
         """
         from anyio.streams.tls import TLSAttribute
 
-        from streambus_client._login import LoginSteps
+        from streambus_client._network.login import LoginSteps
 
         assert self._stream is not None
         certificate = self._stream.extra(TLSAttribute.peer_certificate_binary)  # noqa: S610 - not Django's

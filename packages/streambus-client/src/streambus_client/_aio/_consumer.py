@@ -14,8 +14,8 @@ from streambus_client._arguments import (
     whole_number,
 )
 from streambus_client._compat import AsyncConsumerAliases
-from streambus_client._consuming import time_query
-from streambus_client._group_options import WORKERS_MAX, GroupOptions, check_run
+from streambus_client._consumer.core import time_query
+from streambus_client._group.options import WORKERS_MAX, GroupOptions, check_run
 from streambus_client._options import ClientOptions, ConsumerOptions, Isolation, OutOfRange, Start
 from streambus_protocol import EARLIEST, LATEST
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Sequence
     from random import Random
 
-    from streambus_client._group_options import (
+    from streambus_client._group.options import (
         CommitMode,
         ConsumerHealth,
         OnPartitions,

@@ -13,7 +13,7 @@ import anyio
 
 from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._aio._tasks import Tasks, current_loop, start_in
-from streambus_client._operations import Call, Look, Operation, Parallel, Session
+from streambus_client._network.operations import Call, Look, Operation, Parallel, Session
 from streambus_client.errors import ClientClosedError, ClientError, OtherProcessError, unpicklable
 
 if TYPE_CHECKING:

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 import anyio
 
 from streambus_client._arguments import check_function, timeout_of
-from streambus_client._outcome import Submitted, ranges_of
+from streambus_client._producer.outcome import Submitted, ranges_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
     from streambus_client._aio._signal import Signal
-    from streambus_client._outcome import Outcome
+    from streambus_client._producer.outcome import Outcome
     from streambus_client._types import RecordMetadata, RecordRange, TopicPartition
 
 

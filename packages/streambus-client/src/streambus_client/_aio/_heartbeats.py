@@ -20,17 +20,17 @@ import anyio
 
 from streambus_client._aio._signal import Signal
 from streambus_client._callbacks import told_again_if_interrupted
-from streambus_client._grouping import HANDLING, GroupCore
-from streambus_client._workers import Workers, busy_running, check_start
+from streambus_client._group.core import HANDLING, GroupCore
+from streambus_client._group.workers import Workers, busy_running, check_start
 from streambus_client.errors import ClientClosedError, ClientError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from streambus_client._aio._member import AsyncMemberClient
-    from streambus_client._group_options import GroupOptions, OnPartitions, Order, Retry
+    from streambus_client._group.options import GroupOptions, OnPartitions, Order, Retry
+    from streambus_client._group.workers import Task
     from streambus_client._types import Record, TopicPartition
-    from streambus_client._workers import Task
 
 T = TypeVar("T")
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_client._admin.imports import import_batches, import_position, read_slice
 from streambus_client._aio._driver import AsyncClient
-from streambus_client._importing import import_batches, import_position, read_slice
 from streambus_client._options import ClientOptions
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from random import Random
 
-    from streambus_client._importing import ImportPosition, LogSlice
+    from streambus_client._admin.imports import ImportPosition, LogSlice
     from streambus_client._security import Security
     from streambus_client._types import TopicPartition
 

@@ -4,13 +4,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_client._admin.links import (
+    alter_link,
+    link_status,
+    list_links,
+    promote_link,
+    wait_for_link,
+)
 from streambus_client._aio._driver import AsyncClient
-from streambus_client._links import alter_link, link_status, list_links, promote_link, wait_for_link
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from streambus_client._links import LinkStatus
+    from streambus_client._admin.links import LinkStatus
 
 
 class AsyncLinkAdmin(AsyncClient):

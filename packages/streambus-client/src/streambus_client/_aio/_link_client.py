@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_client._addresses import parse_addresses
 from streambus_client._aio._driver import AsyncClient
-from streambus_client._operations import Call, ask_any
+from streambus_client._network.operations import Call, ask_any
 from streambus_client._options import ClientOptions
 from streambus_client._waits import Waits
 

@@ -11,18 +11,18 @@ from typing import TYPE_CHECKING, Any
 
 import anyio
 
-from streambus_client._aio._fetching import AsyncFetchingClient
+from streambus_client._admin.groups import committed_offsets
+from streambus_client._aio._consumer_io import AsyncFetchingClient
 from streambus_client._aio._heartbeats import AsyncHeartbeats
-from streambus_client._consumer_health import lone_health, member_health
-from streambus_client._consuming import names_of
-from streambus_client._group_admin import committed_offsets
+from streambus_client._consumer.core import names_of
+from streambus_client._group.health import lone_health, member_health
 from streambus_client._types import TopicPartition
 from streambus_client.errors import ClientClosedError, InvalidArgumentError, OtherProcessError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from streambus_client._group_options import ConsumerHealth, GroupOptions, Order, Retry
+    from streambus_client._group.options import ConsumerHealth, GroupOptions, Order, Retry
     from streambus_client._options import ClientOptions, ConsumerOptions, Start
     from streambus_client._types import Record, RecordColumns
 

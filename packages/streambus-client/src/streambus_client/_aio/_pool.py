@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 import anyio
 
 from streambus_client._aio._connection import AsyncConnection
-from streambus_client._connection import LOGIN_S
-from streambus_client._operations import OVERDUE_S
+from streambus_client._network.connection import LOGIN_S
+from streambus_client._network.operations import OVERDUE_S
 from streambus_client.errors import ConnectionLostError, RequestTimedOutError
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from streambus_client._addresses import Address
     from streambus_client._aio._tasks import Tasks
-    from streambus_client._operations import Call, Session
+    from streambus_client._network.operations import Call, Session
 
 
 class AsyncConnectionPool:

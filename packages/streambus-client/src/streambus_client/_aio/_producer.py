@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_client._aio._sending import AsyncSendingClient
+from streambus_client._aio._producer_io import AsyncSendingClient
 from streambus_client._arguments import timeout_of
-from streambus_client._consumption import consumption_of
+from streambus_client._group.consumption import consumption_of
 from streambus_client._options import (
     Acks,
     ClientOptions,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Literal
 
+from streambus_client._admin.schemas import ask_schemas
 from streambus_client._aio._driver import AsyncClient
-from streambus_client._schemas import ask_schemas
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_client._aio._driver import AsyncClient
-from streambus_client._arguments import INT_64_MAX, whole_number
-from streambus_client._transaction_admin import (
+from streambus_client._admin.transactions import (
     abort_transaction,
     describe_transaction,
     list_transactions,
 )
+from streambus_client._aio._driver import AsyncClient
+from streambus_client._arguments import INT_64_MAX, whole_number
 
 if TYPE_CHECKING:
-    from streambus_client._transaction_admin import TransactionInfo
+    from streambus_client._admin.transactions import TransactionInfo
 
 
 class AsyncTransactionAdmin(AsyncClient):

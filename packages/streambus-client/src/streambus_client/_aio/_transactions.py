@@ -11,17 +11,17 @@ from typing import TYPE_CHECKING, Self
 import anyio
 
 from streambus_client._aio._member import AsyncMemberClient
-from streambus_client._aio._sending import AsyncSendingClient
-from streambus_client._burial import ELSEWHERE, Burial, options_of_letters
-from streambus_client._consumption import Consumption
-from streambus_client._transactions import (
+from streambus_client._aio._producer_io import AsyncSendingClient
+from streambus_client._group.consumption import Consumption
+from streambus_client._group.dead_letters import ELSEWHERE, Burial, options_of_letters
+from streambus_client._group.workers import dead_letter_headers
+from streambus_client._producer.transactions import (
     NOTHING,
     TransactionCore,
     repeats,
     transactional,
     uncertain,
 )
-from streambus_client._workers import dead_letter_headers
 from streambus_client.errors import (
     ClientClosedError,
     ClientError,
@@ -34,9 +34,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from types import TracebackType
 
-    from streambus_client._grouping import GroupCore
+    from streambus_client._group.core import GroupCore
+    from streambus_client._group.workers import Task
     from streambus_client._types import Headers
-    from streambus_client._workers import Task
 
 _log = logging.getLogger("streambus_client")
 _NOT_BEGUN = "has not begun: use it in an `async with` block"

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Literal
 
+from streambus_client._admin.audit import read_audit, verify_audit
+from streambus_client._admin.grants import alter_grants, alter_quota, revoke_certificates
+from streambus_client._admin.users import alter_user, new_join_token
 from streambus_client._aio._driver import AsyncClient
 from streambus_client._arguments import whole_number
-from streambus_client._audit import read_audit, verify_audit
-from streambus_client._grants import alter_grants, alter_quota, revoke_certificates
-from streambus_client._users import alter_user, new_join_token
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from streambus_client._audit import AuditCheck
-    from streambus_client._users import User
+    from streambus_client._admin.audit import AuditCheck
+    from streambus_client._admin.users import User
 
 
 class AsyncUserAdmin(AsyncClient):

@@ -13,20 +13,20 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING
 
-from streambus_client._blocking import _lifetime
+from streambus_client._blocking import _finalizers
 from streambus_client._blocking._signal import Signal, owned
 from streambus_client._callbacks import call_back
-from streambus_client._encoding import encode_pending
-from streambus_client._operations import refresh
-from streambus_client._producing import GIVE_WAY_S
+from streambus_client._network.operations import refresh
+from streambus_client._producer.core import GIVE_WAY_S
+from streambus_client._producer.encoding import encode_pending
 from streambus_client.errors import ClientError, ConnectionLostError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_client._blocking._driver import Runner
-    from streambus_client._producing import ProducerCore
-    from streambus_client._sender import Callbacks, CallResult, ProduceCall
+    from streambus_client._producer.core import ProducerCore
+    from streambus_client._producer.sender import Callbacks, CallResult, ProduceCall
     from streambus_client._types import TopicPartition
     from streambus_protocol import ProduceResponse
 
@@ -65,7 +65,7 @@ class Background:
         with self._lock:
             looking = self._threads.get(None)
             if looking is None or not looking.is_alive():
-                _lifetime.finish_at_exit(self)
+                _finalizers.finish_at_exit(self)
                 self._spawn(None, "streambus-producer", self._look_around)
         self.work.notify()
 

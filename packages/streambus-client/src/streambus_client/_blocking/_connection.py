@@ -19,15 +19,15 @@ import time
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from streambus_client._blocking._spin import Spin, may_spin
-from streambus_client._connection import (
+from streambus_client._network.connection import (
     CLOSED_AT_ONCE,
     LOGIN_S,
     TLS_CLOSED_AT_ONCE,
     Answer,
     ConnectionCore,
 )
-from streambus_client._operations import OVERDUE_S, Looks
-from streambus_client._sockets import SelfClosingSocket, prepare, reason_of, refusal_in
+from streambus_client._network.operations import OVERDUE_S, Looks
+from streambus_client._network.sockets import SelfClosingSocket, prepare, reason_of, refusal_in
 from streambus_client.errors import (
     ConnectionLostError,
     ProtocolViolationError,
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_client._addresses import Address
-    from streambus_client._endpoints import Endpoints
+    from streambus_client._network.endpoints import Endpoints
     from streambus_client._options import ClientOptions
     from streambus_client._security import Security
 
@@ -153,7 +153,7 @@ class BlockingConnection:
     def _log_in(self, login: Security, deadline: float) -> None:
         """Prove who the client is."""
         from streambus_client._blocking._tls import TlsSocket
-        from streambus_client._login import LoginSteps
+        from streambus_client._network.login import LoginSteps
 
         assert isinstance(self.socket, TlsSocket)
         steps = LoginSteps(self.core, login, self.socket.broker_certificate())

@@ -8,9 +8,9 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
 
-from streambus_client._blocking import _lifetime
+from streambus_client._blocking import _finalizers
 from streambus_client._blocking._pool import ConnectionPool
-from streambus_client._operations import Call, Look, Operation, Parallel, Session
+from streambus_client._network.operations import Call, Look, Operation, Parallel, Session
 from streambus_client.errors import ClientClosedError, ClientError, unpicklable
 
 if TYPE_CHECKING:
@@ -111,11 +111,11 @@ class Client:
         self._client_options = options
         self._closed = False
         self._live()
-        _lifetime.watch(self)
+        _finalizers.watch(self)
 
     def _live(self) -> None:
         self._begin()
-        self._finalizer = _lifetime.end_when_dropped(self, self._pool, self._threads())
+        self._finalizer = _finalizers.end_when_dropped(self, self._pool, self._threads())
 
     def _begin(self) -> None:
         """Make all that belongs to this process alone."""
@@ -123,7 +123,7 @@ class Client:
         self._session, self._lock = self._runner.session, self._runner.lock
         self._pool = self._runner.pool
 
-    def _threads(self) -> _lifetime.Threads | None:
+    def _threads(self) -> _finalizers.Threads | None:
         """The threads of this client, if it has any."""
         return None
 

@@ -6,16 +6,16 @@ import select
 import time
 from typing import TYPE_CHECKING
 
-from streambus_client._operations import Looks
+from streambus_client._network.operations import Looks
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from streambus_client._arrival import Arrival
     from streambus_client._blocking._connection import BlockingConnection
-    from streambus_client._fetcher import FetchCall
-    from streambus_client._partition_reader import PartitionReader
-    from streambus_client._quick_fetch import FetchTemplate
+    from streambus_client._consumer.fetcher import FetchCall
+    from streambus_client._consumer.partition_reader import PartitionReader
+    from streambus_client._consumer.quick_fetch import FetchTemplate
+    from streambus_client._network.arrival import Arrival
     from streambus_protocol import PlainFetched
 
 

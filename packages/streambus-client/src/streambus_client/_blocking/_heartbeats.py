@@ -12,17 +12,17 @@ import threading
 import time
 from typing import TYPE_CHECKING
 
-from streambus_client._blocking import _lifetime
+from streambus_client._blocking import _finalizers
 from streambus_client._blocking._signal import Signal, owned
-from streambus_client._grouping import GroupCore
+from streambus_client._group.core import GroupCore
 from streambus_client.errors import ClientClosedError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_client._blocking._driver import Runner
-    from streambus_client._consuming import ConsumerCore
-    from streambus_client._group_options import GroupOptions
+    from streambus_client._consumer.core import ConsumerCore
+    from streambus_client._group.options import GroupOptions
 
 COMMIT_S = 1.0
 _JOIN_S = 2.0
@@ -58,7 +58,7 @@ class Heartbeats:
         for name, step in (("commit", self._commit), ("heartbeat", self._beat)):
             thread = self._threads.get(name)
             if thread is None or not thread.is_alive():
-                _lifetime.finish_at_exit(self)
+                _finalizers.finish_at_exit(self)
                 thread = threading.Thread(
                     target=self._repeat, args=(name, step), name=f"streambus-{name}", daemon=True
                 )

@@ -13,32 +13,32 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from streambus_client._admin.groups import committed_offsets
 from streambus_client._arguments import check_function
-from streambus_client._blocking._fetching import FetchingClient
+from streambus_client._blocking._consumer_io import FetchingClient
 from streambus_client._blocking._heartbeats import Heartbeats
-from streambus_client._blocking._running import WorkerThreads
+from streambus_client._blocking._worker_pool import WorkerThreads
 from streambus_client._callbacks import told_again_if_interrupted
-from streambus_client._consumer_health import lone_health, member_health
-from streambus_client._consuming import names_of
-from streambus_client._group_admin import committed_offsets
+from streambus_client._consumer.core import names_of
+from streambus_client._group.health import lone_health, member_health
+from streambus_client._group.workers import Workers, busy_running, check_start
 from streambus_client._types import TopicPartition
-from streambus_client._workers import Workers, busy_running, check_start
 from streambus_client.errors import ClientClosedError, InvalidArgumentError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
-    from streambus_client._blocking._lifetime import Threads
-    from streambus_client._group_options import (
+    from streambus_client._blocking._finalizers import Threads
+    from streambus_client._group.options import (
         ConsumerHealth,
         GroupOptions,
         OnPartitions,
         Order,
         Retry,
     )
+    from streambus_client._group.workers import Task
     from streambus_client._options import ClientOptions, ConsumerOptions, Start
     from streambus_client._types import Record, RecordColumns
-    from streambus_client._workers import Task
 
 T = TypeVar("T")
 

@@ -22,15 +22,15 @@ from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._blocking._connection import BlockingConnection
-from streambus_client._operations import OVERDUE_S
+from streambus_client._network.operations import OVERDUE_S
 from streambus_client.errors import ConnectionLostError, RequestTimedOutError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_client._addresses import Address
-    from streambus_client._connection import Answer
-    from streambus_client._operations import Call, Session
+    from streambus_client._network.connection import Answer
+    from streambus_client._network.operations import Call, Session
 
 CONNECTIONS_MAX = 4
 _LOOK_S = 0.1

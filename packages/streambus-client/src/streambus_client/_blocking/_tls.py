@@ -10,7 +10,7 @@ import ssl
 import time
 from typing import TYPE_CHECKING
 
-from streambus_client._sockets import NO_TLS, SelfClosingSocket, tls_reason
+from streambus_client._network.sockets import NO_TLS, SelfClosingSocket, tls_reason
 
 if TYPE_CHECKING:
     import socket

@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Self
 
 from streambus_client._blocking._background import Background
 from streambus_client._blocking._member import MemberClient
-from streambus_client._blocking._sending import SendingClient
-from streambus_client._burial import ELSEWHERE, Burial, options_of_letters
-from streambus_client._consumption import Consumption
-from streambus_client._transactions import (
+from streambus_client._blocking._producer_io import SendingClient
+from streambus_client._group.consumption import Consumption
+from streambus_client._group.dead_letters import ELSEWHERE, Burial, options_of_letters
+from streambus_client._group.workers import dead_letter_headers
+from streambus_client._producer.transactions import (
     HOLD_S,
     NOTHING,
     TransactionCore,
@@ -23,7 +24,6 @@ from streambus_client._transactions import (
     transactional,
     uncertain,
 )
-from streambus_client._workers import dead_letter_headers
 from streambus_client.errors import (
     ClientClosedError,
     InvalidArgumentError,
@@ -38,10 +38,10 @@ if TYPE_CHECKING:
 
     from streambus_client._blocking._driver import Runner
     from streambus_client._blocking._heartbeats import Heartbeats
-    from streambus_client._grouping import GroupCore
-    from streambus_client._producing import ProducerCore
+    from streambus_client._group.core import GroupCore
+    from streambus_client._group.workers import Task
+    from streambus_client._producer.core import ProducerCore
     from streambus_client._types import Headers
-    from streambus_client._workers import Task
 
 _LOOK_S = HOLD_S / 10
 _log = logging.getLogger("streambus_client")

@@ -27,47 +27,53 @@ _OPTIONS = ("--brokers", "--version", "--help", _INSTALL)
 
 BUILT_IN = {
     "topic": (
-        "streambus_client._cli.topic:app",
+        "streambus_client._cli.commands.topic:app",
         "Create, list, describe, alter, empty and delete topics.",
     ),
     "produce": (
-        "streambus_client._cli.produce:produce",
+        "streambus_client._cli.commands.produce:produce",
         "Send lines, files, CSV rows or JSON objects.",
     ),
-    "consume": ("streambus_client._cli.consume:consume", "Print records as lines or JSON objects."),
+    "consume": (
+        "streambus_client._cli.commands.consume:consume",
+        "Print records as lines or JSON objects.",
+    ),
     "group": (
-        "streambus_client._cli.group:app",
+        "streambus_client._cli.commands.group:app",
         "List, describe, reset and delete consumer groups.",
     ),
     "transaction": (
-        "streambus_client._cli.transaction:app",
+        "streambus_client._cli.commands.transaction:app",
         "List, describe and abort transactions.",
     ),
     "schema": (
-        "streambus_client._cli.schema:app",
+        "streambus_client._cli.commands.schema:app",
         "Register schemas of records, check new ones, and show them.",
     ),
     "cluster": (
-        "streambus_client._cli.cluster:app",
+        "streambus_client._cli.commands.cluster:app",
         "Show the cluster, check its health, and operate it.",
     ),
     "link": (
-        "streambus_client._cli.link:app",
+        "streambus_client._cli.commands.link:app",
         "Keep copies of another cluster's topics, and fail over to them.",
     ),
-    "top": ("streambus_client._cli.top:top", "Watch brokers, topics and groups."),
+    "top": ("streambus_client._cli.commands.top:top", "Watch brokers, topics and groups."),
     "diagnose": (
-        "streambus_client._cli.diagnose:diagnose",
+        "streambus_client._cli.commands.diagnose:diagnose",
         "Pack logs, settings and metrics for a support request.",
     ),
-    "grant": ("streambus_client._cli.grant:grant", "Grant rights to users, or list the grants."),
-    "role": ("streambus_client._cli.grant:role", "Put grants together under one name."),
-    "quota": ("streambus_client._cli.grant:quota", "Set users' quotas on each broker."),
-    "audit": ("streambus_client._cli.audit:app", "Read and verify the audit log."),
-    "user": ("streambus_client._cli.user:app", "Manage users and their passwords."),
-    "bench": ("streambus_client._cli.bench:bench", "Measure a running cluster."),
+    "grant": (
+        "streambus_client._cli.commands.grant:grant",
+        "Grant rights to users, or list the grants.",
+    ),
+    "role": ("streambus_client._cli.commands.grant:role", "Put grants together under one name."),
+    "quota": ("streambus_client._cli.commands.grant:quota", "Set users' quotas on each broker."),
+    "audit": ("streambus_client._cli.commands.audit:app", "Read and verify the audit log."),
+    "user": ("streambus_client._cli.commands.user:app", "Manage users and their passwords."),
+    "bench": ("streambus_client._cli.commands.bench:bench", "Measure a running cluster."),
     "completion": (
-        "streambus_client._cli.completion:completion",
+        "streambus_client._cli.commands.completion:completion",
         "Set up tab completion of commands, options and topics.",
     ),
 }

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from random import Random
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_client._batch import slices
 from streambus_client._cli._json_records import from_json
 from streambus_client._cli._lines import LINE_BYTES_MAX, NO_NEWLINE, Lines, split_keys
-from streambus_client._partitioners import make_partitioner
+from streambus_client._producer.batch import slices
+from streambus_client._producer.partitioners import make_partitioner
 from streambus_client.errors import ClientError, RecordTooLargeError
 
 if TYPE_CHECKING:

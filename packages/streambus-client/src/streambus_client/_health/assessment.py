@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_client._cluster_operations import PartitionTrouble
+from streambus_client._admin.cluster import PartitionTrouble
 from streambus_client._health.codes import (
     KINDS,
     LOSE_BROKER,

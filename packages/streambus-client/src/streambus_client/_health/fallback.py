@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._admin_operations import min_in_sync
+from streambus_client._admin.topics import min_in_sync
 from streambus_client._health.assessment import as_status
 from streambus_client.errors import BrokerError, NotAllowedError
 from streambus_protocol import (
@@ -30,7 +30,7 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
-    from streambus_client._operations import Operation
+    from streambus_client._network.operations import Operation
     from streambus_protocol import BrokerStatusResponse, MetadataResponse, PartitionTrouble
 
     _Ask = Callable[[tuple[Any, ...]], Operation[Any]]

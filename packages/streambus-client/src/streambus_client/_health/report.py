@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
-    from streambus_client._cluster_operations import PartitionTrouble
+    from streambus_client._admin.cluster import PartitionTrouble
     from streambus_client._types import BrokerHealth, TopicPartition
     from streambus_protocol import (
         BrokerStatusResponse,

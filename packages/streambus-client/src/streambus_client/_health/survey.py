@@ -13,7 +13,7 @@ from streambus_client._arguments import texts_of
 from streambus_client._health.assessment import assess_cluster
 from streambus_client._health.fallback import assemble_status
 from streambus_client._health.report import ClusterFacts
-from streambus_client._operations import Parallel, Patience, Pause, ask_one
+from streambus_client._network.operations import Parallel, Patience, Pause, ask_one
 from streambus_client.errors import (
     BrokerUnreachableError,
     CertificateRefusedError,
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from streambus_client._health.report import ClusterHealth
-    from streambus_client._operations import Operation, Session
+    from streambus_client._network.operations import Operation, Session
     from streambus_protocol import BrokerStatusResponse, ClusterLayout, LinkDescription
 
 RESPONSE_S = 3.0

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from streambus_client import TopicPartition
 from streambus_client.errors import ClientError
-from streambus_migrate.checking.comparison import (
+from streambus_migrate.comparison import (
     Comparison,
     Difference,
     Piece,

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from streambus_migrate.clusters import Clusters
     from streambus_migrate.plan import Plan, PlannedTopic
-    from streambus_migrate.switching.way_back import WayBack
+    from streambus_migrate.switching.reverse_copy import WayBack
 
 _LOOK_S, _RETRY_S = 1.0, 5.0
 

@@ -10,11 +10,11 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_migrate.checking.verifier import verify_topic
+from streambus_migrate.checkpoints import Checkpoint
 from streambus_migrate.copying.copier import Copier
 from streambus_migrate.errors import StoppedError
 from streambus_migrate.source.groups import committed_offsets, list_groups
 from streambus_migrate.source.inventory import LATEST, high_watermarks, offsets_at
-from streambus_migrate.switching.checkpoints import Checkpoint
 from streambus_migrate.switching.groups import ACTIVE, MOVED, move_group
 from streambus_migrate.target import State, state_of
 

@@ -16,7 +16,7 @@ from streambus_migrate.checking.verifier import verify_tail
 from streambus_migrate.errors import StoppedError
 from streambus_migrate.source.groups import commit_offsets, committed_offsets
 from streambus_migrate.source.inventory import high_watermarks
-from streambus_migrate.switching.way_back import WayBack
+from streambus_migrate.switching.reverse_copy import WayBack
 from streambus_migrate.target import State, rolled_back, state_of
 from streambus_protocol import ErrorCode
 

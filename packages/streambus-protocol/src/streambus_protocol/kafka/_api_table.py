@@ -1,4 +1,4 @@
-"""Kafka's APIs, written by ``tests/commands/kafka_messages.py``.
+"""Kafka's APIs, written by ``tools/kafka_messages.py``.
 
 Key, name, first and last version in Kafka 4.4.0, first flexible version.
 """

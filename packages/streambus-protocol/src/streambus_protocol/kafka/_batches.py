@@ -9,9 +9,9 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING
 
-from streambus_protocol._batch_header import RECORDS_MAX, BatchFlags
-from streambus_protocol._codec import DECOMPRESSED_BYTES_MAX
-from streambus_protocol._columns import NO_PRODUCER, Columns, ProducerStamp, check_columns
+from streambus_protocol._records.columns import NO_PRODUCER, Columns, ProducerStamp, check_columns
+from streambus_protocol._records.compression import DECOMPRESSED_BYTES_MAX
+from streambus_protocol._records.header import RECORDS_MAX, BatchFlags
 from streambus_protocol.errors import CorruptBatchError, InvalidRecordError
 from streambus_protocol.kafka._compression import compress_records, decompress_records
 from streambus_protocol.kafka._old_messages import decode_old_messages

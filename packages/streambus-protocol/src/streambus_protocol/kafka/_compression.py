@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import cramjam
 import xxhash
 
-from streambus_protocol._codec import Codec, compress
+from streambus_protocol._records.compression import Codec, compress
 from streambus_protocol.errors import (
     BatchTooLargeError,
     CorruptBatchError,

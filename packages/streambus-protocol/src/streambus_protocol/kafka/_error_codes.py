@@ -1,4 +1,4 @@
-"""Kafka's error codes, written by ``tests/commands/kafka_messages.py``."""
+"""Kafka's error codes, written by ``tools/kafka_messages.py``."""
 
 from __future__ import annotations
 

@@ -16,9 +16,9 @@ from __future__ import annotations
 import struct
 from zlib import crc32
 
-from streambus_protocol._batch_header import NO_PRODUCER_ID, RECORDS_MAX, BatchHeader
-from streambus_protocol._codec import Codec
-from streambus_protocol._columns import Columns
+from streambus_protocol._records.columns import Columns
+from streambus_protocol._records.compression import Codec
+from streambus_protocol._records.header import NO_PRODUCER_ID, RECORDS_MAX, BatchHeader
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.errors import (
     CorruptBatchError,

@@ -17,8 +17,8 @@ import struct
 from functools import cache
 from typing import TYPE_CHECKING
 
-from streambus_protocol._batch_header import RECORDS_MAX, BatchFlags, BatchHeader
-from streambus_protocol._codec import Codec
+from streambus_protocol._records.compression import Codec
+from streambus_protocol._records.header import RECORDS_MAX, BatchFlags, BatchHeader
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.errors import (
     CorruptBatchError,

@@ -13,7 +13,9 @@ from typing import TYPE_CHECKING
 
 from xxhash import xxh3_64
 
-from streambus_protocol._batch_header import (
+from streambus_protocol._records.columns import Columns, decode_columns
+from streambus_protocol._records.compression import DECOMPRESSED_BYTES_MAX
+from streambus_protocol._records.header import (
     BATCH_HEADER_BYTES,
     CHECKED_HEADER,
     KAFKA_MAGIC,
@@ -23,8 +25,6 @@ from streambus_protocol._batch_header import (
     check_batch,
     read_batch_header,
 )
-from streambus_protocol._codec import DECOMPRESSED_BYTES_MAX
-from streambus_protocol._columns import Columns, decode_columns
 from streambus_protocol.errors import CorruptBatchError, InvalidRecordError, UnsupportedBatchError
 from streambus_protocol.kafka._batches import UNKNOWN_MARKER_KEY, seal_record_batch
 from streambus_protocol.kafka._checking import check_records
@@ -45,7 +45,7 @@ from streambus_protocol.kafka._record_batch import PREFIX as KAFKA_PREFIX
 from streambus_protocol.kafka._records import decode_records, encode_records
 
 if TYPE_CHECKING:
-    from streambus_protocol._batch_header import BatchHeader
+    from streambus_protocol._records.header import BatchHeader
 
 SEAL = struct.Struct(">HI")
 """Kafka's attributes and CRC32C, between header and records."""

@@ -4,9 +4,9 @@ Start here: ``check_state_machine`` runs your own state machine on simulated clu
 mistakes that show only when nodes crash, restart and restore snapshots.
 """
 
-from streambus_raft._simulated_files import PowerCut, SimulatedFileSystem
 from streambus_raft.testing._checking import StateMachineFaultError, check_state_machine
 from streambus_raft.testing._disk import SimulatedDisk
+from streambus_raft.testing._filesystem import PowerCut, SimulatedFileSystem
 from streambus_raft.testing._kernel import Kernel
 from streambus_raft.testing._linearizability import FOREVER, Operation, find_violation
 from streambus_raft.testing._oracle import BreachError

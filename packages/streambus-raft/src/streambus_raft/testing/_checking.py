@@ -6,8 +6,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_raft._arguments import check_part
-from streambus_raft._entry import EntryKind
-from streambus_raft._state_machine import StateMachine
+from streambus_raft._model.entry import EntryKind
+from streambus_raft._server.state_machine import StateMachine
 from streambus_raft.testing._plan import plan_of
 from streambus_raft.testing._simulation import Simulation
 from streambus_raft.testing._subject import Subject, snapshot_bytes

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 
 import xxhash
 
-from streambus_raft._entry import Entry, limit_bytes
-from streambus_raft._hard_state import HardState
-from streambus_raft._storage import EMPTY_SNAPSHOT, SnapshotMeta, StorageState, Write
+from streambus_raft._model.entry import Entry, limit_bytes
+from streambus_raft._model.hard_state import HardState
+from streambus_raft._model.storage import EMPTY_SNAPSHOT, SnapshotMeta, StorageState, Write
 from streambus_raft.errors import (
     CompactedError,
     SnapshotGoneError,
@@ -23,7 +23,7 @@ from streambus_raft.errors import (
 )
 
 if TYPE_CHECKING:
-    from streambus_raft._membership import Membership
+    from streambus_raft._model.membership import Membership
     from streambus_raft._types import Index, Term
 
 

@@ -6,7 +6,7 @@ from collections import Counter
 from random import Random
 from typing import TYPE_CHECKING
 
-from streambus_raft._membership import Change, ChangeKind
+from streambus_raft._model.membership import Change, ChangeKind
 from streambus_raft._types import NodeId, Role
 from streambus_raft.errors import RaftError
 from streambus_raft.testing._disk import SimulatedDisk

@@ -5,9 +5,9 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
-from streambus_raft._config import Config
-from streambus_raft._core import RaftCore
-from streambus_raft._entry import EntryKind
+from streambus_raft._core.config import Config
+from streambus_raft._core.core import RaftCore
+from streambus_raft._model.entry import EntryKind
 from streambus_raft._types import NodeId, Role
 from streambus_raft.errors import MembershipError
 from streambus_raft.testing._oracle import BreachError
@@ -16,9 +16,9 @@ from streambus_raft.testing._subject import HostedMachine
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from streambus_raft._entry import Entry
-    from streambus_raft._messages import Message
-    from streambus_raft._ready import Ready
+    from streambus_raft._core.ready import Ready
+    from streambus_raft._model.entry import Entry
+    from streambus_raft._model.messages import Message
     from streambus_raft._types import Index, Term
     from streambus_raft.testing._disk import SimulatedDisk
     from streambus_raft.testing._simulation import Simulation

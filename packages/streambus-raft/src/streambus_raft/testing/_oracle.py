@@ -21,14 +21,14 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import TYPE_CHECKING
 
-from streambus_raft._messages import VoteReply
-from streambus_raft._quorum import vote_result
+from streambus_raft._core.quorum import vote_result
+from streambus_raft._model.messages import VoteReply
 from streambus_raft._types import Role
 
 if TYPE_CHECKING:
-    from streambus_raft._entry import Entry
-    from streambus_raft._membership import Membership
-    from streambus_raft._messages import Message
+    from streambus_raft._model.entry import Entry
+    from streambus_raft._model.membership import Membership
+    from streambus_raft._model.messages import Message
     from streambus_raft._types import Index, NodeId, Term
     from streambus_raft.testing._node import SimulatedNode
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_raft._codec import Codec
-from streambus_raft._membership import new_membership
-from streambus_raft._storage import EMPTY_SNAPSHOT, bootstrap_snapshot
+from streambus_raft._model.codec import Codec
+from streambus_raft._model.membership import new_membership
+from streambus_raft._model.storage import EMPTY_SNAPSHOT, bootstrap_snapshot
 from streambus_raft.errors import RaftError
 from streambus_raft.testing._clients import Client, CommandClient
 from streambus_raft.testing._disk import SimulatedDisk
@@ -25,7 +25,7 @@ from streambus_raft.testing._oracle import BreachError, Oracle
 from streambus_raft.testing._trace import TraceLine
 
 if TYPE_CHECKING:
-    from streambus_raft._messages import Message
+    from streambus_raft._model.messages import Message
     from streambus_raft._types import Index, NodeId
     from streambus_raft.testing._plan import Plan
     from streambus_raft.testing._subject import Subject

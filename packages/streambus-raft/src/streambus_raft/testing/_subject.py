@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from random import Random
 
-    from streambus_raft._state_machine import StateMachine
+    from streambus_raft._server.state_machine import StateMachine
     from streambus_raft._types import Index
 
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from streambus_raft import _messages as messages
-from streambus_raft._entry import EntryKind
-from streambus_raft._membership import Membership, decode_membership
+from streambus_raft._model import messages
+from streambus_raft._model.entry import EntryKind
+from streambus_raft._model.membership import Membership, decode_membership
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from streambus_raft._entry import Entry
-    from streambus_raft._messages import Message
+    from streambus_raft._model.entry import Entry
+    from streambus_raft._model.messages import Message
 
 
 class TraceLine(NamedTuple):

@@ -13,9 +13,9 @@ from urllib.parse import urlencode
 from streambus_broker.controller.grants import parse_grant
 from streambus_broker.coordinators.topic import refuse_clients
 from streambus_broker.errors import RefusedError
+from streambus_broker.http.console.formatting import counted, shell_word
 from streambus_broker.http.console.query import parse_time_ms
-from streambus_broker.http.console.wording import counted, shell_word
-from streambus_broker.partitions.appending import check_settings
+from streambus_broker.partitions.append import check_settings
 from streambus_client.errors import InputError
 from streambus_protocol import (
     ACKS_ALL,

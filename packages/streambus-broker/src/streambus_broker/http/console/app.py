@@ -17,11 +17,11 @@ from starlette.responses import HTMLResponse, Response
 from starlette.routing import Route, Router
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.console import wording
+from streambus_broker.http.console import formatting
 from streambus_broker.http.console.access_page import access_page
 from streambus_broker.http.console.audit_page import audit_page
 from streambus_broker.http.console.broker_page import broker_page
-from streambus_broker.http.console.changing import change
+from streambus_broker.http.console.forms import change
 from streambus_broker.http.console.group_page import group_page
 from streambus_broker.http.console.live import live
 from streambus_broker.http.console.overview import overview
@@ -102,9 +102,9 @@ class Console:
             auto_reload=False,
         )
         self.templates.filters |= {
-            name: getattr(wording, name) for name in ("number", "size", "lasting", "moment")
+            name: getattr(formatting, name) for name in ("number", "size", "lasting", "moment")
         }
-        self.templates.globals["counted"] = wording.counted
+        self.templates.globals["counted"] = formatting.counted
         self.templates.globals["file"] = self._file
 
     def routes(self) -> list[Route]:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.http.console.formatting import shell_word
 from streambus_broker.http.console.matching import Bounds, bounds_of
 from streambus_broker.http.console.query import All
-from streambus_broker.http.console.wording import shell_word
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -6,16 +6,16 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 from streambus_broker.errors import RefusedError
+from streambus_broker.http.console.formatting import counted, lasting, number, shell_word
 from streambus_broker.http.console.groups import described, with_progress
-from streambus_broker.http.console.showing import preview
+from streambus_broker.http.console.render import preview
 from streambus_broker.http.console.topic_page import read_one
 from streambus_broker.http.console.visit import NotThereError
-from streambus_broker.http.console.wording import counted, lasting, number, shell_word
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from streambus_broker.http.console.groups import Group, Progress
-    from streambus_broker.http.console.showing import Preview
+    from streambus_broker.http.console.render import Preview
     from streambus_broker.http.console.visit import Context, Visit
     from streambus_protocol import GroupMember
 

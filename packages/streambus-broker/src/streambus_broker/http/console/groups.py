@@ -8,7 +8,7 @@ from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.console.wording import lasting
+from streambus_broker.http.console.formatting import lasting
 from streambus_broker.network.peers import PeerError
 from streambus_broker.requests.groups import without_hidden_topics
 from streambus_protocol import (

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 from starlette.responses import Response, StreamingResponse
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.console.finding import Budget, find
 from streambus_broker.http.console.matching import bounds_of
 from streambus_broker.http.console.positions import (
     NAMED_MAX,
@@ -22,6 +21,7 @@ from streambus_broker.http.console.positions import (
     read_positions,
     write_positions,
 )
+from streambus_broker.http.console.search import Budget, find
 from streambus_broker.http.console.topic_page import read_search, rows
 from streambus_broker.http.console.visit import NotThereError
 from streambus_protocol import NamedTuple
@@ -33,10 +33,10 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.http.console.app import Console
-    from streambus_broker.http.console.finding import Found
     from streambus_broker.http.console.matching import Subject
     from streambus_broker.http.console.query import Node
     from streambus_broker.http.console.reading import Reader
+    from streambus_broker.http.console.search import Found
     from streambus_broker.http.console.visit import Visit
 
 EACH_S = 1.0

@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from streambus_broker.controller.records import TopicRecord
+    from streambus_broker.http.local_connection import Visitor
     from streambus_broker.http.view import BrokerView
-    from streambus_broker.http.visitor import Visitor
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.schemas.registry import Decoded
     from streambus_protocol import Columns

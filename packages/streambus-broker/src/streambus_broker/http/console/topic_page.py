@@ -10,7 +10,7 @@ from starlette.requests import ClientDisconnect
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.consuming import consume_command
-from streambus_broker.http.console.finding import Budget, Found, find
+from streambus_broker.http.console.formatting import shell_word
 from streambus_broker.http.console.groups import described, with_progress
 from streambus_broker.http.console.matching import Bounds, Subject, bounds_of
 from streambus_broker.http.console.positions import (
@@ -21,8 +21,8 @@ from streambus_broker.http.console.positions import (
     write_positions,
 )
 from streambus_broker.http.console.query import All, QueryError, parse
-from streambus_broker.http.console.showing import Form, plain, preview, show
-from streambus_broker.http.console.wording import shell_word
+from streambus_broker.http.console.render import Form, plain, preview, show
+from streambus_broker.http.console.search import Budget, Found, find
 from streambus_broker.schemas.registry import schema_id_of
 from streambus_protocol import (
     BatchFlags,

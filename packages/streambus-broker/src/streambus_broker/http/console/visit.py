@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.http.console.reading import Reader
+from streambus_broker.http.local_connection import Visitor
 from streambus_broker.http.view import is_open
-from streambus_broker.http.visitor import Visitor
 
 if TYPE_CHECKING:
     from asyncio import Semaphore

@@ -1,4 +1,4 @@
-"""Kafka's DeleteRecords API, written by ``tests/commands/kafka_messages.py``."""
+"""Kafka's DeleteRecords API, written by ``tools/kafka_messages.py``."""
 
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.kafka._types import Int16, Int32, Int64

@@ -1,4 +1,4 @@
-"""Kafka's DescribeTopicPartitions API, written by ``tests/commands/kafka_messages.py``."""
+"""Kafka's DescribeTopicPartitions API, written by ``tools/kafka_messages.py``."""
 
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.kafka._types import NO_UUID, Int16, Int32, Uuid

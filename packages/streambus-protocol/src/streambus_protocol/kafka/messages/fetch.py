@@ -1,4 +1,4 @@
-"""Kafka's Fetch API, written by ``tests/commands/kafka_messages.py``."""
+"""Kafka's Fetch API, written by ``tools/kafka_messages.py``."""
 
 from typing import Annotated
 

@@ -1,4 +1,4 @@
-"""Kafka's TxnOffsetCommit API, written by ``tests/commands/kafka_messages.py``."""
+"""Kafka's TxnOffsetCommit API, written by ``tools/kafka_messages.py``."""
 
 from typing import Annotated
 

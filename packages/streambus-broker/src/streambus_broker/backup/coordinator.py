@@ -1,0 +1,518 @@
+"""The controller's part of a backup: collect end offsets, request saves, write manifests.
+
+Its jobs run on every broker, and are active only on the controller of a cluster with a backup. All
+their state is in the bucket: a new controller reads the last manifests and continues.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.backup.fencing import Writer
+from streambus_broker.backup.format import (
+    HORIZONS,
+    OWNER,
+    STANDING_EVERY,
+    VOLUMES,
+    DamagedObjectError,
+    manifest_name,
+)
+from streambus_broker.backup.ledger import Leader, Ledger
+from streambus_broker.backup.repository import opener
+from streambus_broker.backup.restore_test import LOOK_S, Rehearsals, clear
+from streambus_broker.backup.retention import fold, let_go
+from streambus_broker.backup.upload import Saving
+from streambus_broker.errors import BackupError
+from streambus_broker.network.peers import PeerError
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    BackupCheckRequest,
+    BackupCheckResponse,
+    BackupEndsRequest,
+    BackupEndsResponse,
+    BackupPauseRequest,
+    BackupPauseResponse,
+    BackupSaveRequest,
+    BackupSaveResponse,
+    BackupSpan,
+    SavedObject,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from streambus_broker.backup.repository import Place
+    from streambus_broker.coordinators.pausing import Commits
+    from streambus_broker.environment import ObjectStore
+    from streambus_broker.jobs import Jobs
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.metadata import MetadataQuorum
+
+NOTE_S = 1.0
+SAVE_S = 3.0
+CHECK_S = 60.0
+TIDY_S = 120.0
+OBJECT_BYTES_MAX = 8 * 1024 * 1024
+_ASK_S = 0.8
+_PAUSE_MS = 500
+"""Commits of transactions wait at most so long for a moment."""
+_EXACT_S = 3.0
+"""For so long moments that are not exact are skipped. After that they are noted, and marked."""
+_STORE_S = 60.0
+_FULL = 0
+"""The token that asks for all partitions."""
+_VERIFY = "`streambus backup verify` names all that is damaged"
+_SAMPLE = 2
+"""How many of the newest objects are read back in each round."""
+
+
+class Conductor:
+    """Directs the backup while this broker is the controller.
+
+    Args:
+        node: This broker.
+        quorum: Tells who is the controller, and reaches the other brokers.
+        commits: This broker's commits of transactions.
+        open_store: Opens a folder or bucket; None for the real ones.
+
+    Attributes:
+        open_place: Opens the backup at a URL.
+        saving: This broker's own part in a backup, as a leader of partitions.
+        ledger: The state of the backup; None until it was read, and on other brokers.
+        last_ms: The newest moment that can be restored, as far as this broker knows; -1 for none.
+        exact_ms: The newest exact moment, or without one the first moment; -1 for no moment.
+        verified_ms: The newest moment of which a part was read back and compared; -1 for none.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        quorum: MetadataQuorum,
+        commits: Commits,
+        open_store: Callable[[str], ObjectStore] | None = None,
+    ) -> None:
+        self.ledger: Ledger | None = None
+        self._problem: str | None = None
+        self.last_ms = self.exact_ms = self.verified_ms = -1
+        self._node = node
+        self._quorum = quorum
+        self.open_place = opener(node.config.backup_key, open_store)
+        self.saving = Saving(node, commits, self.open_place)
+        self._writer = Writer(node, quorum)
+        self._place: Place | None = None
+        self._tokens: dict[int, int] = {}
+        self._leaders: dict[int, Leader] = {}
+        self._state = b""
+        self._index = -1
+        self._inexact_s: float | None = None  # since when no moment could be exact
+        self._swept = 0
+        self._url = ""
+        self._unchecked: list[SavedObject] = []
+        self._failed: dict[SavedObject, str] = {}  # checked again until they pass
+        self._unreadable: str | None = None
+        self._is_started = False  # an operator has started the backup since the last round
+        self._rehearsals = Rehearsals(node, "")
+        self._is_real = open_store is None  # no other process can open a simulated store
+
+    @property
+    def problem(self) -> str | None:
+        """Why the backup is blocked, or why its last check failed; None if all is well."""
+        if self._node.state.backup is None or not self._quorum.is_controller:
+            return None
+        damage = self._unreadable or next(iter(self._failed.values()), None)
+        return self._problem or damage or self._rehearsals.problem
+
+    @property
+    def restored_ms(self) -> int:
+        """The newest moment that this broker has restored as a rehearsal; -1 for none."""
+        return self._rehearsals.restored_ms
+
+    def _conducts(self) -> bool:
+        """Whether this broker is the controller of a cluster with a backup."""
+        backup = self._node.state.backup
+        if backup is None or not self._quorum.is_controller:
+            self._forget()
+            self._problem, self._url = None, self._url if backup else ""
+            return False
+        if self._url != backup.url:
+            self._forget()
+            self._problem = None
+            self._url = backup.url
+            self._forget_checks()
+        return True
+
+    def _forget_checks(self) -> None:
+        """Drop the times and the findings of a backup that is not continued."""
+        self._unchecked, self._failed, self._unreadable = [], {}, None
+        self.last_ms = self.exact_ms = self.verified_ms = -1
+        self._rehearsals = Rehearsals(self._node, self._url)
+
+    def started(self) -> None:
+        """An operator has started the backup: continue it even if the store has lost its end."""
+        self._is_started = True
+
+    def _forget(self) -> None:
+        """Drop the backup's state: the next step reloads it from the bucket."""
+        self.ledger = self._place = None
+        self._tokens.clear()
+        self._index, self._inexact_s = -1, None
+
+    def begin(self, jobs: Jobs) -> None:
+        """Begin this broker's part."""
+        jobs.every(NOTE_S, "backup_moments", self.note)
+        jobs.every(SAVE_S, "backup", self.save)
+        jobs.every(CHECK_S, "backup_check", self.check)
+        jobs.every(TIDY_S, "backup_tidy", self.tidy)
+        interval_ms = self._node.config.backup_rehearsal_ms
+        if self._is_real:
+            jobs.begin(clear(self._node))
+        if self._is_real and interval_ms >= 0:
+            jobs.every(min(LOOK_S, interval_ms / 1000), "backup_rehearsal", self.rehearse)
+
+    # --- moments -------------------------------------------------------------------------------
+
+    async def note(self) -> None:
+        """Each second: pause commits, ask the leaders where partitions end, note the moment."""
+        ledger, loop = self.ledger, self._node.loop
+        if not self._conducts() or ledger is None:
+            return
+        # A leader that did not answer last time must not make commits wait again.
+        has_heard = self._see_leaders() <= self._tokens.keys()
+        is_known = has_heard and ledger.knows_commits(self._leaders)
+        if not (is_known or await self._hear_all(ledger)):
+            return
+        # Only a broker that knew of its election before the pause has paused all its coordinators.
+        leaders, ends_s = self._leaders, loop.time() + _PAUSE_MS / 1000
+        is_exact = ledger.knows_commits(leaders)
+        paused = self._coordinators() if is_exact else set()
+        is_exact = await self._pause(paused, _PAUSE_MS) and is_exact
+        if await self._hear_all(ledger) and self.ledger is ledger:
+            is_exact = is_exact and loop.time() < ends_s and self._leads_as(leaders)
+            self._note(ledger, is_exact=is_exact)
+        await self._pause(paused, 0)
+
+    def _leads_as(self, leaders: Mapping[int, Leader]) -> bool:
+        """Whether no partition got another leader, and no coordinator was added."""
+        topic = self._node.state.topics.get(COORDINATION_TOPIC)
+        has_all = topic is None or all(each.partition_id in leaders for each in topic.partitions)
+        return has_all and all(leaders.get(key, now) == now for key, now in self._leaders.items())
+
+    def _note(self, ledger: Ledger, *, is_exact: bool) -> None:
+        """Note the ends as a moment, unless an exact one may follow soon."""
+        now_s, now_ms = self._node.loop.time(), self._node.retention_now_ms()
+        if is_exact:
+            self._inexact_s = None
+        elif self._inexact_s is None:
+            self._inexact_s = now_s
+        may_pass = self._inexact_s is not None and now_s < self._inexact_s + _EXACT_S
+        is_offline = any(each.broker_id < 0 for each in self._leaders.values())
+        if now_ms is None or (may_pass and not is_offline):
+            return
+        if not ledger.note(now_ms, self._state, self._leaders, is_exact=is_exact):
+            self._tokens.clear()
+
+    def _see_leaders(self) -> set[int]:
+        """Take in the present metadata; give the brokers that lead partitions."""
+        state = self._node.state
+        if state.changed_index != self._index:
+            self._index, self._state = state.changed_index, state.encode()
+            self._leaders = {
+                record.partition_id: Leader(record.leader, record.leader_epoch)
+                for topic in state.topics.values()
+                for record in topic.partitions
+            }
+        return {each.broker_id for each in self._leaders.values() if each.broker_id >= 0}
+
+    def _coordinators(self) -> set[int]:
+        """The brokers that may decide commits."""
+        topic = self._node.state.topics.get(COORDINATION_TOPIC)
+        return {each.leader for each in topic.partitions if each.leader >= 0} if topic else set()
+
+    async def _pause(self, brokers: set[int], duration_ms: int) -> bool:
+        """Begin or end the pause of commits; say whether all these brokers have done so."""
+        request = BackupPauseRequest(self._node.config.node_id, duration_ms)
+
+        async def ask(broker_id: int) -> bool:
+            try:
+                return not (await self._ask(broker_id, request, BackupPauseResponse, _ASK_S)).error
+            except (PeerError, TimeoutError):
+                return False
+
+        return all(await asyncio.gather(*map(ask, brokers)))
+
+    async def _hear_all(self, ledger: Ledger) -> bool:
+        """Ask every leader; say whether all have answered."""
+        brokers = self._see_leaders()
+        return all(await asyncio.gather(*(self._hear(ledger, each) for each in brokers)))
+
+    async def _hear(self, ledger: Ledger, broker_id: int) -> bool:
+        """Ask one leader; say whether it has answered."""
+        request = BackupEndsRequest(self._node.config.node_id, self._tokens.pop(broker_id, _FULL))
+        try:
+            answer: BackupEndsResponse = await self._ask(
+                broker_id, request, BackupEndsResponse, _ASK_S
+            )
+        except (PeerError, TimeoutError):
+            return False
+        if answer.error or self.ledger is not ledger:
+            return False
+        self._tokens[broker_id] = answer.token
+        ledger.heard(answer.ends)
+        return True
+
+    async def _ask(
+        self, broker_id: int, request: Any, response: type[Any], timeout_s: float
+    ) -> Any:
+        """Put a request to a broker, which may be this one.
+
+        Raises:
+            PeerError: It cannot be reached.
+            TimeoutError: It has not answered in time.
+        """
+        if broker_id == self._node.config.node_id:
+            if isinstance(request, BackupEndsRequest):
+                return self.saving.ends(request)
+            if isinstance(request, BackupPauseRequest):
+                return await self.saving.pause(request)
+            if isinstance(request, BackupSaveRequest):
+                return await self.saving.save(request)
+            return await self.saving.check(request)
+        link = self._quorum.transport.link(broker_id)
+        if link is None:
+            raise PeerError(f"broker {broker_id} cannot be reached")
+        return await link.request(request, response, timeout_s)
+
+    # --- saving --------------------------------------------------------------------------------
+
+    async def save(self) -> None:
+        """Every few seconds: have the leaders save new records, until none is missing.
+
+        Raises:
+            BackupError: It cannot continue; tried again by the next run.
+        """
+        try:
+            while self._conducts() and await self._save_some():
+                pass
+        except BackupError as error:
+            self._problem = str(error)
+            self._forget()
+            raise
+        except DamagedObjectError as error:
+            self._forget()
+            backup = self._node.state.backup
+            self._problem = f"{error}; `streambus backup start` another one, at another place"
+            raise BackupError(backup.url if backup else "", str(error), "begin another") from error
+        except OSError as error:
+            place = self._place
+            self._forget()
+            self._problem = str(error) if place is None else str(place.failed(error))
+            raise
+
+    async def _save_some(self) -> bool:
+        """Save one object of each leader, at most; say whether more is missing."""
+        backup = self._node.state.backup
+        assert backup is not None
+        is_started, self._is_started = self._is_started, False
+        if self.ledger is None:
+            self._place = self.open_place(backup.url)
+            await self._place.check_owner(self._node.state.cluster.cluster_id)
+            found = await read_ledger(self._place)
+            await self._writer.check(backup.url, found)
+            if found.last_ms < self.last_ms:  # the store has lost the objects that were checked
+                self._forget_checks()
+            self.ledger = found
+            self._keep_times(found)
+            return False  # the next run knows where partitions end
+        ledger, place = self.ledger, self._place
+        assert place is not None
+        loop = asyncio.get_running_loop()
+        began_s, bytes_max = loop.time(), OBJECT_BYTES_MAX
+        if not await self._can_continue(place, ledger, is_started=is_started):
+            return False
+        if backup.throttle_bytes_per_s >= 0:
+            bytes_max = min(bytes_max, int(backup.throttle_bytes_per_s * SAVE_S))
+        spans: dict[int, list[BackupSpan]] = {}
+        for partition_id, span in ledger.missing().items():
+            leader = self._leaders.get(partition_id)
+            if leader is not None and leader.broker_id >= 0:
+                spans.setdefault(leader.broker_id, []).append(BackupSpan(partition_id, *span))
+        asked = [
+            self._have_saved(broker_id, backup.url, spans[broker_id], bytes_max)
+            for broker_id in spans
+        ]
+        answers = await asyncio.gather(*asked)
+        if self.ledger is not ledger:
+            return False
+        objects = tuple(saved for answer in answers if answer for saved in answer.objects)
+        manifest = ledger.draft(objects)
+        if manifest is not None:
+            manifest = manifest._replace(writer=await self._writer.id_for(backup.url, ledger))
+            try:
+                digest = await place.create_manifest(manifest)
+            except FileExistsError:  # written by another controller, or by an unanswered attempt
+                self._forget()
+                return False
+            if self.ledger is ledger:
+                ledger.created(manifest, digest)
+                self._keep_times(ledger)
+                self._unchecked = [*self._unchecked, *objects][-_SAMPLE:]
+        problems = [answer.detail for answer in answers if answer and answer.error]
+        self._problem = problems[0] if problems else None
+        is_behind = bool(objects) and bool(ledger.missing())
+        if is_behind and backup.throttle_bytes_per_s > 0:
+            due_s = max(each.size_bytes for each in objects) / backup.throttle_bytes_per_s
+            await asyncio.sleep(began_s + min(due_s, SAVE_S) - loop.time())
+        return is_behind
+
+    async def _can_continue(self, place: Place, ledger: Ledger, *, is_started: bool) -> bool:
+        """Whether the store still has the last manifest: no moment behind a gap can be restored.
+
+        Raises:
+            BackupError: The place is empty, or another cluster's.
+            OSError: The store fails.
+        """
+        if not ledger.number:
+            return True
+        name = manifest_name(ledger.number - 1)
+        try:
+            await place.store.read(name)
+        except FileNotFoundError:
+            await place.check_owner(self._node.state.cluster.cluster_id)
+            if is_started:
+                self._forget()
+            else:
+                self._problem = (
+                    f"{place.url} has lost {name}, so nothing is saved; put it back, or continue"
+                    f" from the objects that are left: `streambus backup start {place.url}`"
+                )
+            return False
+        return self.ledger is ledger
+
+    def _keep_times(self, ledger: Ledger) -> None:
+        """Keep the times that metrics need: a blocked backup has no ledger."""
+        self.last_ms = ledger.last_ms
+        self.exact_ms = ledger.exact_ms if ledger.exact_ms >= 0 else ledger.first_ms
+
+    async def _have_saved(
+        self, broker_id: int, url: str, spans: list[BackupSpan], bytes_max: int
+    ) -> BackupSaveResponse | None:
+        request = BackupSaveRequest(self._node.config.node_id, url, tuple(spans), bytes_max)
+        try:
+            found: BackupSaveResponse = await self._ask(
+                broker_id, request, BackupSaveResponse, _STORE_S
+            )
+        except (PeerError, TimeoutError):
+            return None  # any object that it stored is ignored
+        return found
+
+    async def tidy(self) -> None:
+        """Periodically merge manifests, and delete the data that is past its retention.
+
+        Raises:
+            BrokerError, OSError: It cannot be done; tried again by the next run.
+        """
+        backup, place, ledger = self._node.state.backup, self._place, self.ledger
+        if not self._conducts() or backup is None or place is None or ledger is None:
+            return
+        await fold(place)
+        now_ms = self._node.retention_now_ms()
+        if backup.keep_ms >= 0 and now_ms is not None:
+            self._swept, first_ms = await let_go(place, now_ms - backup.keep_ms, self._swept)
+            ledger.first_ms = max(ledger.first_ms, first_ms)
+
+    # --- testing -------------------------------------------------------------------------------
+
+    async def rehearse(self) -> None:
+        """Now and then: restore the newest moment into a scratch broker.
+
+        Raises:
+            BackupError, OSError: That has failed.
+        """
+        if self._conducts() and self.last_ms >= 0:
+            await self._rehearsals.rehearse_if_due()
+
+    async def check(self) -> None:
+        """Now and then: have leaders read some of the newest objects back, and compare them.
+
+        Raises:
+            BackupError: A saved object is missing, or differs from the log.
+        """
+        ledger, place, backup = self.ledger, self._place, self._node.state.backup
+        if not self._conducts() or ledger is None or place is None or backup is None:
+            return
+        await self._check_ends(place, ledger)
+        if not self._unchecked:
+            return
+        last_ms, failed = ledger.last_ms, self._failed
+        for saved in (*failed, *self._unchecked):
+            leaders = {self._leaders.get(piece.partition_id) for piece in saved.pieces}
+            for leader in leaders - {None}:
+                assert leader is not None
+                request = BackupCheckRequest(self._node.config.node_id, backup.url, saved)
+                try:
+                    answer = await self._ask(
+                        leader.broker_id, request, BackupCheckResponse, _STORE_S
+                    )
+                except (PeerError, TimeoutError):
+                    return  # the next round will do
+                if answer.error:
+                    failed[saved] = str(answer.detail)
+                    raise BackupError(backup.url, failed[saved], _VERIFY)
+            failed.pop(saved, None)
+        self.verified_ms = last_ms
+
+    async def _check_ends(self, place: Place, ledger: Ledger) -> None:
+        """Read the newest manifest back, and the oldest object: an expiry rule takes that first.
+
+        Raises:
+            BackupError: One of them cannot be read.
+        """
+        try:
+            await place.read(OWNER)
+            if ledger.number:
+                await place.read_manifest(ledger.number - 1)
+        except (DamagedObjectError, OSError) as error:
+            is_gone = isinstance(error, FileNotFoundError)
+            self._unreadable = f"{error}{': does the store expire objects?' if is_gone else ''}"
+            raise BackupError(place.url, self._unreadable, _VERIFY) from error
+        self._unreadable = None
+
+
+async def read_ledger(place: Place) -> Ledger:
+    """Read what a backup has so far, from the last standing on.
+
+    Raises:
+        DamagedObjectError: A manifest is corrupt or missing.
+        OSError: The store fails.
+    """
+    ledger = Ledger()
+    volumes, horizons = await place.marks(VOLUMES), await place.marks(HORIZONS)
+    numbers = await place.manifest_numbers(volumes[-1].number if volumes else 0)
+    count = numbers[-1] + 1 if numbers else 0
+    first = (count - 1) // STANDING_EVERY * STANDING_EVERY if count else 0
+    for number in range(first, count):
+        manifest, digest = await place.read_manifest(number)
+        if number > first and manifest.before != ledger.digest:
+            raise DamagedObjectError(f"manifest {number}", "does not follow the one before it")
+        ledger.take(manifest, digest)
+    if horizons:
+        ledger.first_ms = max(ledger.first_ms, horizons[-1].time_ms)
+    return ledger
+
+
+def behind(ledger: Ledger, partitions: Mapping[int, str]) -> dict[str, int]:
+    """Count the committed records of each topic that are not saved yet.
+
+    A topic has -1 until the leaders of all its partitions have told where these end.
+
+    Args:
+        ledger: The state of the backup.
+        partitions: The topic of each partition, by its id.
+    """
+    found = dict.fromkeys(partitions.values(), 0)
+    for partition_id, (start, end) in ledger.missing().items():
+        if partition_id in partitions:
+            found[partitions[partition_id]] += end - start
+    unknown = {topic for each, topic in partitions.items() if each not in ledger.ends}
+    return found | dict.fromkeys(unknown, -1)

@@ -1,0 +1,254 @@
+"""Reading a backup back: its manifests in order, the stretches of time that it has, every byte."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import aclosing
+from typing import TYPE_CHECKING
+
+from streambus_broker.backup.format import (
+    HORIZONS,
+    STANDING_EVERY,
+    VOLUMES,
+    DamagedObjectError,
+    Manifest,
+    Mark,
+    PackedObjects,
+    manifest_name,
+)
+from streambus_broker.backup.plan import NEWEST_MS, MissingRecordsError, Planner
+from streambus_broker.backup.retention import is_needed
+from streambus_broker.controller.backup import moment_text
+from streambus_protocol import NamedTuple, check_batch, iterate_batches
+from streambus_protocol.errors import ProtocolError
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable
+    from random import Random
+
+    from streambus_broker.backup.format import Manifest
+    from streambus_broker.backup.repository import Place
+    from streambus_protocol import SavedObject
+
+_AT_ONCE = 32
+_VERIFIED_AT_ONCE = 4
+STRETCH_MS = 30_000
+"""Two moments that are further apart have a gap between them."""
+
+
+class History(NamedTuple):
+    """A manifest, and whether its moments can still be restored."""
+
+    manifest: Manifest
+    counts: bool
+
+
+async def history(place: Place, volumes_max: int = 0) -> AsyncGenerator[History, None]:
+    """Read all manifests in order, some ahead: out of volumes, and the newest ones singly.
+
+    With ``volumes_max`` the history begins so many volumes before its end.
+
+    Raises:
+        DamagedObjectError: A manifest or a volume is corrupt, or does not follow the one before it.
+        OSError: One is missing, or the store fails.
+    """
+    horizons = await place.marks(HORIZONS)
+    horizon = horizons[-1].number if horizons else 0
+    volumes = await place.marks(VOLUMES)
+    if 0 < volumes_max < len(volumes):
+        volumes = volumes[-volumes_max:]
+        horizon = max(horizon, volumes[0].number)
+    numbers = await place.manifest_numbers(volumes[-1].number + STANDING_EVERY if volumes else 0)
+    places: list[Mark | int] = [*volumes, *numbers]
+    reading: list[asyncio.Task[list[tuple[Manifest, bytes]]]] = []
+    digest, following = b"", 0
+    try:
+        while places or reading:
+            while places and len(reading) < _AT_ONCE:
+                reading.append(asyncio.create_task(_read(place, places.pop(0))))
+            for manifest, its_digest in await reading.pop(0):
+                missing = max(following, horizon)
+                if manifest.number > missing:
+                    raise DamagedObjectError(manifest_name(missing), "is not there")
+                if digest and manifest.number == following and manifest.before != digest:
+                    name = manifest_name(manifest.number)
+                    raise DamagedObjectError(name, "does not follow the manifest before it")
+                digest, following = its_digest, manifest.number + 1
+                yield History(manifest, manifest.number >= horizon)
+    finally:
+        for task in reading:
+            task.cancel()
+        await asyncio.gather(*reading, return_exceptions=True)
+
+
+async def read_planner(place: Place, at_ms: int, volumes_max: int = 0) -> Planner:
+    """Read the manifests that a restore to a time needs; ``volumes_max`` as for `history`.
+
+    Raises:
+        DamagedObjectError, OSError: As for `history`.
+    """
+    planner = Planner(at_ms)
+    try:
+        async with aclosing(history(place, volumes_max)) as found:
+            async for manifest, counts in found:
+                if not planner.take(manifest, counts=counts):
+                    break
+    except DamagedObjectError as error:
+        if planner.last_ms < 0:
+            raise
+        way_out = f"`restore --at '{moment_text(planner.last_ms)}'` takes the last moment before it"
+        raise DamagedObjectError(error.name, f"{error.problem}; {way_out}") from error
+    return planner
+
+
+async def _read(place: Place, where: Mark | int) -> list[tuple[Manifest, bytes]]:
+    """Read a volume or a single manifest."""
+    if isinstance(where, int):
+        return [await place.read_manifest(where)]
+    return await place.read_volume(where)
+
+
+class Stretch(NamedTuple):
+    """A time without gaps, whose moments are all exact or all inexact; they are a second apart."""
+
+    first_ms: int
+    last_ms: int
+    moments: int
+    saved_bytes: int
+    is_exact: bool
+
+
+async def stretches(place: Place) -> tuple[list[Stretch], DamagedObjectError | None]:
+    """List the times that can be restored, and the damage that ends them; None for no damage.
+
+    Raises:
+        OSError: The store fails.
+    """
+    found: list[Stretch] = []
+    saved_bytes = 0  # in no stretch yet: a first moment may need many manifests
+    try:
+        async for manifest, counts in history(place):
+            if not counts:
+                continue
+            _extend(found, manifest)
+            saved_bytes += sum(each.size_bytes for each in manifest.objects)
+            if found:
+                found[-1] = found[-1]._replace(saved_bytes=found[-1].saved_bytes + saved_bytes)
+                saved_bytes = 0
+    except DamagedObjectError as damage:
+        return found, damage
+    return found, None
+
+
+def _extend(found: list[Stretch], manifest: Manifest) -> None:
+    """Add the moments of the next manifest."""
+    for moment in manifest.moments:
+        follows = found and moment.time_ms - found[-1].last_ms <= STRETCH_MS
+        if not follows or moment.is_exact != found[-1].is_exact:
+            found.append(Stretch(moment.time_ms, moment.time_ms, 0, 0, moment.is_exact))
+        last = found[-1]
+        found[-1] = last._replace(last_ms=moment.time_ms, moments=last.moments + 1)
+
+
+class Verified(NamedTuple):
+    """The result of verifying a backup.
+
+    Attributes:
+        objects: The number of objects read.
+        size_bytes: Their total size.
+        problems: One sentence for each that is damaged or missing, and one if there is no moment.
+    """
+
+    objects: int
+    size_bytes: int
+    problems: list[str]
+
+
+async def verify(
+    place: Place, share: float, random: Random, told: Callable[[int], None]
+) -> Verified:
+    """Plan the oldest and the newest moment, read saved objects, and check every byte of them.
+
+    Args:
+        place: The backup.
+        share: The share of objects that is read, above 0 and up to 1; all manifests always are.
+        random: Chooses the sample.
+        told: Called with the bytes of each object that was read.
+    """
+    problems: list[str] = []
+    chosen, old = PackedObjects(), PackedObjects()
+    planner, has_moment, size_bytes = Planner(NEWEST_MS), False, 0
+    left_out: SavedObject | None = None  # the newest object, unless it is chosen
+    try:
+        async for manifest, counts in history(place):
+            planner.take(manifest, counts=counts)
+            if counts and manifest.moments and not has_moment:
+                has_moment = True
+                problems += _unplannable(planner)
+            if counts and old and manifest.standing is not None:
+                for each in old:
+                    if is_needed(each, manifest.standing) and random.random() < share:
+                        chosen.append(each)
+                old = PackedObjects()
+            for each in manifest.objects:
+                if not counts:
+                    old.append(each)
+                elif random.random() < share:
+                    chosen.append(each)
+                    left_out = None
+                else:
+                    left_out = each
+        if not has_moment:
+            problems.append(f"{place.url} has no moment that can be restored; see `backup status`")
+        elif not problems:
+            problems += _unplannable(planner)
+    except (DamagedObjectError, OSError) as error:
+        problems.append(str(error))
+    if left_out is not None:  # a sample of a small backup may be empty, and would find nothing
+        chosen.append(left_out)
+    waiting = iter(chosen)
+
+    async def look() -> None:
+        nonlocal size_bytes
+        for saved in waiting:
+            try:
+                _check_pieces(saved, await place.read(saved.name, saved.digest))
+            except (DamagedObjectError, OSError) as error:
+                problems.append(str(error))
+            size_bytes += saved.size_bytes
+            told(saved.size_bytes)
+
+    async with asyncio.TaskGroup() as tasks:
+        for _ in range(_VERIFIED_AT_ONCE):
+            tasks.create_task(look())
+    return Verified(len(chosen), size_bytes, sorted(problems))
+
+
+def _unplannable(planner: Planner) -> list[str]:
+    """Name the records that the planner's moment lacks: only that shows a missing old volume."""
+    try:
+        planner.plan()
+    except MissingRecordsError as error:
+        return [str(error)]
+    return []
+
+
+def _check_pieces(saved: SavedObject, body: bytes | memoryview) -> None:
+    """Check that an object has the batches that its manifest lists.
+
+    Raises:
+        DamagedObjectError: The object's batches differ from that list.
+    """
+    for piece in saved.pieces:
+        position = piece.base_offset
+        try:
+            for header, batch in iterate_batches(
+                body[piece.position : piece.position + piece.length]
+            ):
+                check_batch(batch)
+                if not position <= header.base_offset < header.next_offset <= piece.next_offset:
+                    problem = f"has offset {header.base_offset} where {position} is expected"
+                    raise DamagedObjectError(saved.name, problem)
+                position = header.next_offset
+        except ProtocolError as exc:
+            raise DamagedObjectError(saved.name, f"has a damaged batch: {exc}") from exc

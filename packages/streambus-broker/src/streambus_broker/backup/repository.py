@@ -1,0 +1,255 @@
+"""One backup: a folder or bucket, its key, and its owning cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from typing import TYPE_CHECKING
+
+from streambus_broker.backup.format import (
+    KEY_BYTES,
+    MANIFESTS,
+    OWNER,
+    VOLUMES,
+    DamagedObjectError,
+    Manifest,
+    Mark,
+    Sealing,
+    decode_manifest,
+    decode_volume,
+    digest_of,
+    encode_manifest,
+    manifest_name,
+    unseal,
+)
+from streambus_broker.errors import BackupError
+from streambus_client.inputs.text import read_text
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_broker.environment import ObjectStore
+
+_THREAD_BYTES = 64 * 1024
+"""Smaller objects are hashed at once: a thread would take longer."""
+_MANIFEST = re.compile(rf"{MANIFESTS}/([0-9]{{12}})")
+
+
+def load_key(path: str) -> bytes | None:
+    """Read the key of encrypted backups: 64 hexadecimal digits in a file. None for no path.
+
+    Raises:
+        BackupError: It cannot be read, or is no key.
+    """
+    if not path:
+        return None
+    remedy = "`streambus backup key FILE` makes one"
+    try:
+        key = bytes.fromhex(read_text(path).strip())
+    except (OSError, ValueError) as exc:
+        raise BackupError(path, f"is no key of a backup: {exc}", remedy) from exc
+    if len(key) != KEY_BYTES:
+        raise BackupError(path, f"is no key of a backup: it has {len(key)} bytes", remedy)
+    return key
+
+
+class Place:
+    """Reads and creates the objects of one backup.
+
+    Args:
+        url: The URL of the folder or bucket.
+        store: The opened folder or bucket.
+        key: The key that encrypts its objects; None for no encryption.
+    """
+
+    def __init__(self, url: str, store: ObjectStore, key: bytes | None) -> None:
+        self.url = url
+        self.store = store
+        self._key = key
+
+    # --- whose it is ---------------------------------------------------------------------------
+
+    async def owner(self) -> str | None:
+        """The cluster that writes here; None where nobody has yet.
+
+        Raises:
+            BackupError: It cannot be read, or not with this key.
+        """
+        try:
+            body = await self.read(OWNER)
+            return str(json.loads(bytes(body))["cluster_id"])
+        except FileNotFoundError:
+            return None
+        except DamagedObjectError as exc:
+            remedy = "use the key that it was begun with, or none if it had none, or another place"
+            raise BackupError(self.url, f"cannot be read: {exc}", remedy) from exc
+        except (ValueError, KeyError, TypeError) as exc:
+            remedy = "choose another place"
+            raise BackupError(self.url, f"holds something else: {exc!r}", remedy) from exc
+        except OSError as exc:
+            raise self.failed(exc) from exc
+
+    async def claim(self, cluster_id: str) -> None:
+        """Claim the backup for a cluster, or check that the cluster owns it.
+
+        Raises:
+            BackupError: The place belongs to another cluster, it is not writable, or the store
+                lacks conditional writes.
+        """
+        body = json.dumps({"cluster_id": cluster_id}).encode()
+        if await self.owner() is not None:  # a store that overwrites must not touch it
+            await self.check_owner(cluster_id)
+        try:
+            await self.create(OWNER, body)
+            await self.create(OWNER, body)
+        except FileExistsError:
+            pass
+        except OSError as exc:
+            raise self.failed(exc) from exc
+        else:  # two controllers would overwrite each other's manifests
+            problem = "overwrites an object although it is told not to"
+            raise BackupError(self.url, problem, "use a store with conditional writes")
+        await self.check_owner(cluster_id)
+
+    async def check_owner(self, cluster_id: str) -> None:
+        """Check that this backup belongs to a cluster.
+
+        Raises:
+            BackupError: It belongs to another cluster, or to none.
+        """
+        owner = await self.owner()
+        if owner is None:
+            problem = "is empty for this broker, although a backup was begun there"
+            remedy = (
+                "mount the folder on every broker, or use a bucket; if what was saved is gone for"
+                f" good, begin again: `streambus backup start {self.url}`"
+            )
+            raise BackupError(self.url, problem, remedy)
+        if owner != cluster_id:
+            problem = f"holds the backup of another cluster, {owner}"
+            raise BackupError(self.url, problem, "choose another folder or prefix")
+
+    def failed(self, error: OSError) -> BackupError:
+        """The error for a store that fails."""
+        remedy = "look at its credentials, rights, room and network; a running backup resumes"
+        return BackupError(self.url, f"cannot be used: {error}", remedy)
+
+    # --- objects -------------------------------------------------------------------------------
+
+    def begin(self, name: str) -> Sealing:
+        """Begin an object that `finish` will store."""
+        return Sealing(name, self._key)
+
+    async def finish(self, sealing: Sealing) -> bytes:
+        """Store an object that was begun; give its digest.
+
+        Raises:
+            FileExistsError: There is one of this name.
+            OSError: The store fails.
+        """
+        sealed = sealing.finish()
+        await self.store.create(sealing.name, sealed)
+        return digest_of(sealed)
+
+    async def create(self, name: str, body: bytes) -> bytes:
+        """Store an object; give its digest.
+
+        Raises:
+            FileExistsError, OSError: As for `finish`.
+        """
+        sealing = self.begin(name)
+        if len(body) > _THREAD_BYTES:
+            await asyncio.to_thread(sealing.add, body)
+        else:
+            sealing.add(body)
+        return await self.finish(sealing)
+
+    async def read(self, name: str, digest: bytes = b"") -> bytes | memoryview:
+        """Give an object's body.
+
+        Raises:
+            DamagedObjectError: The object is corrupt, or needs another key.
+            FileNotFoundError: It is not there.
+            OSError: The store fails.
+        """
+        sealed = await self.store.read(name)
+        if len(sealed) > _THREAD_BYTES:
+            return await asyncio.to_thread(unseal, name, sealed, self._key, digest)
+        return unseal(name, sealed, self._key, digest)
+
+    # --- manifests -----------------------------------------------------------------------------
+
+    async def marks(self, folder: str) -> list[Mark]:
+        """The volumes or horizons that there are, in order.
+
+        Raises:
+            DamagedObjectError: Something else is among them.
+            OSError: The store fails.
+        """
+        return [Mark.of(name) for name in await self.store.names(folder)]
+
+    async def manifest_numbers(self, first: int) -> list[int]:
+        """The numbers of single manifests from one on, in order.
+
+        Other names are ignored: file managers and editors leave files in folders.
+
+        Raises:
+            OSError: The store fails.
+        """
+        after = manifest_name(first - 1) if first else ""
+        names = await self.store.names(MANIFESTS, after)
+        return [int(found[1]) for name in names if (found := _MANIFEST.fullmatch(name))]
+
+    async def read_volume(self, mark: Mark) -> list[tuple[Manifest, bytes]]:
+        """Give the manifests of a volume, with their digests.
+
+        Raises:
+            DamagedObjectError: The volume is corrupt.
+            OSError: It is not there, or the store fails.
+        """
+        name = mark.name(VOLUMES)
+        return decode_volume(name, await self.read(name))
+
+    async def read_manifest(self, number: int) -> tuple[Manifest, bytes]:
+        """Give a manifest and its digest.
+
+        Raises:
+            DamagedObjectError: The manifest is corrupt.
+            OSError: It is not there, or the store fails.
+        """
+        name = manifest_name(number)
+        sealed = await self.store.read(name)
+        manifest = decode_manifest(name, unseal(name, sealed, self._key))
+        if manifest.number != number:
+            raise DamagedObjectError(name, f"is manifest {manifest.number}")
+        return manifest, digest_of(sealed)
+
+    async def create_manifest(self, manifest: Manifest) -> bytes:
+        """Store the next manifest; give its digest.
+
+        Raises:
+            FileExistsError: Another writer has stored a manifest with that number.
+            OSError: The store fails; the manifest may be there all the same.
+        """
+        return await self.create(manifest_name(manifest.number), encode_manifest(manifest))
+
+
+def opener(
+    key_file: str, open_store: Callable[[str], ObjectStore] | None
+) -> Callable[[str], Place]:
+    """Give a function that opens the backup at a URL.
+
+    Args:
+        key_file: The file with the key of encrypted backups; empty for plain ones.
+        open_store: Opens a folder or bucket; None for the real ones.
+    """
+
+    def open_place(url: str) -> Place:
+        if open_store is None:
+            from streambus_broker.backup.store import open_store as open_real  # loads obstore
+
+            return Place(url, open_real(url), load_key(key_file))
+        return Place(url, open_store(url), load_key(key_file))
+
+    return open_place

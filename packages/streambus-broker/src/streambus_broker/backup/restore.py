@@ -1,0 +1,288 @@
+"""Restore a planned moment: a whole backup into an empty cluster, or topics into any cluster.
+
+The log of each partition is the checkpoint, as for every import: a restore that was killed resumes
+when it is run again. So only the last request of a partition waits for the disk.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from contextlib import aclosing, asynccontextmanager
+from typing import TYPE_CHECKING
+
+from streambus_broker.backup.format import DamagedObjectError
+from streambus_broker.backup.groups import GroupEnds
+from streambus_broker.backup.sending import REQUEST_BYTES_MAX, Chunk, Sending
+from streambus_broker.backup.settled import Settled
+from streambus_broker.backup.transactions import OpenTransactions
+from streambus_client import TopicPartition
+from streambus_client.errors import ImportConflictError
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    check_batch,
+    detach_batch,
+    iterate_batches,
+    read_batch_header,
+    stamp_batch,
+)
+from streambus_protocol.errors import ProtocolError
+
+if TYPE_CHECKING:
+    from collections.abc import (
+        AsyncGenerator,
+        AsyncIterator,
+        Awaitable,
+        Callable,
+        Iterable,
+        Iterator,
+    )
+
+    from streambus_broker.backup.plan import Part, Plan
+    from streambus_broker.backup.repository import Place
+    from streambus_client import AsyncImporter
+    from streambus_protocol import BatchHeader, SavedObject
+
+    Batch = tuple[BatchHeader, bytes | memoryview]
+
+_READS_MAX, _READ_BYTES_MAX = 32, 32 * 1024 * 1024
+"""Objects that are read while others are imported, and their size together."""
+_ASKED_AT_ONCE = 16
+
+
+class PartitionRestore:
+    """Restores the log of one partition, in order.
+
+    Args:
+        importer: The importer for the target cluster.
+        where: The partition in the target cluster.
+        part: The partition as it was at the moment.
+        whole: Whether a whole cluster is restored: then every byte stays.
+    """
+
+    def __init__(
+        self, importer: AsyncImporter, where: TopicPartition, part: Part, *, whole: bool
+    ) -> None:
+        self._importer = importer
+        self._where = where
+        self._end = part.end
+        self._whole = whole
+        self._settled = Settled()
+        self._position = -1  # the end of the log in the target
+
+    async def begin(self) -> None:
+        """Ask how far an earlier restore came."""
+        self._position = (await self._importer.position(self._where)).next_offset
+
+    def take(self, name: str, data: bytes | memoryview) -> Iterator[Chunk]:
+        """Give the batches of a saved piece that the target lacks.
+
+        Raises:
+            DamagedObjectError: A batch is corrupt.
+        """
+        try:
+            yield from self._chunks(self._counting(data))
+        except ProtocolError as exc:
+            where = f"{self._where.topic}[{self._where.partition}]"
+            raise DamagedObjectError(name, f"has a damaged batch of {where}: {exc}") from exc
+
+    def rest(self) -> Iterator[Chunk]:
+        """Give the held-back batches, and then the log's original end."""
+        yield from self._chunks(_detached(self._settled.rest()))
+        yield Chunk(b"", self._end.end_offset)
+
+    def _counting(self, data: bytes | memoryview) -> Iterator[Batch]:
+        """The batches that the target gets, as it gets them."""
+        for header, batch in iterate_batches(data):
+            if header.next_offset > self._end.end_offset:
+                return
+            if self._whole:
+                yield header, batch  # the target checks it
+            else:
+                check_batch(batch)  # a detached batch gets a new checksum
+                yield from _detached(self._settled.take(header, batch))
+
+    def _chunks(self, batches: Iterable[Batch]) -> Iterator[Chunk]:
+        """Join batches up to the size of a request; skip those already imported."""
+        joined: list[bytes | memoryview] = []
+        size_bytes = end = 0
+        for header, data in batches:
+            if header.next_offset <= max(self._position, self._end.start_offset):
+                continue
+            if joined and size_bytes + len(data) > REQUEST_BYTES_MAX:
+                yield Chunk(b"".join(joined), end)
+                joined, size_bytes = [], 0
+            joined.append(data)
+            size_bytes += len(data)
+            end = header.next_offset
+        if joined:
+            yield Chunk(b"".join(joined), end)
+
+    async def append(self, batches: bytes, end: int) -> None:
+        """Import the next batches, unless the log has reached their end."""
+        if end <= self._position:
+            return
+        await self._importer.append(
+            self._where,
+            batches,
+            start=self._position,
+            end=end,
+            log_start=self._end.start_offset,
+            verbatim=self._whole,
+            sync=False,
+        )
+        self._position = end
+
+    async def sync(self) -> None:
+        """Wait until all of the log is on disk, also what an earlier restore has imported."""
+        if end := self._position:
+            start = self._end.start_offset
+            await self._importer.append(
+                self._where, start=end, end=end, log_start=start, verbatim=self._whole
+            )
+
+    async def has_lost(self) -> bool:
+        """Whether the log ends before the batches that it has taken."""
+        return (await self._importer.position(self._where)).next_offset < self._position
+
+    async def add(self, batches: bytes, count: int) -> None:
+        """Append batches behind the saved ones, in their last epoch, with so many records."""
+        epoch, start = self._end[0], read_batch_header(batches).base_offset
+        if start + count <= self._position:
+            return  # an interrupted run has added them
+        stamped = b"".join(
+            stamp_batch(bytes(batch), header.base_offset, epoch)
+            for header, batch in iterate_batches(batches)
+        )
+        await self._importer.append(
+            self._where, stamped, start=start, end=start + count, verbatim=True
+        )
+
+
+def _detached(batches: Iterable[Batch]) -> Iterator[Batch]:
+    return ((header, detach_batch(batch)) for header, batch in batches)
+
+
+async def restore_records(
+    place: Place,
+    plan: Plan,
+    importer: AsyncImporter,
+    names: dict[str, str],
+    *,
+    whole: bool,
+    told: Callable[[int], None],
+) -> None:
+    """Import the records of a plan.
+
+    Args:
+        place: The backup.
+        plan: The plan of the restore.
+        importer: The importer for the target cluster, where the topics are importing.
+        names: The name of each topic in the target cluster.
+        whole: Whether a whole cluster is restored, with its groups.
+        told: Called with the bytes of each object that was read.
+
+    Raises:
+        DamagedObjectError: A saved object is damaged; nothing behind it was imported.
+        ClientError: The target does not take the records.
+        OSError: The backup cannot be read.
+    """
+    while True:
+        partitions = {
+            partition_id: PartitionRestore(
+                importer, TopicPartition(names[part.topic], part.number), part, whole=whole
+            )
+            for partition_id, part in plan.parts.items()
+        }
+        try:
+            await _import(place, plan, partitions, whole=whole, told=told)
+        except ImportConflictError:
+            if not any([await each.has_lost() for each in partitions.values()]):
+                raise  # else a broker of the target had a power cut: go on where its logs end
+        else:
+            return
+
+
+async def _import(
+    place: Place,
+    plan: Plan,
+    partitions: dict[int, PartitionRestore],
+    *,
+    whole: bool,
+    told: Callable[[int], None],
+) -> None:
+    """Import what the target's logs lack, and sync them."""
+    groups = GroupEnds(plan.parts, plan.time_ms)
+    transactions = OpenTransactions(plan.parts, plan.time_ms)
+    await _for_each(partitions.values(), PartitionRestore.begin)
+    async with _task_group() as tasks, aclosing(_bodies(place, plan.objects)) as bodies:
+        sending = Sending(tasks)
+        async for saved, body in bodies:
+            for piece in saved.pieces:
+                partition = partitions[piece.partition_id]
+                data = memoryview(body)[piece.position : piece.position + piece.length]
+                for chunk in partition.take(saved.name, data):
+                    await sending.put(partition.append, chunk)
+                if whole:
+                    is_coordination = plan.parts[piece.partition_id].topic == COORDINATION_TOPIC
+                    (groups if is_coordination else transactions).play(piece.partition_id, data)
+            told(sum(piece.length for piece in saved.pieces))
+        for partition in partitions.values():
+            for chunk in partition.rest():
+                await sending.put(partition.append, chunk)
+    await _for_each(partitions.values(), PartitionRestore.sync)
+    for partition_id, batches, count in [
+        *groups.corrections(),
+        *transactions.markers(groups.shards.values()),
+    ]:
+        await partitions[partition_id].add(batches, count)
+
+
+async def _for_each(
+    partitions: Iterable[PartitionRestore], ask: Callable[[PartitionRestore], Awaitable[None]]
+) -> None:
+    """Make a request for each partition, a limited number at a time."""
+    waiting = iter(partitions)
+
+    async def work() -> None:
+        for each in waiting:
+            await ask(each)
+
+    async with _task_group() as tasks:
+        for _ in range(_ASKED_AT_ONCE):
+            tasks.create_task(work())
+
+
+async def _bodies(
+    place: Place, objects: Iterable[SavedObject]
+) -> AsyncGenerator[tuple[SavedObject, bytes | memoryview], None]:
+    """Read objects in order, some ahead."""
+    waiting, size_bytes = iter(objects), 0
+    reading: deque[tuple[SavedObject, asyncio.Task[bytes | memoryview]]] = deque()
+    try:
+        while True:
+            for saved in waiting if size_bytes < _READ_BYTES_MAX else ():
+                size_bytes += saved.size_bytes
+                reading.append((saved, asyncio.create_task(place.read(saved.name, saved.digest))))
+                if len(reading) >= _READS_MAX or size_bytes >= _READ_BYTES_MAX:
+                    break
+            if not reading:
+                return
+            saved, task = reading.popleft()
+            size_bytes -= saved.size_bytes
+            yield saved, await task
+    finally:
+        for _, task in reading:
+            task.cancel()
+        await asyncio.gather(*(task for _, task in reading), return_exceptions=True)
+
+
+@asynccontextmanager
+async def _task_group() -> AsyncIterator[asyncio.TaskGroup]:
+    """Give a task group that raises its first error alone."""
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            yield tasks
+    except ExceptionGroup as group:
+        first = group.exceptions[0]
+        raise first from first.__cause__

@@ -1,0 +1,280 @@
+"""Every broker's part in a backup: report where its partitions end, and save given ranges.
+
+It keeps no position of its own. The controller names the missing ranges, so that nothing is lost or
+left out when leaders change.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from typing import TYPE_CHECKING
+
+from streambus_broker.backup.format import DATA, DamagedObjectError
+from streambus_broker.errors import BackupError
+from streambus_broker.partitions.committing import committed
+from streambus_broker.partitions.pacing import Pace
+from streambus_protocol import (
+    BackupCheckRequest,
+    BackupCheckResponse,
+    BackupEndsRequest,
+    BackupEndsResponse,
+    BackupPauseRequest,
+    BackupPauseResponse,
+    BackupSaveRequest,
+    BackupSaveResponse,
+    EpochStart,
+    ErrorCode,
+    NamedTuple,
+    PartitionEnds,
+    SavedObject,
+    SavedPiece,
+    read_batch_header,
+)
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_broker.backup.format import Sealing
+    from streambus_broker.backup.repository import Place
+    from streambus_broker.coordinators.pausing import Commits
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
+    from streambus_protocol import BackupSpan
+
+_LENGTH, _LENGTH_AT = struct.Struct(">I"), 20
+"""Format and position of a batch's length field (``docs/formats/batch.md``)."""
+_SHARE_BYTES_MIN = 1024 * 1024
+
+
+class _Reported(NamedTuple):
+    """A partition as the controller knows it.
+
+    Attributes:
+        epochs: The leader epoch, and the epoch of the log's last record.
+        offsets: The log's start, its high watermark, and its end.
+        forgetting_to: Below this offset compaction may have removed tombstones.
+    """
+
+    epochs: tuple[int, int]
+    offsets: tuple[int, int, int]
+    forgetting_to: int
+
+
+class Saving:
+    """Serves the controller's backup requests.
+
+    Args:
+        node: This broker.
+        commits: Its commits of transactions.
+        open_place: Opens the backup at a URL.
+
+    Attributes:
+        saved_bytes: Bytes stored since the start.
+    """
+
+    def __init__(self, node: Node, commits: Commits, open_place: Callable[[str], Place]) -> None:
+        self.saved_bytes = 0
+        self._node = node
+        self._commits = commits
+        self._open_place = open_place
+        self._place: Place | None = None
+        self._token = 0
+        self._is_behind = False  # the last object had no room for all that was asked for
+        self._told: dict[int, _Reported] = {}
+
+    # --- where partitions end ------------------------------------------------------------------
+
+    def ends(self, request: BackupEndsRequest) -> BackupEndsResponse:
+        """BACKUP_ENDS."""
+        node = self._node
+        if node.closing or node.lapsed():
+            return BackupEndsResponse(ErrorCode.NOT_LEADER, "others may lead by now", 0, ())
+        known = self._told if request.token == self._token else {}
+        self._token = self._token + 1 if self._token else 1 + node.random.getrandbits(60)
+        self._told, changed = {}, []
+        for partition_id, replica in node.replicas.items():
+            if replica.leading is None:
+                continue
+            log, epochs, before = replica.stored.log, replica.stored.epochs, known.get(partition_id)
+            offsets = log.log_start_offset, log.high_watermark, log.next_offset
+            forgetting_to = log.compaction.forgetting_to
+            now = _Reported((log.leader_epoch, epochs.latest), offsets, forgetting_to)
+            self._told[partition_id] = now
+            if now != before:
+                starts = None
+                if before is None or before.epochs != now.epochs:
+                    starts = tuple(map(EpochStart, epochs.epochs, epochs.starts))
+                changed.append(
+                    PartitionEnds(partition_id, log.leader_epoch, *offsets, starts, forgetting_to)
+                )
+        return BackupEndsResponse(0, None, self._token, tuple(changed))
+
+    async def pause(self, request: BackupPauseRequest) -> BackupPauseResponse:
+        """BACKUP_PAUSE."""
+        if not request.duration_ms:
+            self._commits.resume()
+        elif not await self._commits.pause(request.duration_ms / 1000):
+            return BackupPauseResponse(ErrorCode.TOO_BUSY, "markers are still on their way")
+        return BackupPauseResponse(0, None)
+
+    # --- saving --------------------------------------------------------------------------------
+
+    async def save(self, request: BackupSaveRequest) -> BackupSaveResponse:
+        """BACKUP_SAVE."""
+        try:
+            place = await self._at(request.url)
+            node = self._node
+            stamp = f"{node.own_time_ms():014}-{node.config.node_id}"
+            sealing = place.begin(f"{DATA}/{stamp}-{node.random.getrandbits(48):012x}")
+            pieces = await self._gather(request.spans, request.bytes_max, sealing)
+            if not pieces:
+                return BackupSaveResponse(0, None, ())
+            digest = await place.finish(sealing)
+        except BackupError as error:
+            return BackupSaveResponse(ErrorCode.INVALID_REQUEST, str(error), ())
+        except StorageError as error:
+            return BackupSaveResponse(*self._node.storage.failed("backup", error), ())
+        except OSError as error:
+            return BackupSaveResponse(ErrorCode.STORAGE_FAILED, str(error), ())
+        self.saved_bytes += sealing.size_bytes
+        saved = SavedObject(sealing.name, sealing.size_bytes, digest, tuple(pieces))
+        return BackupSaveResponse(0, None, (saved,))
+
+    async def _at(self, url: str) -> Place:
+        """The backup at a URL; check once that this cluster owns it.
+
+        Raises:
+            BackupError: It is another's, or cannot be opened or read.
+        """
+        if self._place is None or self._place.url != url:
+            place = self._open_place(url)
+            await place.check_owner(self._node.state.cluster.cluster_id)
+            self._place = place
+        return self._place
+
+    async def _gather(
+        self, spans: tuple[BackupSpan, ...], bytes_max: int, sealing: Sealing
+    ) -> list[SavedPiece]:
+        """Add committed batches of partitions that are led here, as many as there is room for.
+
+        The partitions share the room by their backlog. So a restore finds several partitions in
+        each object, and imports them at the same time.
+
+        Raises:
+            StorageError: A log cannot be read.
+        """
+        node = self._node
+        led = [
+            (span, replica)
+            for span in spans
+            if (replica := node.replicas.get(span.partition_id)) and replica.leading is not None
+        ]
+        problems = await asyncio.gather(
+            *(self._synced(replica, span.stop_offset) for span, replica in led)
+        )
+        pieces: list[SavedPiece] = []
+        backlog = sum(span.stop_offset - span.start_offset for span, _ in led)
+        pace, is_behind = Pace(is_hurried=self._is_behind), False
+        for (span, replica), problem in zip(led, problems, strict=True):
+            if problem is not None or sealing.size_bytes >= bytes_max:
+                continue
+            position, leading = sealing.size_bytes, replica.leading
+            share = bytes_max * (span.stop_offset - span.start_offset) // max(1, backlog)
+            limit = min(bytes_max, position + max(share, _SHARE_BYTES_MIN))
+            start = offset = max(span.start_offset, replica.stored.log.log_start_offset)
+            while offset < span.stop_offset and sealing.size_bytes < limit:
+                read_bytes = min(pace.read_bytes, limit - sealing.size_bytes)
+                batches = self._read(replica, offset, span.stop_offset, read_bytes)
+                if batches is None:
+                    break
+                sealing.add(batches)
+                offset = _end_of(batches, span.stop_offset)
+                await pace.after_read(len(batches))
+            is_behind |= sealing.size_bytes >= limit
+            if offset > start and replica.leading is leading:  # else the log may be another
+                piece = (span.partition_id, start, offset, position, sealing.size_bytes - position)
+                pieces.append(SavedPiece(*piece, replica.stored.epochs.epoch_before(offset)))
+        self._is_behind = is_behind
+        return pieces
+
+    async def _synced(self, replica: Replica, offset: int) -> str | None:
+        """Wait until records that a leader has reported as committed are synced; else say why not.
+
+        With followers they are synced already. A new leader's high watermark must not count: it may
+        stand still for lack of in-sync replicas, and would hold up the whole backup.
+        """
+        if replica.leading is not None and replica.leading.followers:
+            return None
+        return await committed(self._node, replica, offset)
+
+    def _read(self, replica: Replica, offset: int, stop: int, bytes_max: int) -> bytes | None:
+        """Read some batches; None where they were deleted, or the log was truncated meanwhile."""
+        log = replica.stored.log
+        if replica.leading is None or log.next_offset < stop or offset < log.log_start_offset:
+            return None
+        return self._node.store.read(log, offset, bytes_max, stop_offset=stop)
+
+    # --- testing what was saved ----------------------------------------------------------------
+
+    async def check(self, request: BackupCheckRequest) -> BackupCheckResponse:
+        """BACKUP_CHECK."""
+        saved = request.saved
+        try:
+            place = await self._at(request.url)
+            body = await place.read(saved.name, saved.digest)
+            compared_bytes = 0
+            for piece in saved.pieces:
+                replica = self._node.replicas.get(piece.partition_id)
+                if replica is not None:
+                    compared_bytes += await self._compare(saved.name, replica, piece, body)
+        except (BackupError, DamagedObjectError, OSError) as error:
+            return BackupCheckResponse(ErrorCode.INVALID_REQUEST, str(error), 0)
+        except StorageError as error:
+            return BackupCheckResponse(*self._node.storage.failed("backup", error), 0)
+        return BackupCheckResponse(0, None, compared_bytes)
+
+    async def _compare(
+        self, name: str, replica: Replica, piece: SavedPiece, body: bytes | memoryview
+    ) -> int:
+        """Compare a piece of an object's body with the log; return how many bytes are equal.
+
+        The comparison ends where retention or compaction has changed the log.
+
+        Raises:
+            DamagedObjectError: They differ.
+            StorageError: The log cannot be read.
+        """
+        offset, stop, position = piece.base_offset, piece.next_offset, piece.position
+        pace = Pace()
+        while offset < stop and _holds(replica, piece):
+            found = self._read(replica, offset, stop, pace.read_bytes)
+            if not found:
+                break
+            if found != bytes(body[position : position + len(found)]):  # views compare slowly
+                if replica.stored.log.settings.compacts:
+                    break
+                where = f"{replica.topic}[{replica.partition}] from offset {offset} on"
+                raise DamagedObjectError(name, f"has other records than {where}")
+            offset, position = _end_of(found, stop), position + len(found)
+            await pace.after_read(len(found))
+        return position - piece.position
+
+
+def _holds(replica: Replica, piece: SavedPiece) -> bool:
+    """Whether a log shows the records of a piece; an unclean election or a reversal cuts some."""
+    stored, end = replica.stored, piece.next_offset
+    return end <= stored.log.high_watermark and stored.epochs.epoch_before(end) == piece.last_epoch
+
+
+def _end_of(batches: bytes, stop_offset: int) -> int:
+    """The offset behind the last batch; where there is none, the rest of the span is a gap.
+
+    Cost: one look at the length of each batch, for which the event loop waits.
+    """
+    last = position = 0
+    while position < len(batches):
+        last = position
+        position += _LENGTH.unpack_from(batches, position + _LENGTH_AT)[0]
+    return read_batch_header(batches, last).next_offset if batches else stop_offset

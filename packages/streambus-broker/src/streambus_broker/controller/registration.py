@@ -1,0 +1,254 @@
+"""Brokers come and go: registered, fenced, leaving, in maintenance, read-only, removed. Pure.
+
+A registration is refused in three cases. The broker of this id still lives elsewhere, or with
+another directory. The broker was removed. Its release shares no level with the others'. A refused
+registration changes nothing.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller import cluster_version, election, level_2
+from streambus_broker.controller.brokers import NOBODY, BrokerRecord
+from streambus_broker.controller.changes import Changes
+from streambus_broker.controller.truncations import with_truncations
+from streambus_broker.errors import RefusedError
+from streambus_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from streambus_broker.controller import commands as c
+    from streambus_broker.controller.records import PartitionRecord
+    from streambus_broker.controller.state import ClusterState, Placed
+
+
+def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Changes:
+    """Begin a broker's registration.
+
+    Raises:
+        RefusedError: It is refused; see the module.
+    """
+    known = state.brokers.get(command.broker_id)
+    if known is None and state.removed.get(command.broker_id) == command.storage_id:
+        raise RefusedError(
+            ErrorCode.UNKNOWN_BROKER,
+            f"broker {command.broker_id} was removed from this cluster; to have it back, empty its"
+            " data directory and start it with --join, under this node id or another one",
+        )
+    if known is not None and not command.alone:
+        _check_single(known, command)
+    _check_levels(state, command)
+    cluster_version.check_broker(state, command)
+    lost_disk = known is not None and known.storage_id != command.storage_id
+    lost_records = lost_disk or (known is not None and command.is_older_copy)
+    broker = BrokerRecord(
+        command.broker_id,
+        index,
+        command.incarnation,
+        command.storage_id,
+        command.host,
+        command.port,
+        command.rack,
+        maintenance=known is not None and known.maintenance,
+        replaced_by=NOBODY if known is None else known.replaced_by,
+        vote=None if known is None else known.vote,
+        level_min=command.level_min,
+        level_max=command.level_max,
+        read_only=known is not None and known.read_only and not lost_disk,
+        kafka_host=command.kafka_host,
+        kafka_port=command.kafka_port,
+    )
+    electable, short_logs = state.electable(broker), set(command.short_logs)
+    is_proven = known is None or known.incarnation in (command.incarnation, command.stopped_cleanly)
+
+    def change(placed: Placed) -> PartitionRecord:
+        record = placed.record
+        if broker.broker_id not in record.replicas:
+            return record
+        if lost_records:
+            record = election.with_in_sync(record, set(record.in_sync) - {broker.broker_id})
+        if state.cluster.level < election.PROOF_LEVEL:
+            is_short = record.partition_id in short_logs
+            record = level_2.returned(
+                record, broker.broker_id, electable, is_short=is_short, is_new=lost_disk
+            )
+        elif not is_proven:
+            record = election.without_proof(record, broker.broker_id)
+        if record.leader == broker.broker_id:
+            # Its unsynced records are gone. A new epoch keeps others from trusting its old log.
+            return election.with_leader(record, election.choose_leader(record, electable))
+        return election.keep_led(record, electable)
+
+    topics = state.each_partition(change)
+    warnings: tuple[str, ...] = ()
+    if lost_records:
+        what = "another" if lost_disk else "an older copy of its"
+        warnings = (f"broker {broker.broker_id} came back with {what} data directory",)
+    stamps = None
+    if command.stamp:
+        stamps = state.stamps | {broker.broker_id: command.stamp}
+    elif lost_records or known is None:
+        stamps = {each: stamp for each, stamp in state.stamps.items() if each != broker.broker_id}
+    cluster, first, last = None, state.cluster.next_partition_id, command.unknown_id_max
+    if first <= last:
+        skipped = (*state.cluster.skipped_ids, (first, last))
+        cluster = state.cluster._replace(next_partition_id=last + 1, skipped_ids=skipped)
+        warnings += (
+            (
+                f"the metadata has lost topics: broker {broker.broker_id} has records of partition"
+                f" ids up to {last}, which it never gave out; they stay on disk, unreadable"
+            ),
+        )
+    ends = dict(command.repaired_ends)
+    lost = with_truncations(state.truncations, state.topics.values(), ends) if ends else None
+    return Changes(
+        topics,
+        cluster=cluster,
+        truncations=lost,
+        brokers=(broker,),
+        stamps=stamps,
+        answer=index,
+        warnings=warnings,
+    )
+
+
+def note_stamp(state: ClusterState, command: c.NoteStamp) -> Changes:
+    """Remember the stamp of a broker's data directory.
+
+    Raises:
+        RefusedError: Its registration is over.
+    """
+    broker = state.registered_broker(command.broker_id, command.epoch)
+    return Changes(stamps=state.stamps | {broker.broker_id: command.stamp})
+
+
+def _check_single(known: BrokerRecord, command: c.RegisterBroker) -> None:
+    """Refuse a broker whose node id belongs to another live broker.
+
+    A broker that was killed and started again is let in at once: it has the same directory and
+    address. A broker with a new address waits until its former registration is over.
+    """
+    other_disk = known.storage_id != command.storage_id
+    moved = (known.host, known.port) != (command.host, command.port)
+    gone = known.fenced or (known.leaving and not other_disk)
+    if gone or not (other_disk or (moved and known.incarnation != command.incarnation)):
+        return
+    what = "another data directory" if other_disk else "a copy of this data directory"
+    raise RefusedError(
+        ErrorCode.DUPLICATE_BROKER,
+        f"broker {known.broker_id} is already here, at {known.host}:{known.port} with {what};"
+        " give each broker a node id and a data directory of its own",
+    )
+
+
+def _check_levels(state: ClusterState, command: c.RegisterBroker) -> None:
+    """Refuse a release that shares no level with one of the others'."""
+    for each in state.brokers.values():
+        if each.broker_id == command.broker_id:
+            continue
+        if command.level_min > each.level_max or command.level_max < each.level_min:
+            raise RefusedError(
+                ErrorCode.UNSUPPORTED_VERSION,
+                f"broker {command.broker_id} speaks metadata of level {command.level_min} to"
+                f" {command.level_max}, broker {each.broker_id} of {each.level_min} to"
+                f" {each.level_max}: they share none; upgrade the older one, one release at a time",
+            )
+
+
+def fence(state: ClusterState, command: c.FenceBroker) -> Changes:
+    """End a broker's registration.
+
+    Raises:
+        RefusedError: It is over already.
+    """
+    broker = state.registered_broker(command.broker_id, command.epoch)
+    return _without(state, broker._replace(fenced=True))
+
+
+def leave(state: ClusterState, command: c.LeaveBroker) -> Changes:
+    """Let a broker hand over before its shutdown.
+
+    Raises:
+        RefusedError: Its registration is over.
+    """
+    broker = state.registered_broker(command.broker_id, command.epoch)
+    return _without(state, broker._replace(leaving=True))
+
+
+def _without(state: ClusterState, broker: BrokerRecord) -> Changes:
+    """Move leadership away from a broker, and take it out of the in-sync sets."""
+    electable = state.electable(broker)
+
+    def change(placed: Placed) -> PartitionRecord:
+        record = placed.record
+        if broker.broker_id not in record.replicas:
+            return record
+        minimum = election.min_in_sync_of(record, placed.topic.overrides)
+        led = election.keep_led(record, electable)
+        return election.shrink(led, {broker.broker_id}, minimum)
+
+    return Changes(state.each_partition(change), brokers=(broker,))
+
+
+def maintain(state: ClusterState, command: c.SetMaintenance) -> Changes:
+    """Keep leadership and new replicas away from a broker, or no longer.
+
+    Raises:
+        RefusedError: There is no such broker.
+    """
+    broker = state.broker(command.broker_id)._replace(maintenance=command.on)
+    electable = state.electable(broker)
+
+    def change(placed: Placed) -> PartitionRecord:
+        return election.keep_led(placed.record, electable)
+
+    return Changes(state.each_partition(change), brokers=(broker,))
+
+
+def set_read_only(state: ClusterState, command: c.SetReadOnly) -> Changes:
+    """Mark a broker read-only and move its leaderships where possible; or clear the mark.
+
+    It leaves the in-sync sets at once, as far as their minimum allows: nothing that is written
+    from now on has to wait for it.
+
+    Raises:
+        RefusedError: Its registration is over.
+    """
+    known = state.registered_broker(command.broker_id, command.epoch)
+    broker = known._replace(read_only=command.on)
+    electable = state.electable(broker)
+
+    def change(placed: Placed) -> PartitionRecord:
+        record = placed.record
+        if broker.broker_id not in record.replicas:
+            return record
+        led = election.keep_led(record, electable)
+        if not broker.read_only:
+            return led
+        minimum = election.min_in_sync_of(record, placed.topic.overrides)
+        return election.let_go(led, {broker.broker_id}, minimum)
+
+    return Changes(state.each_partition(change), brokers=(broker,))
+
+
+def remove(state: ClusterState, command: c.RemoveBroker) -> Changes:
+    """Forget a broker that holds nothing.
+
+    Raises:
+        RefusedError: There is no such broker, or it holds something.
+    """
+    broker = state.broker(command.broker_id)
+    held = [
+        f"{topic.name}[{number}]"
+        for topic in state.topics.values()
+        for number, record in enumerate(topic.partitions)
+        if broker.broker_id in record.replicas
+    ]
+    if held:
+        raise RefusedError(
+            ErrorCode.INVALID_REQUEST,
+            f"broker {broker.broker_id} holds {len(held)} partitions ({', '.join(held[:5])}"
+            f"{', ...' if len(held) > 5 else ''}); move them away first"
+            f" (`streambus cluster replace {broker.broker_id} NEW` does both)",
+        )
+    return Changes(removed=(broker.broker_id,))

@@ -1,0 +1,95 @@
+"""Announce transactions to their coordinators, before partitions of this broker take records."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from streambus_broker.coordinators.roles import check_leader
+from streambus_broker.errors import RefusedError
+from streambus_broker.network.peers import PeerError
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    EnlistRequest,
+    EnlistResponse,
+    ErrorCode,
+    PartitionAnswer,
+    transaction_coordinator,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.raft_transport import RaftTransport
+    from streambus_protocol import Enlistment
+
+_TIMEOUT_S = 5.0
+
+
+class Enlisting:
+    """Adds partitions to transactions, at local and remote coordinators.
+
+    Args:
+        node: This broker.
+        coordinators: This broker's coordinators.
+        transport: The connections to other brokers.
+    """
+
+    def __init__(self, node: Node, coordinators: Coordinators, transport: RaftTransport) -> None:
+        self._node = node
+        self._coordinators = coordinators
+        self._transport = transport
+
+    async def enlist(self, asked: Sequence[Enlistment]) -> list[PartitionAnswer]:
+        """Ask the coordinators; the answers are in the order of the questions."""
+        by_coordinator: dict[int, list[Enlistment]] = {}
+        for each in asked:
+            number = transaction_coordinator(each.transaction_id)
+            by_coordinator.setdefault(number, []).append(each)
+        if len(by_coordinator) == 1:  # the usual case needs no task
+            return list(await self._ask(next(iter(by_coordinator)), asked))
+        found = await asyncio.gather(
+            *(self._ask(number, several) for number, several in by_coordinator.items())
+        )
+        answers = {
+            each: answer
+            for several, given in zip(by_coordinator.values(), found, strict=True)
+            for each, answer in zip(several, given, strict=True)
+        }
+        return [answers[each] for each in asked]
+
+    async def _ask(self, number: int, asked: Sequence[Enlistment]) -> Sequence[PartitionAnswer]:
+        node = self._node
+        topic = node.state.topics.get(COORDINATION_TOPIC)
+        leader = -1 if topic is None else topic.partitions[number].leader
+        try:
+            if leader == node.config.node_id:
+                return await self.decide(number, asked, leader)
+            link = self._transport.link(leader)
+            if link is None:
+                detail = "the transaction's coordinator cannot be reached"
+                raise RefusedError(ErrorCode.LEADER_NOT_AVAILABLE, detail)
+            request = EnlistRequest(node.config.node_id, tuple(asked))
+            return (await link.request(request, EnlistResponse, _TIMEOUT_S)).partitions
+        except RefusedError as error:
+            return [PartitionAnswer(error.code, error.detail)] * len(asked)
+        except PeerError as error:
+            detail = f"the transaction's coordinator has not answered: {error}"
+            return [PartitionAnswer(ErrorCode.LEADER_NOT_AVAILABLE, detail)] * len(asked)
+
+    async def decide(
+        self, number: int, asked: Sequence[Enlistment], broker_id: int
+    ) -> Sequence[PartitionAnswer]:
+        """Add partitions to their transactions at a coordinator on this broker.
+
+        Raises:
+            RefusedError: The coordinator is on another broker, one of the two brokers has old
+                metadata, or the write's outcome is unknown.
+        """
+        coordinator = await self._coordinators.loaded(number)
+        check_leader(self._node.state, broker_id, asked)
+        answers = coordinator.transactor.enlist(asked)
+        await coordinator.committed()
+        return answers

@@ -1,0 +1,139 @@
+"""The lag of this broker's groups, for metrics: from local replicas, or sampled at leaders."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING
+
+from streambus_broker.network.peers import PeerError
+from streambus_broker.partitions.marker_counts import count_markers, known_markers
+from streambus_protocol import (
+    LATEST,
+    CountMarkersRequest,
+    CountMarkersResponse,
+    ListOffsetsRequest,
+    ListOffsetsResponse,
+    MarkerQuery,
+    NamedTuple,
+    OffsetQuery,
+    OffsetRange,
+)
+
+if TYPE_CHECKING:
+    from streambus_broker.coordinators.entries import ClaimValue
+    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.network.peers import PeerConnection
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.raft_transport import RaftTransport
+
+ASK_S = 10.0
+_TIMEOUT_S = 2.0
+_PARTITIONS_MAX = 5_000
+
+
+class _Sample(NamedTuple):
+    """End offsets by partition, and the lag of each group that has markers ahead there."""
+
+    ends: dict[tuple[str, int], int]
+    lags: dict[tuple[str, str, int], int]
+
+
+class Ends:
+    """Computes lag, and caches what it needs of other brokers' partitions.
+
+    Args:
+        node: This broker, which knows the ends of its in-sync replicas.
+        coordinators: This broker's coordinators; their groups decide which partitions are asked
+            for.
+        transport: The connections to other brokers.
+    """
+
+    def __init__(self, node: Node, coordinators: Coordinators, transport: RaftTransport) -> None:
+        self._node = node
+        self._coordinators = coordinators
+        self._transport = transport
+        self._elsewhere = _Sample({}, {})
+
+    def lag(self, group: str, claim: ClaimValue) -> int | None:
+        """Count a group's unfinished records; None where the partition's end is not known."""
+        where = (claim.topic, claim.partition)
+        if claim.offset < 0:
+            return None
+        if self._is_in_sync(*where):
+            log = self._node.logs[where]
+            left = _offsets_left(claim, log.high_watermark)
+            return left and max(0, left - known_markers(log, _query(claim, log.high_watermark)))
+        end = self._elsewhere.ends.get(where)
+        if end is None:
+            return None
+        left = _offsets_left(claim, end)
+        return min(left, self._elsewhere.lags.get((group, *where), left))
+
+    def _is_in_sync(self, topic: str, partition: int) -> bool:
+        """Whether this broker has an in-sync replica; any other replica may be hours behind."""
+        known = self._node.state.topics.get(topic)
+        return (
+            (topic, partition) in self._node.logs
+            and known is not None
+            and partition < len(known.partitions)
+            and self._node.config.node_id in known.partitions[partition].in_sync
+        )
+
+    async def ask(self) -> None:
+        """Complete the local marker counts, and ask the leaders of the other partitions."""
+        node = self._node
+        local: list[MarkerQuery] = []
+        remote: dict[int, list[tuple[str, ClaimValue]]] = {}
+        for coordinator in await self._coordinators.all():
+            for group in coordinator.shard.groups.values():
+                for claim in group.claims.values():
+                    where, topic = (
+                        (claim.topic, claim.partition),
+                        node.state.topics.get(claim.topic),
+                    )
+                    if self._is_in_sync(*where):
+                        if 0 <= claim.offset < (end := node.logs[where].high_watermark):
+                            local.append(_query(claim, end))
+                    elif topic is not None and claim.partition < len(topic.partitions):
+                        leader = topic.partitions[claim.partition].leader
+                        remote.setdefault(leader, []).append((group.name, claim))
+        await count_markers(node, CountMarkersRequest(tuple(local)))
+        sample = _Sample({}, {})
+        for leader, claims in remote.items():
+            if (link := self._transport.link(leader)) is not None:
+                with contextlib.suppress(PeerError, TimeoutError):
+                    await _ask_leader(link, claims, sample)
+        self._elsewhere = sample
+
+
+async def _ask_leader(
+    link: PeerConnection, claims: list[tuple[str, ClaimValue]], sample: _Sample
+) -> None:
+    """Add a leader's end offsets to a sample, then the lags; earlier releases refuse the latter."""
+    wanted = (OffsetQuery(claim.topic, claim.partition, LATEST) for _, claim in claims)
+    asked = tuple(dict.fromkeys(wanted))[:_PARTITIONS_MAX]
+    ends = await link.request(ListOffsetsRequest(asked), ListOffsetsResponse, _TIMEOUT_S)
+    for query, one in zip(asked, ends.partitions, strict=True):
+        if not one.error:
+            sample.ends[query.topic, query.partition] = one.offset
+    behind = [
+        (group, claim, end)
+        for group, claim in claims
+        if 0 <= claim.offset < (end := sample.ends.get((claim.topic, claim.partition), 0))
+    ][:_PARTITIONS_MAX]
+    if behind:
+        request = CountMarkersRequest(tuple(_query(claim, end) for _, claim, end in behind))
+        markers = await link.request(request, CountMarkersResponse, _TIMEOUT_S)
+        for (group, claim, end), count in zip(behind, markers.counts, strict=True):
+            if count:
+                lag = max(0, _offsets_left(claim, end) - count)
+                sample.lags[group, claim.topic, claim.partition] = lag
+
+
+def _offsets_left(claim: ClaimValue, end: int) -> int:
+    return max(0, end - claim.offset - sum(stop - start for start, stop in claim.finished))
+
+
+def _query(claim: ClaimValue, end: int) -> MarkerQuery:
+    finished = tuple(map(OffsetRange._make, claim.finished))
+    return MarkerQuery(claim.topic, claim.partition, claim.offset, end, finished)

@@ -1,0 +1,403 @@
+"""Members of a group, and how partitions move between them without stopping anybody.
+
+Rules:
+    1. A partition has one owner. It is reassigned only after its owner has released it, was silent
+       for a whole session, or has ignored a revocation for too long.
+    2. Each ownership has an epoch that is never reused. Messages name epochs, so a late message
+       says nothing about a later ownership.
+    3. Entries hold all that has to survive the coordinator. They do not hold a member's last
+       heartbeat or its pending revocations. A successor gives each member a full session timeout.
+
+A partition moves in three steps: its owner is asked for it (`news`), gives it back (`heartbeat`),
+and the new owner gets it (`place`). All other partitions are read without a pause.
+"""
+
+from __future__ import annotations
+
+from itertools import filterfalse
+from typing import TYPE_CHECKING
+
+from streambus_broker.coordinators.entries import (
+    LIVING,
+    NOBODY,
+    ClaimValue,
+    Entry,
+    GroupValue,
+    Key,
+    Kind,
+    MemberValue,
+    group_key,
+)
+from streambus_broker.coordinators.group.assignor import Placed, Reader, assign, assign_ranges
+from streambus_broker.coordinators.group.offsets import unknown_member
+from streambus_broker.errors import RefusedError
+from streambus_protocol import (
+    NEW_PARTITION,
+    NO_OFFSET,
+    ErrorCode,
+    GroupClaim,
+    GroupHeartbeatRequest,
+    NamedTuple,
+    OffsetRange,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Container, Iterable, Mapping, Sequence
+
+    from streambus_broker.coordinators.group.sessions import Attendance
+    from streambus_broker.coordinators.shard import Group
+
+KINDS = ("consumer",)
+MEMBERS_MAX = 10_000
+TOPICS_MAX = 1_000
+NAME_CHARACTERS_MAX = 249
+
+
+# --- Who is a member ------------------------------------------------------------------------------
+
+
+def heartbeat(
+    group: Group, attendance: Attendance, beat: GroupHeartbeatRequest, host: str
+) -> list[Entry]:
+    """Handle a heartbeat: a member joins, changes its topics, returns partitions, or leaves.
+
+    Raises:
+        RefusedError: The sender is not a member, another member has its name, or the request is
+            invalid.
+    """
+    known = group.members.get(beat.member_id)
+    if known is None and not beat.joining:
+        _refuse_twin(group, attendance, beat)
+        raise unknown_member(group.name, beat.member_id)
+    if beat.leaving:
+        return [] if known is None else leave(group, [beat.member_id])
+    _check(group, beat)
+    entries: list[Entry] = []
+    value = group.value or GroupValue(beat.kind, 0, LIVING)
+    epoch = value.epoch
+    if known is None:
+        twin = _refuse_twin(group, attendance, beat)
+        if twin is not None:  # a named member is back: it regains its partitions at once
+            entries.append(Entry(Key(Kind.MEMBER, group.name, twin), None))
+            for partition_id in group.owned.get(twin, ()):
+                epoch += 1
+                claim = group.claims[partition_id]._replace(owner=beat.member_id, epoch=epoch)
+                entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), claim))
+    said = beat.member_name, beat.client_id, beat.rack, beat.topics
+    if known is None or said != (known.name, known.client_id, known.rack, known.topics):
+        member = MemberValue(beat.member_name, beat.client_id, host, beat.rack, beat.topics)
+        last = next(reversed(group.members.values()), None)
+        if member == last:  # most members of a group are alike: they share their entry's value
+            member = last
+        entries.append(Entry(Key(Kind.MEMBER, group.name, beat.member_id), member))
+    for returned in beat.returned:
+        owned = group.claim_of(beat.member_id, returned)
+        if owned is not None:
+            partition_id, claim = owned
+            free = claim._replace(owner=NOBODY)
+            entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), free))
+    if group.value is None or epoch != value.epoch or value.emptied_ms != LIVING:
+        value = value._replace(epoch=epoch, emptied_ms=LIVING)
+        entries.insert(0, Entry(group_key(group.name), value))
+    return entries
+
+
+def leave(group: Group, member_ids: Sequence[str]) -> list[Entry]:
+    """Remove members; their partitions have no owner afterwards."""
+    return [Entry(Key(Kind.MEMBER, group.name, member_id), None) for member_id in member_ids]
+
+
+def emptied(group: Group, now_ms: int) -> list[Entry]:
+    """Note since when a group has had no members."""
+    if group.value is None or group.members or group.value.emptied_ms != LIVING:
+        return []
+    return [Entry(group_key(group.name), group.value._replace(emptied_ms=now_ms))]
+
+
+def dead(group: Group, attendance: Attendance, now_s: float) -> list[str]:
+    """The members that were silent for too long."""
+    return [
+        member_id
+        for member_id, member in group.members.items()
+        if member_id in attendance.present
+        and attendance.present[member_id].dies_at(named=member.name is not None) <= now_s
+    ]
+
+
+def _refuse_twin(group: Group, attendance: Attendance, beat: GroupHeartbeatRequest) -> str | None:
+    """Find another member of the same name; refuse if it lives."""
+    if beat.member_name is None:
+        return None
+    for member_id, member in group.members.items():
+        if member.name != beat.member_name or member_id == beat.member_id:
+            continue
+        presence = attendance.present.get(member_id)
+        if beat.joining and presence is not None and presence.broken_s is not None:
+            return member_id
+        if presence is None or not presence.greeted:
+            raise RefusedError(
+                ErrorCode.OFFSET_NOT_AVAILABLE,
+                f"whether member {beat.member_name!r} of group {group.name!r} lives is not known"
+                " to its new coordinator yet; try again",
+            )
+        raise RefusedError(
+            ErrorCode.DUPLICATE_MEMBER,
+            f"member {beat.member_name!r} of group {group.name!r} lives already, as"
+            f" {member.client_id} at {member.host}: stop it, or use another name",
+        )
+    return None
+
+
+def _check(group: Group, beat: GroupHeartbeatRequest) -> None:
+    problem = None
+    if beat.kind not in KINDS:
+        problem = f"groups of kind {beat.kind!r} are not known here; use {', '.join(KINDS)}"
+    elif group.value is not None and group.value.kind != beat.kind:
+        problem = f"group {group.name!r} is of kind {group.value.kind!r}, not {beat.kind!r}"
+    elif not 1 <= len(beat.topics) <= TOPICS_MAX:
+        problem = f"{len(beat.topics)} topics; name 1 to {TOPICS_MAX}"
+    elif len(group.members) >= MEMBERS_MAX and beat.member_id not in group.members:
+        problem = f"group {group.name!r} has {MEMBERS_MAX} members already"
+    elif not beat.member_id or len(beat.member_id) > NAME_CHARACTERS_MAX:
+        problem = f"a member's id has 1 to {NAME_CHARACTERS_MAX} characters"
+    if problem is not None:
+        raise RefusedError(ErrorCode.INVALID_REQUEST, problem)
+
+
+def check_name(name: str) -> None:
+    """Refuse an invalid group name.
+
+    Raises:
+        RefusedError: It is empty, too long, or has characters that cannot be printed.
+    """
+    if not 1 <= len(name) <= NAME_CHARACTERS_MAX or not name.isprintable():
+        raise RefusedError(
+            ErrorCode.INVALID_REQUEST,
+            f"a group's name has 1 to {NAME_CHARACTERS_MAX} printable characters, not {name!r}",
+        )
+
+
+# --- Who reads what -------------------------------------------------------------------------------
+
+
+class Catalogue:
+    """The existing topics, as far as assignment needs them.
+
+    Args:
+        topics: The partitions of each topic.
+        next_partition_id: Partitions below this that are not in ``topics`` were deleted; higher ids
+            may belong to topics that this broker does not know yet.
+    """
+
+    __slots__ = ("_matches", "next_partition_id", "topics")
+
+    def __init__(self, topics: Mapping[str, Sequence[Placed]], next_partition_id: int) -> None:
+        self.topics = topics
+        self.next_partition_id = next_partition_id
+        self._matches: dict[str, list[str]] = {}
+
+    def matching(self, wanted: str) -> list[str]:
+        """The topics that a name or a pattern stands for; internal ones only by their name."""
+        if "*" not in wanted:
+            return [wanted] if wanted in self.topics else []
+        found = self._matches.get(wanted)
+        if found is None:
+            found = [name for name in self.topics if name[:2] != "__" and fits(wanted, name)]
+            self._matches[wanted] = found
+        return found
+
+
+def fits(pattern: str, name: str) -> bool:
+    """Whether a name matches a pattern in which ``*`` stands for any characters, also none.
+
+    Cost: O(length of the name), for every pattern: there is no backtracking (KIP-848 needs RE2).
+    """
+    first, *others = pattern.split("*")
+    if not others:
+        return name == first
+    *middle, last = others
+    if not name.startswith(first) or len(name) < len(first) + len(last) or not name.endswith(last):
+        return False
+    place, end = len(first), len(name) - len(last)
+    for part in middle:
+        found = name.find(part, place, end)
+        if found < 0:
+            return False
+        place = found + len(part)
+    return True
+
+
+class Placement(NamedTuple):
+    """The result of `place`.
+
+    Attributes:
+        entries: The changes, to be stored.
+        asked_back: The revocation deadlines, for `Attendance.follow` once the entries are stored.
+        concerned: The members whose assignment has changed.
+    """
+
+    entries: list[Entry]
+    asked_back: dict[int, float]
+    concerned: set[str]
+
+
+def place(
+    group: Group,
+    attendance: Attendance,
+    catalogue: Catalogue,
+    now_s: float,
+    unstable: Container[int] = (),
+) -> Placement:
+    """Move partition ownership closer to the target assignment.
+
+    Assigns free partitions, revokes misplaced partitions, and takes away partitions not released in
+    time. Drops the claims of deleted topics.
+
+    An ``unstable`` partition gets no new owner: a Kafka client's open transaction holds an offset
+    for it, and the owner would read those records again (KIP-447).
+    """
+    readers = _readers(group, attendance, catalogue)
+    topics = {topic for reader in readers.values() for topic in reader.topics}
+    partitions = [each for topic in sorted(topics) for each in catalogue.topics[topic]]
+    owners = {
+        partition_id: claim.owner
+        for partition_id, claim in group.claims.items()
+        if claim.owner in readers
+    }
+    if attendance.by_range:
+        target = assign_ranges(readers, partitions)
+    else:
+        target = assign(readers, partitions, owners)
+    gone = deleted_partitions(group, catalogue)
+    entries = [Entry(Key(Kind.CLAIM, group.name, part), None) for part in gone]
+    value = group.value or GroupValue(KINDS[0], 0, LIVING)
+    new_from = value.new_from or catalogue.next_partition_id
+    kept, asked = _keep_or_ask(group, attendance, owners, target, now_s)
+    target = {part: taker for part, taker in target.items() if part not in unstable}
+    epoch = value.epoch
+    for placed in partitions:
+        part, taker = placed.partition_id, target.get(placed.partition_id)
+        if part in kept or taker is None:
+            continue
+        epoch += 1
+        claim = group.claims.get(part)
+        if claim is None:
+            begins = NEW_PARTITION if part >= new_from else NO_OFFSET
+            claim = ClaimValue(placed.topic, placed.partition, taker, epoch, begins)
+        entries.append(
+            Entry(Key(Kind.CLAIM, group.name, part), claim._replace(owner=taker, epoch=epoch))
+        )
+    for part in owners:
+        if part not in kept and part not in target and part not in gone:  # nobody wants it
+            free = group.claims[part]._replace(owner=NOBODY)
+            entries.append(Entry(Key(Kind.CLAIM, group.name, part), free))
+    asked_now = asked.keys() - attendance.asked_back.keys()
+    concerned = {group.claims[group.by_epoch[epoch]].owner for epoch in asked_now}
+    for entry in entries:
+        if isinstance(entry.key.part, int):
+            concerned.add(owners.get(entry.key.part, NOBODY))
+        if isinstance(entry.value, ClaimValue):
+            concerned.add(entry.value.owner)
+    if readers and (epoch, new_from) != (value.epoch, value.new_from):
+        placed_value = value._replace(epoch=epoch, new_from=new_from)
+        entries.insert(0, Entry(group_key(group.name), placed_value))
+    return Placement(entries, asked, concerned)
+
+
+def _keep_or_ask(
+    group: Group,
+    attendance: Attendance,
+    owners: Mapping[int, str],
+    target: Mapping[int, str],
+    now_s: float,
+) -> tuple[set[int], dict[int, float]]:
+    """The partitions that stay with their owners for now, and which of them are asked back."""
+    kept: set[int] = set()
+    asked: dict[int, float] = {}
+    for part, owner in owners.items():
+        epoch = group.claims[part].epoch
+        until = attendance.asked_back.get(epoch)
+        if until is None and target.get(part) != owner:
+            until = now_s + attendance.present[owner].patience.return_s
+        if until is None or until > now_s:
+            kept.add(part)
+            if until is not None:
+                asked[epoch] = until
+    return kept, asked
+
+
+def _readers(group: Group, attendance: Attendance, catalogue: Catalogue) -> dict[str, Reader]:
+    matches: dict[tuple[str, ...], frozenset[str]] = {}
+    readers = {}
+    for member_id, member in group.members.items():
+        topics = matches.get(member.topics)
+        if topics is None:
+            named = [topic for wanted in member.topics for topic in catalogue.matching(wanted)]
+            topics = matches[member.topics] = frozenset(named)
+        presence = attendance.present.get(member_id)
+        readers[member_id] = Reader(topics, member.rack, presence is None or presence.takes_more)
+    return readers
+
+
+def deleted_partitions(group: Group, catalogue: Catalogue) -> set[int]:
+    """The ids of a group's deleted partitions: a new topic of an old name inherits nothing."""
+    deleted = set()
+    for partition_id, claim in group.claims.items():
+        placed, number = catalogue.topics.get(claim.topic, ()), claim.partition
+        known = number < len(placed) and placed[number].partition_id == partition_id
+        if not known and partition_id < catalogue.next_partition_id:
+            deleted.add(partition_id)
+    return deleted
+
+
+# --- What a member is told ------------------------------------------------------------------------
+
+
+class News(NamedTuple):
+    """The updates for a member: see `GroupHeartbeatResponse`."""
+
+    gained: tuple[GroupClaim, ...] = ()
+    asked_back: tuple[int, ...] = ()
+    taken: tuple[int, ...] = ()
+
+
+NO_NEWS = News()
+
+
+def news(
+    group: Group,
+    attendance: Attendance,
+    member_id: str,
+    held: Iterable[int],
+    returning: Iterable[int],
+) -> News:
+    """Compare a member's claims with its assignment; return `NO_NEWS` if they match."""
+    reads, gives = set(held), set(returning)
+    others = reads | gives  # in the end: those that are not its own
+    is_member = member_id in group.members
+    gained, asked_back = [], []
+    for partition_id in group.owned.get(member_id, ()):
+        claim = group.claims[partition_id]
+        if is_member:
+            others.discard(claim.epoch)
+        if claim.epoch in gives:
+            continue
+        if claim.epoch in attendance.asked_back:
+            asked_back.append(claim.epoch)
+        elif claim.epoch not in reads:
+            gained.append(_told(claim))
+    if not (gained or asked_back or others):
+        return NO_NEWS
+    return News(tuple(gained), tuple(asked_back), tuple(sorted(others)))
+
+
+def _told(claim: ClaimValue) -> GroupClaim:
+    finished = tuple(OffsetRange(*each) for each in claim.finished)
+    return GroupClaim(
+        claim.topic, claim.partition, claim.epoch, claim.offset, claim.leader_epoch, finished
+    )
+
+
+def unmatched(catalogue: Catalogue, topics: Iterable[str]) -> tuple[str, ...]:
+    """Those names and patterns that stand for no topic."""
+    return tuple(filterfalse(catalogue.matching, topics))

@@ -1,0 +1,305 @@
+"""The coordinators of this broker: one for each partition of the coordination log that it leads."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING
+
+from streambus_broker.coordinators.coordinator import Coordinator
+from streambus_broker.coordinators.entries import State
+from streambus_broker.coordinators.group.assignor import Placed
+from streambus_broker.coordinators.group.membership import Catalogue
+from streambus_broker.coordinators.pausing import Commits
+from streambus_broker.coordinators.replay import Playback
+from streambus_broker.errors import RefusedError
+from streambus_protocol import COORDINATION_TOPIC, ErrorCode, coordination_partition
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping
+
+    from streambus_broker.controller.records import TopicRecord
+    from streambus_broker.coordinators.entries import TransactionValue
+    from streambus_broker.coordinators.shard import Group
+    from streambus_broker.coordinators.txn.markers import Markers
+    from streambus_broker.log.partition import PartitionLog
+    from streambus_broker.network.connection import Connection
+    from streambus_broker.partitions.node import Node
+    from streambus_protocol import TransactionMarker
+
+LOOK_S = 0.25
+_REST_S = 60.0
+"""The interval of `look` until a group or a transaction is first used."""
+EXPIRE_S = 60.0
+UNTOLD_MS = 30_000
+"""The health check reports a partition that has lacked a transaction's marker for this long."""
+
+
+class Coordinators:
+    """Starts, finds and ends the coordinators of this broker.
+
+    Args:
+        node: This broker.
+        markers: Brings the outcome of transactions to partitions.
+
+    Attributes:
+        markers: Sends transaction markers for all coordinators.
+        commits: Has to allow each commit of a transaction.
+        on_read: If set, called with each coordinator that has replayed its log.
+    """
+
+    def __init__(self, node: Node, markers: Markers) -> None:
+        self.on_read: Callable[[Coordinator], object] | None = None
+        self._node = node
+        self.markers = markers
+        self.commits = Commits(node, self._all_loaded)
+        self._by_partition: dict[int, Coordinator] = {}
+        self._loading: dict[int, asyncio.Task[None]] = {}
+        self._played: dict[int, Playback] = {}  # replays of the partitions that this broker follows
+        self._topics: dict[str, TopicRecord] = {}
+        self._known = Catalogue({}, 0)
+        self._index = -1
+        node.server.when_closed = self._closed
+
+    def _closed(self, connection: Connection) -> None:
+        for coordinator in self._by_partition.values():
+            coordinator.closed(connection)
+
+    def of(self, group: str) -> Coordinator:
+        """The coordinator of a group.
+
+        Raises:
+            RefusedError: It is another broker, or has not read its log yet.
+        """
+        return self.at(coordination_partition(group))
+
+    def last_of(self, group: str) -> Coordinator | None:
+        """The latest coordinator of a group here, be it in office or not."""
+        return self._by_partition.get(coordination_partition(group))
+
+    def at(self, number: int) -> Coordinator:
+        """The coordinator of a partition of the coordination log.
+
+        Raises:
+            RefusedError: As for `of`.
+        """
+        coordinator = self._begun(number)
+        if coordinator is None:
+            raise RefusedError(*self._node.why_not(COORDINATION_TOPIC, number))
+        if not coordinator.loaded:
+            raise RefusedError(
+                ErrorCode.OFFSET_NOT_AVAILABLE, "the coordinator is reading its log; ask again"
+            )
+        coordinator.handle_truncations()
+        return coordinator
+
+    async def loaded(self, number: int) -> Coordinator:
+        """As `at`, once it has read its log.
+
+        Raises:
+            RefusedError: It is another broker, or its log cannot be read.
+        """
+        self._begun(number)
+        loading = self._loading.get(number)
+        if loading is not None:
+            await asyncio.wait((loading,))
+        return self.at(number)
+
+    def release(self, number: int, marker: TransactionMarker) -> None:
+        """Ask a coordinator to release the offsets that it holds for a transaction.
+
+        Raises:
+            RefusedError: As for `at`, or it could not be stored.
+        """
+        self.at(number).transactor.release(marker)
+
+    async def all(self) -> list[Coordinator]:
+        """Every coordinator here, once it has read its log."""
+        for number in self._led():
+            self._begun(number)
+        if self._loading:
+            await asyncio.wait(list(self._loading.values()))
+        return self._serving()
+
+    async def _all_loaded(self) -> list[Coordinator]:
+        """As `all`, but for those that a restore is filling: these have decided nothing.
+
+        Raises:
+            RefusedError: A coordinator that belongs here does not serve.
+        """
+        topic = self._node.state.topics.get(COORDINATION_TOPIC)
+        if topic is None or topic.overrides.get("importing"):
+            return []
+        return [await self.loaded(number) for number in self._led()]
+
+    def _serving(self) -> list[Coordinator]:
+        return [each for each in self._by_partition.values() if each.loaded and each.in_office]
+
+    def groups(self) -> Iterator[Group]:
+        """The groups of every coordinator here that has read its log."""
+        for coordinator in list(self._by_partition.values()):
+            if coordinator.loaded and coordinator.in_office:
+                yield from coordinator.shard.groups.values()
+
+    def transactions(self) -> Iterator[TransactionValue]:
+        """Open transactions, and ended transactions with markers outstanding."""
+        for coordinator in list(self._by_partition.values()):
+            if coordinator.loaded and coordinator.in_office:
+                by_id = coordinator.shard.transactions.by_id
+                yield from [by_id[each] for each in coordinator.transactor.unsettled()]
+
+    def untold(self) -> str | None:
+        """Describe a partition whose transaction marker is overdue; None if there is none."""
+        now_ms = self._node.own_time_ms()
+        for each in self.transactions():
+            if each.state is not State.OPEN and now_ms - each.ended_ms >= UNTOLD_MS:
+                _, topic, partition = each.partitions[0]
+                return (
+                    f"{topic}[{partition}] has not taken the end of a transaction for"
+                    f" {(now_ms - each.ended_ms) // 1000} s: its readers wait"
+                )
+        return None
+
+    def _led(self) -> list[int]:
+        topic = self._node.state.topics.get(COORDINATION_TOPIC)
+        mine = self._node.config.node_id
+        records = () if topic is None else topic.partitions
+        return [number for number, record in enumerate(records) if record.leader == mine]
+
+    def _begun(self, number: int) -> Coordinator | None:
+        """The coordinator of a partition that is led here; a new one for each epoch."""
+        known = self._by_partition.get(number)
+        if known is not None and known.in_office:
+            return known
+        if known is not None:
+            del self._by_partition[number]
+            known.end(*self._node.why_not(COORDINATION_TOPIC, number))
+        log = self._node.logs.get((COORDINATION_TOPIC, number))
+        replica = None if log is None else self._node.replicas.get(log.partition_id)
+        if replica is None or replica.leading is None or self._node.closing or self._node.lapsed():
+            return None
+        if replica.stored.log.settings.importing:
+            return None  # a restore is filling the log: the state is incomplete
+        playback = self._playback(number, replica.stored.log)
+        del self._played[number]  # the coordinator's appends may never be committed
+        coordinator = Coordinator(self._node, replica, playback, self.catalogue, self.markers)
+        self._by_partition[number] = coordinator
+        if not self._load(number, coordinator):
+            self._loading[number] = self._node.loop.create_task(self._load_on(number, coordinator))
+        return coordinator
+
+    def _playback(self, number: int, log: PartitionLog) -> Playback:
+        """The replay of a log so far; a new one if the old one is no longer valid."""
+        playback = self._played.get(number)
+        if playback is None or playback.is_of is not log:
+            playback = self._played[number] = Playback(self._node.store, log)
+        return playback
+
+    def _load(self, number: int, coordinator: Coordinator) -> bool:
+        """Replay a slice of a coordinator's log; return whether the replay finished or failed."""
+        try:
+            ended = coordinator.load()
+        except (StorageError, ValueError) as error:
+            self._by_partition.pop(number, None)  # the next request retries
+            self._cannot_read(number, error)
+            return True
+        if ended and self.on_read is not None:
+            self.on_read(coordinator)
+        return ended
+
+    async def _load_on(self, number: int, coordinator: Coordinator) -> None:
+        """Replay the rest of a coordinator's log, yielding to the event loop between slices."""
+        while True:
+            await asyncio.sleep(0)
+            if not coordinator.in_office or self._load(number, coordinator):
+                break
+        if self._loading.get(number) is asyncio.current_task():
+            del self._loading[number]
+
+    def _cannot_read(self, number: int, error: Exception) -> None:
+        self._node.cluster_logger.error(
+            "coordinate", "the coordination log cannot be read", category="storage",
+            partition=number, error=error, sparse=True,
+        )  # fmt: skip
+
+    async def _follow(self) -> None:
+        """Replay the committed part of the logs that others lead, to be ready for a failover."""
+        for (topic, number), log in list(self._node.logs.items()):
+            if topic != COORDINATION_TOPIC or log.leads:
+                continue
+            playback = self._playback(number, log)
+            try:
+                while playback.follow():
+                    await asyncio.sleep(0)
+                    if self._played.get(number) is not playback:
+                        break  # this broker leads by now
+            except (StorageError, ValueError) as error:
+                del self._played[number]
+                self._cannot_read(number, error)
+
+    # --- background ----------------------------------------------------------------------------
+
+    async def look(self) -> float | None:
+        """Start and end coordinators, and run the periodic work of each.
+
+        Returns:
+            Seconds until the next call is needed; None while there is a coordination log.
+        """
+        for number in sorted({*self._led(), *self._by_partition}):
+            coordinator = self._begun(number)
+            if coordinator is not None and coordinator.loaded:
+                with contextlib.suppress(RefusedError):  # too few replicas: retried next time
+                    coordinator.look(self._node.loop.time())
+                    coordinator.transactor.look(self._node.loop.time())
+                    coordinator.refresh()
+                await asyncio.sleep(0)
+        await self._follow()
+        if self._by_partition or COORDINATION_TOPIC in self._node.state.topics:
+            return None
+        return _REST_S
+
+    async def expire(self) -> None:
+        """Expire the offsets of unused groups, and old transactions."""
+        for coordinator in await self.all():
+            with contextlib.suppress(RefusedError):
+                coordinator.expire(int(self._node.defaults["group_retention_ms"]))
+                coordinator.transactor.forget()
+
+    def catalogue(self) -> Catalogue:
+        """The topics as this broker knows them now; another object whenever they have changed."""
+        state = self._node.state
+        if state.index == self._index:
+            return self._known
+        self._index = state.index
+        before = {
+            name: (each.topic_id, len(each.partitions)) for name, each in self._topics.items()
+        }
+        now = {name: (each.topic_id, len(each.partitions)) for name, each in state.topics.items()}
+        if now != before:
+            self._topics = dict(state.topics)
+            racks = {broker_id: each.rack for broker_id, each in state.brokers.items()}
+            topics = {name: _placed(topic, racks) for name, topic in state.topics.items()}
+            self._known = Catalogue(topics, state.cluster.next_partition_id)
+        return self._known
+
+    def close(self) -> None:
+        """End all coordinators and answer their held requests: the broker shuts down."""
+        for task in self._loading.values():
+            task.cancel()
+        for coordinator in self._by_partition.values():
+            coordinator.end(ErrorCode.BROKER_SHUTTING_DOWN, "the broker is shutting down")
+        self._by_partition.clear()
+        self.markers.close()
+
+
+def _placed(topic: TopicRecord, racks: Mapping[int, str | None]) -> tuple[Placed, ...]:
+    return tuple(
+        Placed(
+            record.partition_id,
+            topic.name,
+            number,
+            tuple(rack for rack in map(racks.get, record.replicas) if rack is not None),
+        )
+        for number, record in enumerate(topic.partitions)
+    )

@@ -1,0 +1,149 @@
+"""Ends hanging transactions: those that are open in a partition, and lack a coordinator.
+
+Coordinators push markers, and forget a partition once it has committed its marker. An unclean
+election can remove that marker again. Readers of committed records would then wait for ever. So a
+leader asks the coordinator about each transaction that stays open, and writes a missing marker.
+
+Source: KIP-664, finding and aborting hanging transactions.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.coordinators.entries import State
+from streambus_broker.errors import RefusedError
+from streambus_broker.network.peers import PeerError
+from streambus_broker.partitions.markers import write_markers
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    CheckTransactionsRequest,
+    CheckTransactionsResponse,
+    ErrorCode,
+    OpenTransaction,
+    TransactionMarker,
+    transaction_coordinator,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
+    from streambus_broker.quorum.raft_transport import RaftTransport
+
+CHECK_S = 5.0
+"""A transaction is checked if it has not written for so long."""
+_TIMEOUT_S = 5.0
+_REST_S = 3600.0
+_ASKED_MAX = 1_000
+
+
+async def decide(coordinators: Coordinators, asked: Sequence[OpenTransaction]) -> tuple[str, ...]:
+    """Have a coordinator on this broker decide about transactions that it coordinates.
+
+    Raises:
+        RefusedError: The coordinator is on another broker, or its decision is not committed.
+    """
+    if not asked:
+        return ()
+    numbers = {transaction_coordinator(each.transaction_id) for each in asked}
+    if len(numbers) != 1:
+        raise RefusedError(ErrorCode.INVALID_REQUEST, "name the transactions of one coordinator")
+    coordinator = await coordinators.loaded(numbers.pop())
+    states = tuple(coordinator.transactor.recover(each).value for each in asked)
+    await coordinator.committed()
+    return states
+
+
+class HangingTransactions:
+    """Checks the idle transactions of the partitions that this broker leads.
+
+    Args:
+        node: This broker.
+        coordinators: This broker's coordinators.
+        transport: The connections to other brokers.
+    """
+
+    def __init__(self, node: Node, coordinators: Coordinators, transport: RaftTransport) -> None:
+        self._node = node
+        self._coordinators = coordinators
+        self._transport = transport
+        self._seen: dict[OpenTransaction, object] = {}
+
+    async def look(self) -> float | None:
+        """Check the transactions that have not changed since the previous call.
+
+        Returns:
+            Seconds until the next call is needed; None while there is a coordination log.
+        """
+        topic = self._node.state.topics.get(COORDINATION_TOPIC)
+        if topic is None:
+            return _REST_S
+        before, self._seen = self._seen, {}
+        for replica in self._node.replicas.values():
+            self._seen |= self._open_in(replica)
+        idle: dict[int, list[OpenTransaction]] = {}
+        for each, last_write in self._seen.items():
+            number = transaction_coordinator(each.transaction_id)
+            may_be_lost = topic.partitions[number].partition_id in self._node.state.truncations
+            if may_be_lost or before.get(each) == last_write:
+                idle.setdefault(number, []).append(each)
+        for number, several in idle.items():
+            for first in range(0, len(several), _ASKED_MAX):
+                await self._check(topic.partitions[number].leader, several[first:][:_ASKED_MAX])
+        return None
+
+    def _open_in(self, replica: Replica | None) -> dict[OpenTransaction, object]:
+        """A led partition's open transactions, each with a value that changes when it writes."""
+        if replica is None or replica.leading is None or replica.stored.log.settings.importing:
+            return {}
+        log, where = replica.stored.log, (replica.partition_id, replica.topic, replica.partition)
+        found: dict[OpenTransaction, object] = {}
+        if replica.topic == COORDINATION_TOPIC:
+            try:
+                pending = self._coordinators.at(replica.partition).shard.transactions.pending
+            except RefusedError:
+                return {}
+            for (_, transaction_id), value in pending.items():
+                key = OpenTransaction(transaction_id, value.epoch, *where)
+                found[key] = (found.get(key), log.leader_epoch, value)
+        elif log.transactions.open:
+            for producer_id, epoch, last_batch in log.producers.last_batches():
+                if producer_id in log.transactions.open:
+                    key = OpenTransaction(producer_id, epoch, *where)
+                    found[key] = (log.leader_epoch, last_batch)
+        return found
+
+    async def _check(self, broker_id: int, asked: Sequence[OpenTransaction]) -> None:
+        node, link = self._node, self._transport.link(broker_id)
+        try:
+            if broker_id == node.config.node_id:
+                states = await decide(self._coordinators, asked)
+            elif link is not None:
+                request = CheckTransactionsRequest(node.config.node_id, tuple(asked))
+                states = (await link.request(request, CheckTransactionsResponse, _TIMEOUT_S)).states
+            else:
+                return
+        except (RefusedError, PeerError):
+            return  # the next call asks again
+        for each, state in zip(asked, states, strict=True):
+            if state != State.OPEN:
+                await self._end(each, commit=state == State.COMMITTED)
+
+    async def _end(self, asked: OpenTransaction, *, commit: bool) -> None:
+        """Write a marker, unless the transaction has ended or written since it was seen."""
+        node = self._node
+        if self._open_in(node.replicas.get(asked.partition_id)).get(asked) != self._seen[asked]:
+            return
+        node.cluster_logger.warning(
+            "transaction", "a hanging transaction is ended; its marker or its outcome was lost",
+            transaction=asked.transaction_id, topic=asked.topic, partition=asked.partition,
+            outcome="committed" if commit else "aborted",
+        )  # fmt: skip
+        # As a marker of a reused id it is appended at once, before another batch can arrive.
+        marker = TransactionMarker(
+            asked.partition_id, asked.transaction_id, asked.epoch, commit, reused=True
+        )
+        await write_markers(node, [marker])

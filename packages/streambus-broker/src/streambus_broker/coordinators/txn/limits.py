@@ -1,0 +1,73 @@
+"""Per-writer limits on the transaction state of one coordinator. Pure.
+
+Rules:
+    1. No entry is evicted: without it, an aborted transaction could be reopened, and a committed
+       one would be reported as aborted. New entries are refused instead.
+    2. Each entry is charged to its owner: the user who created it or, without authentication, the
+       client's address.
+    3. The capacity is twice the limit, and an owner may hold only as many entries as are still
+       free. So one owner stops at the limit, and leaves room for the others.
+    4. A known producer needs no room for an outcome, because its next one replaces its last one.
+       An open transaction can always end, and the reservation made with a commit is not refused.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.coordinators.entries import Entry, ProducerValue, State, TransactionValue
+from streambus_broker.coordinators.txn.state import OPEN_MAX
+from streambus_broker.errors import RefusedError
+from streambus_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_broker.coordinators.txn.state import Transactions, Usage
+
+_REMEDY = "reuse producers, wait until old entries expire, or raise transaction_outcomes_max"
+
+
+def owner_of(user: str, address: str) -> str:
+    """The owner of the entries that a client creates; ``user`` is empty without authentication."""
+    return f"user {user}" if user else f"client {address}"
+
+
+def charge(known: Transactions, entries: Iterable[Entry], owner: str, limit: int) -> list[Entry]:
+    """Return a decision's entries with their owners; new entries belong to ``owner``.
+
+    Raises:
+        RefusedError: An owner has used up its share.
+    """
+    charged = []
+    for key, value in entries:
+        if isinstance(value, ProducerValue):
+            before = known.producers.get(key.group)
+            if before is None:
+                _check(known.name_usage, owner, limit, "transactional ids", _REMEDY)
+            value = value._replace(owner=(before and before.owner) or owner)
+        elif isinstance(value, TransactionValue) and not value.owner:
+            assert isinstance(key.part, int)
+            name = known.names.get(key.part)
+            value = value._replace(owner=owner if name is None else known.producers[name].owner)
+            if not value.reserved and key.part not in known.unsettled:
+                _check_transaction(known, key.part, value, limit)
+        charged.append(Entry(key, value))
+    return charged
+
+
+def _check_transaction(
+    known: Transactions, transaction_id: int, value: TransactionValue, limit: int
+) -> None:
+    if value.state is State.OPEN:
+        _check(known.open_usage, value.owner, OPEN_MAX, "open transactions", "end some of them")
+    # An imposed abort comes from a recovery, and readers wait for it.
+    if not (value.reused or value.imposed or known.latest_of(transaction_id) >= 0):
+        _check(known.outcome_usage, value.owner, limit, "transaction outcomes", _REMEDY)
+
+
+def _check(usage: Usage, owner: str, limit: int, kind: str, remedy: str) -> None:
+    held = usage.of(owner)
+    if held >= 2 * limit - usage.total:
+        detail = f"{owner} has reached its limit of {held} {kind} at this coordinator: {remedy}"
+        raise RefusedError(ErrorCode.TOO_BUSY, detail)

@@ -1,0 +1,162 @@
+"""Brings the outcome of transactions to the leaders of their partitions, until each has it.
+
+One request for each leader is in flight at a time, with all that has gathered meanwhile. A marker
+is sent for committed decisions only. So even a coordinator that was deposed says nothing wrong.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.coordinators.entries import State
+from streambus_broker.coordinators.roles import check_coordinator
+from streambus_broker.errors import RefusedError
+from streambus_broker.network.peers import PeerError
+from streambus_broker.partitions.markers import write_markers
+from streambus_protocol import (
+    ErrorCode,
+    NamedTuple,
+    PartitionAnswer,
+    TransactionMarker,
+    WriteMarkersRequest,
+    WriteMarkersResponse,
+)
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Callable, Iterable, Sequence
+
+    from streambus_broker.controller.state import ClusterState
+    from streambus_broker.coordinators.entries import Participant, TransactionValue
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.raft_transport import RaftTransport
+
+_MARKERS_MAX = 1_000
+_TIMEOUT_S = 15.0
+_PAUSE_S = 0.1
+_GONE = -1
+
+
+def _leader_of(state: ClusterState, participant: Participant) -> int | None:
+    """A partition's leader; `_GONE` while it has none, None if it was deleted."""
+    partition_id, name, number = participant
+    topic = state.topics.get(name)
+    if topic is not None and number < len(topic.partitions):
+        record = topic.partitions[number]
+        if record.partition_id == partition_id:
+            return record.leader if record.leader >= 0 else _GONE
+    return None if partition_id < state.cluster.next_partition_id else _GONE
+
+
+class _Due(NamedTuple):
+    """A marker that still has to be written to one partition."""
+
+    participant: Participant
+    marker: TransactionMarker
+    told: Callable[[int], None]
+    counts: Callable[[], bool]
+
+
+class Markers:
+    """Sends transaction markers to partition leaders, and retries until they are committed.
+
+    Args:
+        node: This broker.
+        transport: The connections to other brokers.
+
+    Attributes:
+        ended: How many transactions coordinators here have ended, by outcome.
+        timed_out: How many transactions were aborted because they were open for too long.
+    """
+
+    def __init__(self, node: Node, transport: RaftTransport) -> None:
+        self.ended = dict.fromkeys((State.COMMITTED, State.ABORTED), 0)
+        self.timed_out = 0
+        self._node = node
+        self._transport = transport
+        self._queues: dict[int, list[_Due]] = {}
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+
+    def send(
+        self,
+        transaction_id: int,
+        value: TransactionValue,
+        coordinator_epoch: int,
+        partitions: Iterable[Participant],
+        told: Callable[[int], None],
+        counts: Callable[[], bool],
+    ) -> None:
+        """Tell partitions how a transaction has ended.
+
+        Args:
+            transaction_id: The transaction's id.
+            value: The transaction's stored state.
+            coordinator_epoch: The leader epoch of the caller's log.
+            partitions: The partitions that need the marker.
+            told: Called with the id of each partition that has committed the outcome, or is gone.
+            counts: Returns whether the caller is still the coordinator.
+        """
+        commit = value.state is State.COMMITTED
+        for each in partitions:
+            marker = TransactionMarker(
+                each.partition_id, transaction_id, value.epoch, commit, value.reused,
+                coordinator_epoch,
+            )  # fmt: skip
+            self._put(_Due(each, marker, told, counts))
+
+    def close(self) -> None:
+        """Stop sending markers."""
+        self._queues.clear()
+        for task in self._tasks.values():
+            task.cancel()
+
+    def _put(self, due: _Due) -> None:
+        if self._node.closing or not due.counts():
+            return
+        leader = _leader_of(self._node.state, due.participant)
+        if leader is None:
+            due.told(due.participant.partition_id)
+        elif leader == _GONE:
+            self._node.loop.call_later(_PAUSE_S, self._put, due)
+        else:
+            self._queues.setdefault(leader, []).append(due)
+            if leader not in self._tasks:
+                task = self._node.loop.create_task(self._serve(leader))
+                self._tasks[leader] = task
+
+    async def _serve(self, leader: int) -> None:
+        """Send queued markers to one leader until its queue is empty."""
+        try:
+            while queue := self._queues.pop(leader, []):
+                some, rest = queue[:_MARKERS_MAX], queue[_MARKERS_MAX:]
+                if rest:
+                    self._queues[leader] = rest
+                answers = await self._write(leader, [due.marker for due in some])
+                for due, answer in zip(some, answers, strict=True):
+                    if answer.error:
+                        self._node.loop.call_later(_PAUSE_S, self._put, due)
+                    else:
+                        due.told(due.participant.partition_id)
+        finally:
+            del self._tasks[leader]
+
+    async def _write(
+        self, leader: int, markers: Sequence[TransactionMarker]
+    ) -> Sequence[PartitionAnswer]:
+        mine = self._node.config.node_id
+        if leader == mine:
+            try:  # a coordinator may have been deposed while its marker was queued
+                check_coordinator(self._node.state, mine, markers)
+            except RefusedError as error:
+                return [PartitionAnswer(error.code, error.detail)] * len(markers)
+            return await write_markers(self._node, markers)
+        link = self._transport.link(leader)
+        if link is None:
+            return [PartitionAnswer(ErrorCode.LEADER_NOT_AVAILABLE, None)] * len(markers)
+        try:
+            answer = await link.request(
+                WriteMarkersRequest(mine, tuple(markers)), WriteMarkersResponse, _TIMEOUT_S
+            )
+        except PeerError as error:
+            return [PartitionAnswer(error.code or ErrorCode.INTERNAL, str(error))] * len(markers)
+        return answer.partitions

@@ -1,0 +1,96 @@
+"""Open a busy producer's next transaction together with the commit of its last one. Pure.
+
+A partition takes records only of a transaction that the coordinator's committed log knows. That
+costs a replicated append for each transaction. A producer in a loop writes to the same partitions
+again, and its next id is known. So the batch that commits one transaction also opens the next one,
+as *reserved*, and its partitions are enlisted without a write.
+
+Rules:
+    1. A reserved transaction is an open one. It only does not count as its producer's latest: the
+       producer may still ask for the outcome of the one before.
+    2. The log does not say whether a reserved transaction is in use. So only the coordinator that
+       has reserved it may withdraw it. A successor treats it as any open transaction.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+from streambus_broker.coordinators.entries import Entry, State, TransactionValue
+from streambus_broker.coordinators.txn.state import OPEN_MAX, key_of
+from streambus_protocol import COORDINATION_PARTITIONS, transaction_producer
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_broker.coordinators.entries import Participant
+    from streambus_broker.coordinators.txn.state import Transactions
+
+LEVEL = 2
+"""The cluster's level from which every broker knows reserved transactions."""
+BUSY_S = 0.5
+"""A producer is busy if it commits again within this time. A reservation lasts as long."""
+PARTITIONS_MAX = 16
+"""A larger transaction gains little, and its successor seldom has the same partitions."""
+
+
+def next_transaction(transaction_id: int) -> int | None:
+    """The id of the same producer's next transaction at the same coordinator; None for none."""
+    following = transaction_id + COORDINATION_PARTITIONS
+    is_own = transaction_producer(following) == transaction_producer(transaction_id)
+    return following if is_own else None
+
+
+class Reservations:
+    """One coordinator's reservations; in memory only.
+
+    Attributes:
+        unused: When each transaction was reserved that no partition has asked for yet.
+    """
+
+    def __init__(self) -> None:
+        self.unused: dict[int, float] = {}
+        self._used: dict[int, set[int]] = {}  # the partitions that have asked, by transaction
+        self._committed_s: dict[int, float] = {}  # each busy producer's last commit
+
+    def reserve(
+        self, known: Transactions, transaction_id: int, now_s: float, now_ms: int
+    ) -> list[Entry]:
+        """The entries to store with the commit of this open transaction."""
+        producer, following = transaction_producer(transaction_id), next_transaction(transaction_id)
+        is_busy = now_s - self._committed_s.get(producer, -math.inf) <= BUSY_S
+        self._committed_s[producer] = now_s
+        value, used = known.by_id.get(transaction_id), self._used.pop(transaction_id, None)
+        if not is_busy or value is None or value.reused or transaction_id in self.unused:
+            return []
+        if following is None or following in known.by_id or len(known.unsettled) >= OPEN_MAX // 2:
+            return []
+        partitions = tuple(
+            each for each in value.partitions if used is None or each.partition_id in used
+        )
+        if not 0 < len(partitions) <= PARTITIONS_MAX:
+            return []
+        self.unused[following] = now_s
+        opened = TransactionValue(State.OPEN, 0, now_ms, -1, value.client, partitions, False, True)
+        return [Entry(key_of(following), opened)]
+
+    def enlisted(self, transaction_id: int, partitions: Iterable[Participant]) -> None:
+        """Partitions are about to be told that they may take records of a transaction."""
+        if self.unused.pop(transaction_id, None) is not None:
+            self._used[transaction_id] = set()
+        if transaction_id in self._used:
+            self._used[transaction_id].update(each.partition_id for each in partitions)
+
+    def withdraw(self, known: Transactions, now_s: float) -> list[Entry]:
+        """The entries that delete the reservations which nobody has used in time."""
+
+        def is_open(transaction_id: int) -> bool:
+            value = known.by_id.get(transaction_id)
+            return value is not None and value.state is State.OPEN
+
+        since_s = now_s - BUSY_S
+        self._committed_s = {key: at for key, at in self._committed_s.items() if at >= since_s}
+        self._used = {key: used for key, used in self._used.items() if is_open(key)}
+        self.unused = {key: at for key, at in self.unused.items() if is_open(key)}
+        return [Entry(key_of(key), None) for key, at in self.unused.items() if at < since_s]

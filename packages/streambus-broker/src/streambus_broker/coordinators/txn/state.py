@@ -1,0 +1,491 @@
+"""Transactions as their coordinator sees them: who takes part, and how one ends.
+
+Rules:
+    1. A partition takes records of a transaction only after the coordinator has noted that it takes
+       part (`enlist`). So no partition holds a transaction that nobody ends.
+    2. A transaction ends once. Later requests get the first outcome.
+    3. An outcome goes to the partitions once it is committed here. It is kept until each of them
+       has committed it, and then for `KEEP_MS`: the producer may ask again.
+    4. A producer's transactions follow each other. A later transaction ends the earlier ones, and a
+       late request never reopens them.
+    5. The later write of a group's offset wins, even if the earlier one is committed later.
+
+All functions judge and give the entries that would make it so; the state stays as it is.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+from streambus_broker.coordinators.entries import (
+    Entry,
+    Key,
+    Kind,
+    Participant,
+    PendingValue,
+    ProducerValue,
+    RecoveryValue,
+    State,
+    TransactionValue,
+)
+from streambus_broker.coordinators.group.offsets import Kept
+from streambus_broker.errors import RefusedError
+from streambus_protocol import ErrorCode, transaction_producer
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping, Sequence
+
+PARTITIONS_MAX = 1_000
+"""Partitions that one transaction may write to."""
+OPEN_MAX = 10_000
+"""Open transactions of one writer at one coordinator; see `limits`."""
+KEEP_MS = 3600 * 1000
+"""How long the outcome of a producer's last transaction is kept."""
+KEEP_ABORTED_MS = 7 * 24 * KEEP_MS
+"""How long that outcome is kept if it is an imposed abort, of which the producer may not know.
+
+Once it is forgotten, a batch would open the transaction again, and a commit would count for the
+later records alone. So clients commit no transaction of nearly that age."""
+KEEP_NAME_MS = 7 * 24 * KEEP_MS
+"""How long a name is kept that no producer uses."""
+EPOCHS_END = 2**15 - 1
+"""No producer gets this epoch: it is kept for fencing all before it."""
+OF_TRANSACTIONS = frozenset({Kind.TRANSACTION, Kind.PRODUCER, Kind.PENDING, Kind.RECOVERY})
+"""The kinds of entries that belong to transactions."""
+
+
+class Usage:
+    """Counts entries of one kind, by owner and in total."""
+
+    __slots__ = ("_by_owner", "total")
+
+    def __init__(self) -> None:
+        self.total = 0
+        self._by_owner: dict[str, int] = {}
+
+    def of(self, owner: str) -> int:
+        """The number of entries that an owner holds."""
+        return self._by_owner.get(owner, 0)
+
+    def add(self, owner: str, count: int) -> None:
+        """Change an owner's count; a negative number releases entries."""
+        self.total += count
+        if held := self._by_owner.pop(owner, 0) + count:
+            self._by_owner[owner] = held
+
+
+class Transactions:
+    """The transactions of one partition of the coordination log; changed by `apply` alone.
+
+    Attributes:
+        by_id: All that are known.
+        unsettled: Transactions that are open or have markers outstanding.
+        producers: Those of Kafka's clients, by name.
+        names: The names of these, by the id that counts.
+        pending: Offsets that wait for the end of a transaction, by group and transaction.
+        recovery: The truncations after which transactions and offsets were corrected.
+        outcome_usage: Counts the entries of ``by_id``.
+        open_usage: Counts the entries of ``unsettled``.
+        name_usage: Counts the entries of ``producers``.
+    """
+
+    __slots__ = (
+        "_latest",
+        "_reserved",
+        "by_id",
+        "name_usage",
+        "names",
+        "open_usage",
+        "outcome_usage",
+        "pending",
+        "producers",
+        "recovery",
+        "unsettled",
+    )
+
+    def __init__(self) -> None:
+        self.by_id: dict[int, TransactionValue] = {}
+        self.unsettled: dict[int, None] = {}
+        self.producers: dict[str, ProducerValue] = {}
+        self.names: dict[int, str] = {}
+        self.pending: dict[tuple[str, int], PendingValue] = {}
+        self.outcome_usage, self.open_usage, self.name_usage = Usage(), Usage(), Usage()
+        self.recovery = RecoveryValue()
+        self._latest: dict[int, int] = {}
+        self._reserved: dict[int, int] = {}
+
+    def apply(self, entry: Entry) -> None:
+        """Make an entry part of the state."""
+        (kind, name, part), value = entry
+        if isinstance(value, RecoveryValue):
+            self.recovery = value
+        elif kind == Kind.PRODUCER:
+            before = self.producers.pop(name, None)
+            if before is not None:
+                del self.names[before.transaction_id]
+                self.name_usage.add(before.owner, -1)
+            if isinstance(value, ProducerValue):
+                self.producers[name] = value
+                self.names[value.transaction_id] = name
+                self.name_usage.add(value.owner, 1)
+        elif isinstance(part, int) and kind == Kind.PENDING:
+            self.pending.pop((name, part), None)
+            if isinstance(value, PendingValue):
+                self.pending[name, part] = value
+        elif isinstance(part, int):
+            self._count(part, -1)
+            self._apply(part, value if isinstance(value, TransactionValue) else None)
+            self._count(part, 1)
+
+    def _count(self, transaction_id: int, count: int) -> None:
+        if (value := self.by_id.get(transaction_id)) is not None:
+            self.outcome_usage.add(value.owner, count)
+            if transaction_id in self.unsettled:
+                self.open_usage.add(value.owner, count)
+
+    def _apply(self, transaction_id: int, value: TransactionValue | None) -> None:
+        producer = transaction_producer(transaction_id)
+        if self._reserved.get(producer) == transaction_id:
+            del self._reserved[producer]
+        if value is None:
+            self.by_id.pop(transaction_id, None)
+            self.unsettled.pop(transaction_id, None)
+            if self._latest.get(producer) == transaction_id:
+                del self._latest[producer]
+            return
+        self.by_id[transaction_id] = value
+        last = self._reserved if value.reserved else self._latest
+        last[producer] = max(last.get(producer, -1), transaction_id)
+        if value.state is State.OPEN or value.partitions:
+            self.unsettled[transaction_id] = None
+        else:
+            self.unsettled.pop(transaction_id, None)
+
+    def value_of(self, key: Key) -> TransactionValue | ProducerValue | PendingValue | RecoveryValue:
+        """The value stored under a key."""
+        if key.kind == Kind.RECOVERY:
+            return self.recovery
+        if not isinstance(key.part, int):
+            return self.producers[key.group]
+        if key.kind == Kind.PENDING:
+            return self.pending[key.group, key.part]
+        return self.by_id[key.part]
+
+    def unstable(self, group: str) -> set[int]:
+        """The ids of the partitions for which open transactions hold offsets of a group."""
+        return {
+            offset[0]
+            for (name, _), value in self.pending.items()
+            if name == group
+            for offset in value.offsets
+        }
+
+    def latest_of(self, transaction_id: int) -> int:
+        """The last transaction of the same producer; -1 where none is known."""
+        return self._latest.get(transaction_producer(transaction_id), -1)
+
+    def reserved_of(self, transaction_id: int) -> int:
+        """The last reserved transaction of the same producer; -1 where there is none."""
+        return self._reserved.get(transaction_producer(transaction_id), -1)
+
+
+def enlist(
+    known: Transactions,
+    transaction_id: int,
+    epoch: int,
+    partitions: Sequence[Participant],
+    client: str,
+    now_ms: int,
+    *,
+    reused: bool = False,
+) -> list[Entry]:
+    """Note that partitions take part; the first ones begin the transaction.
+
+    Args:
+        known: The state.
+        transaction_id: Its id.
+        epoch: The producer's epoch.
+        partitions: The participating partitions.
+        client: The address of its producer.
+        now_ms: The time.
+        reused: Whether the producer has one id for all its transactions: then only its name says
+            whether it still counts.
+
+    Raises:
+        RefusedError: It has ended, or there is too much.
+    """
+    value = known.by_id.get(transaction_id)
+    latest = known.latest_of(transaction_id)
+    if reused:
+        check_producer(known, transaction_id, epoch)
+        if value is not None and value.state is not State.OPEN:
+            if value.partitions:
+                detail = "the end of the last transaction is on its way to partitions; try again"
+                raise RefusedError(ErrorCode.TOO_BUSY, detail)
+            value = None
+    elif transaction_id < latest or (value is not None and value.state is not State.OPEN):
+        raise _ended(transaction_id, value)
+    begins = not reused and (value is None or value.reserved)
+    if value is None:
+        value = TransactionValue(State.OPEN, epoch, now_ms, -1, client, (), reused)
+    if value.epoch != epoch:
+        detail = f"transaction {transaction_id} has epoch {value.epoch}, this is {epoch}"
+        raise RefusedError(ErrorCode.INVALID_PRODUCER_EPOCH, detail)
+    there = {each.partition_id for each in value.partitions}
+    new = tuple(each for each in partitions if each.partition_id not in there)
+    if not new:
+        return []
+    if len(there) + len(new) > PARTITIONS_MAX:
+        detail = f"a transaction may write to {PARTITIONS_MAX} partitions; use several transactions"
+        raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+    entries = _supersede(known, transaction_id, now_ms) if begins else []
+    value = value._replace(partitions=(*value.partitions, *new), reserved=False)
+    return [*entries, Entry(key_of(transaction_id), value)]
+
+
+def end(
+    known: Transactions, transaction_id: int, now_ms: int, *, commit: bool, wrote: bool
+) -> list[Entry]:
+    """Decide how a transaction ends; nothing to write where that was decided before.
+
+    Args:
+        known: The state.
+        transaction_id: Its id.
+        now_ms: The time.
+        commit: The outcome that is wanted.
+        wrote: Whether it has written records. An unknown transaction that has written records was
+            aborted.
+
+    Raises:
+        RefusedError: It has ended otherwise.
+    """
+    wanted = State.COMMITTED if commit else State.ABORTED
+    value, latest = known.by_id.get(transaction_id), known.latest_of(transaction_id)
+    if value is None:
+        if commit and (wrote or transaction_id < latest):
+            raise _ended(transaction_id, None)
+        if transaction_id < latest:
+            return []
+        ended = TransactionValue(wanted, 0, now_ms, now_ms, "", ())
+        return [*_supersede(known, transaction_id, now_ms), Entry(key_of(transaction_id), ended)]
+    if value.state is State.OPEN:
+        ended = value._replace(state=wanted, ended_ms=now_ms)
+        if not (commit and value.reserved):  # an abort does not show that its producer has begun it
+            return [Entry(key_of(transaction_id), ended)]
+        ended = ended._replace(reserved=False)
+        return [*_supersede(known, transaction_id, now_ms), Entry(key_of(transaction_id), ended)]
+    if value.state is not wanted:
+        raise _ended(transaction_id, value)
+    return []
+
+
+def abort(known: Transactions, transaction_id: int, now_ms: int) -> list[Entry]:
+    """Abort a transaction without its producer, which learns of it later.
+
+    Raises:
+        RefusedError: It was committed.
+    """
+    entries = end(known, transaction_id, now_ms, commit=False, wrote=True)
+    name = known.names.get(transaction_id)
+    if entries and name is not None:  # fence later sends of this epoch
+        raised = known.producers[name].bumped(now_ms, committed=False)
+        entries.append(Entry(Key(Kind.PRODUCER, name, ""), raised))
+    elif entries:
+        key, value = entries.pop()
+        assert isinstance(value, TransactionValue)
+        entries.append(Entry(key, value._replace(imposed=not value.reused)))
+    return entries
+
+
+def told(known: Transactions, transaction_id: int, partition_ids: Collection[int]) -> list[Entry]:
+    """Note which partitions have committed the outcome of a transaction."""
+    value = known.by_id.get(transaction_id)
+    if value is None or value.state is State.OPEN:
+        return []
+    left = tuple(each for each in value.partitions if each.partition_id not in partition_ids)
+    if left == value.partitions:
+        return []
+    if not left and transaction_id < known.latest_of(transaction_id):
+        return [Entry(key_of(transaction_id), None)]
+    return [Entry(key_of(transaction_id), value._replace(partitions=left))]
+
+
+def forget(known: Transactions, now_ms: int) -> list[Entry]:
+    """Drop transactions that ended long ago and have no markers outstanding.
+
+    The entries may be stored in several batches, in their order.
+    """
+    entries: list[Entry] = []
+    for transaction_id, value in known.by_id.items():
+        keep_ms = KEEP_ABORTED_MS if value.imposed else KEEP_MS
+        if transaction_id not in known.unsettled and now_ms - value.ended_ms >= keep_ms:
+            name = known.names.get(transaction_id)
+            if name is not None:
+                used = known.producers[name]._replace(used_ms=now_ms)
+                entries.append(Entry(Key(Kind.PRODUCER, name, ""), used))
+            entries.append(Entry(key_of(transaction_id), None))
+    entries += [
+        Entry(Key(Kind.PRODUCER, name, ""), None)
+        for name, producer in known.producers.items()
+        if producer.transaction_id not in known.by_id and now_ms - producer.used_ms >= KEEP_NAME_MS
+    ]
+    return entries
+
+
+def recover(
+    known: Transactions, transaction_id: int, epoch: int, partition: Participant, now_ms: int
+) -> tuple[State, list[Entry]]:
+    """Decide about a transaction that has long been open in a partition.
+
+    An unclean election can remove a marker from the partition, or a participant from this log.
+
+    Returns:
+        The outcome that the partition has to write itself, or OPEN if it will get a marker; and
+        the entries to store first. An outcome that is no longer known for certain is an abort.
+    """
+    value = known.by_id.get(transaction_id)
+    name = known.names.get(transaction_id)
+    if value is not None and value.epoch >= epoch:
+        if any(each.partition_id == partition.partition_id for each in value.partitions):
+            return State.OPEN, []
+        if value.epoch == epoch and value.state is State.OPEN:
+            joined = value._replace(partitions=(*value.partitions, partition))
+            return State.OPEN, [Entry(key_of(transaction_id), joined)]
+        # Before transactions v2, the value may be that of a later transaction in the same epoch.
+        is_unique = not value.reused or (
+            name is not None
+            and known.producers[name].previous == (transaction_id, epoch)
+            and known.producers[name].committed
+        )
+        if value.epoch == epoch and value.state is State.COMMITTED and is_unique:
+            return State.COMMITTED, []
+    elif name is not None and known.producers[name].epoch <= epoch:
+        # This log has lost the transaction. Its producer must not commit the rest.
+        fenced = known.producers[name]._replace(epoch=EPOCHS_END, previous=None)
+        is_open = value is not None and value.state is State.OPEN
+        ended = end(known, transaction_id, now_ms, commit=False, wrote=True) if is_open else []
+        return State.ABORTED, [*ended, Entry(Key(Kind.PRODUCER, name, ""), fenced)]
+    elif value is None and name is None and transaction_id > known.latest_of(transaction_id):
+        aborted = TransactionValue(State.ABORTED, epoch, now_ms, now_ms, "", (), imposed=True)
+        ended = _supersede(known, transaction_id, now_ms)
+        return State.ABORTED, [*ended, Entry(key_of(transaction_id), aborted)]
+    return State.ABORTED, []
+
+
+# --- producers with names -------------------------------------------------------------------------
+
+
+def check_producer(known: Transactions, transaction_id: int, epoch: int, name: str = "") -> None:
+    """See that a producer still has its name.
+
+    Raises:
+        RefusedError: Another one has taken over, or its last transaction was aborted without it.
+    """
+    held = known.names.get(transaction_id)
+    if held is None or (name and name != held) or known.producers[held].epoch != epoch:
+        raise RefusedError(
+            ErrorCode.INVALID_PRODUCER_EPOCH,
+            f"producer {transaction_id} of epoch {epoch} counts no more: another one has its"
+            " transactional.id, or its transaction was open for too long",
+        )
+
+
+def hold(
+    known: Transactions,
+    group: str,
+    transaction_id: int,
+    epoch: int,
+    offsets: Sequence[Kept],
+    log_end: int = 0,
+) -> list[Entry]:
+    """Keep offsets of a group until a transaction ends; later ones replace earlier ones."""
+    held = _held(known.pending.get((group, transaction_id), PendingValue(())))
+    held |= {each.partition_id: (each, log_end) for each in offsets}
+    return [_pending(group, transaction_id, epoch, held)]
+
+
+def overwrite(
+    known: Transactions, group: str, partition_ids: Collection[int] | None
+) -> list[Entry]:
+    """Drop the held offsets that a write outside transactions replaces; None stands for all."""
+    if not known.pending:
+        return []
+    replaced = known.unstable(group) if partition_ids is None else partition_ids
+    return _drop_earlier(known, group, dict.fromkeys(replaced, math.inf))
+
+
+def overwrite_by(known: Transactions, group: str, transaction_id: int) -> list[Entry]:
+    """Drop the held offsets that were written before those of a committed transaction."""
+    held = _held(known.pending[group, transaction_id])
+    return _drop_earlier(known, group, {key: written for key, (_, written) in held.items()})
+
+
+def _drop_earlier(known: Transactions, group: str, written: Mapping[int, float]) -> list[Entry]:
+    entries = []
+    for (name, transaction_id), value in known.pending.items():
+        if name == group:
+            held = _held(value)
+            left = {key: each for key, each in held.items() if each[1] >= written.get(key, -1)}
+            if len(left) < len(held):
+                entries.append(_pending(group, transaction_id, value.epoch, left))
+    return entries
+
+
+def _held(value: PendingValue) -> dict[int, tuple[Kept, int]]:
+    """Each held offset with its position in the order of writes, by partition id."""
+    written = value.written or (-1,) * len(value.offsets)
+    return {each[0]: (Kept(*each), at) for each, at in zip(value.offsets, written, strict=True)}
+
+
+def _pending(
+    group: str, transaction_id: int, epoch: int, held: Mapping[int, tuple[Kept, int]]
+) -> Entry:
+    offsets, written = (
+        tuple(each[0] for each in held.values()),
+        tuple(each[1] for each in held.values()),
+    )
+    return Entry(Key(Kind.PENDING, group, transaction_id), PendingValue(offsets, epoch, written))
+
+
+def held_for(known: Transactions, transaction_id: int, epoch: int) -> dict[str, list[Kept]]:
+    """The offsets that a marker of this epoch releases, by group."""
+    return {
+        group: [Kept(*each) for each in value.offsets]
+        for (group, number), value in known.pending.items()
+        if number == transaction_id and value.epoch <= epoch
+    }
+
+
+def release(group: str, transaction_id: int) -> Entry:
+    """Hold the offsets of a group no more."""
+    return Entry(Key(Kind.PENDING, group, transaction_id), None)
+
+
+def _supersede(known: Transactions, transaction_id: int, now_ms: int) -> list[Entry]:
+    """End a producer's earlier transactions because it has begun this one: abort open ones."""
+    entries = []
+    for earlier in (known.latest_of(transaction_id), known.reserved_of(transaction_id)):
+        value = known.by_id.get(earlier)
+        if value is None or earlier >= transaction_id:
+            continue
+        if value.state is State.OPEN:
+            aborted = value._replace(state=State.ABORTED, ended_ms=now_ms)
+            entries.append(Entry(key_of(earlier), aborted))
+        elif not value.partitions:
+            entries.append(Entry(key_of(earlier), None))
+    return entries
+
+
+def key_of(transaction_id: int) -> Key:
+    """The key of a transaction's entry."""
+    return Key(Kind.TRANSACTION, "", transaction_id)
+
+
+def _ended(transaction_id: int, value: TransactionValue | None) -> RefusedError:
+    how = "aborted: it was open for too long, or its program was taken for dead"
+    if value is not None and value.state is State.COMMITTED:
+        how = "committed"
+    return RefusedError(
+        ErrorCode.TRANSACTION_ENDED, f"transaction {transaction_id} was {how}; begin another"
+    )

@@ -1,0 +1,162 @@
+"""Producers with a name, Kafka's ``transactional.id``: their epochs, and who is fenced. Pure.
+
+Rules:
+    1. A name has one valid identity: an id and an epoch. The coordinator fences every other one.
+    2. The epoch rises when a producer initializes, and when the coordinator aborts a transaction.
+    3. With transactions v2 it also rises at the end of each transaction. A late batch or marker
+       therefore cannot join the next transaction.
+    4. Without v2 the epoch stays. From the first end on, only the producer itself adds partitions
+       to a transaction. A late batch therefore cannot add its own partition.
+    5. A producer that missed the last rise may repeat its request, and learns the new identity. A
+       producer that was replaced may not.
+    6. A name whose epochs are used up gets a new id.
+
+The functions return the entries to be stored, and leave the state unchanged.
+
+Source: KIP-98 (transactions), KIP-360 (safe epoch bumps), KIP-890 (an epoch per transaction).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.coordinators.entries import Entry, Key, Kind, ProducerValue, State
+from streambus_broker.coordinators.txn import state
+from streambus_broker.coordinators.txn.state import EPOCHS_END
+from streambus_broker.errors import RefusedError
+from streambus_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_broker.coordinators.entries import Participant
+    from streambus_broker.coordinators.txn.state import Transactions
+
+NAME_LENGTH_MAX = 1_000
+"""Characters of a new name, which the coordinator keeps in memory for a week."""
+
+
+def initialize(
+    known: Transactions,
+    name: str,
+    claimed: tuple[int, int] | None,
+    spare_id: int,
+    timeout_ms: int,
+    now_ms: int,
+) -> list[Entry]:
+    """Give a name its next identity, and abort its open transaction.
+
+    Args:
+        known: The state.
+        name: The ``transactional.id``.
+        claimed: Id and epoch of a producer that recovers from an error; None for a new producer.
+        spare_id: An unused id, for a name that is new or has no epoch left.
+        timeout_ms: How long the producer's transactions may stay open.
+        now_ms: The time.
+
+    Raises:
+        RefusedError: The claimed identity is fenced, or a new name is too long.
+    """
+    producer = known.producers.get(name)
+    if producer is None:
+        if len(name) > NAME_LENGTH_MAX:
+            detail = f"a transactional.id has {NAME_LENGTH_MAX} characters at most"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+        return [_entry(name, ProducerValue(spare_id, 0, timeout_ms, now_ms, claimed), spare_id)]
+    if claimed is not None:
+        if claimed == producer.previous:
+            return [_entry(name, producer, spare_id)]
+        state.check_producer(known, *claimed, name)
+    raised = ProducerValue(producer.transaction_id, producer.epoch + 1, timeout_ms, now_ms, claimed)
+    aborted = _end_open(known, producer, now_ms, commit=False)
+    return [*aborted, _entry(name, raised, spare_id)]
+
+
+def end(
+    known: Transactions,
+    name: str,
+    claimed: tuple[int, int],
+    spare_id: int,
+    now_ms: int,
+    *,
+    commit: bool,
+    bump: bool,
+) -> list[Entry]:
+    """End the transaction of a name. A transaction may be empty.
+
+    Args:
+        known: The state.
+        name: The ``transactional.id``.
+        claimed: Id and epoch of the producer that asks.
+        spare_id: An unused id; needed only where the claimed epoch is the last one.
+        now_ms: The time.
+        commit: The outcome that the producer wants.
+        bump: Whether the producer speaks transactions v2, and expects a new epoch.
+
+    Raises:
+        RefusedError: The producer is fenced, or the transaction has ended the other way.
+    """
+    producer = known.producers.get(name)
+    if producer is not None and (claimed, commit) == (producer.previous, producer.committed):
+        if bump:
+            return [_entry(name, producer, spare_id)]
+        if commit:  # Flink repeats a commit from a new connection, which has not learnt of v2 yet
+            return []
+    state.check_producer(known, *claimed, name)
+    producer = known.producers[name]
+    entries = _end_open(known, producer, now_ms, commit=commit)
+    if bump:
+        entries.append(_entry(name, producer.bumped(now_ms, committed=commit), spare_id))
+    elif not producer.repeats_epoch:
+        entries.append(_entry(name, producer._replace(repeats_epoch=True), spare_id))
+    return entries
+
+
+def fence_all(known: Transactions, now_ms: int) -> list[Entry]:
+    """Abort every open transaction, and fence every name; for a log that has lost its end.
+
+    A running producer may hold any later epoch. So each name gets the epoch that no producer has,
+    and its next initialization a new id.
+    """
+    entries = []
+    for transaction_id in known.unsettled:
+        value = known.by_id[transaction_id]
+        if value.state is State.OPEN:
+            ended = value._replace(state=State.ABORTED, ended_ms=now_ms, imposed=not value.reused)
+            entries.append(Entry(state.key_of(transaction_id), ended))
+    for name, each in known.producers.items():
+        fenced = ProducerValue(each.transaction_id, EPOCHS_END, each.timeout_ms, each.used_ms)
+        entries.append(Entry(Key(Kind.PRODUCER, name, ""), fenced))
+    return entries
+
+
+def check_added(
+    known: Transactions, transaction_id: int, epoch: int, partitions: Iterable[Participant]
+) -> None:
+    """See that leaders may announce these partitions in the place of a producer (rule 4).
+
+    Raises:
+        RefusedError: The producer is fenced, or has not added them to its open transaction.
+    """
+    state.check_producer(known, transaction_id, epoch)
+    if not known.producers[known.names[transaction_id]].repeats_epoch:
+        return
+    value = known.by_id.get(transaction_id)
+    if value is None or value.state is not State.OPEN or set(partitions) - set(value.partitions):
+        detail = f"producer {transaction_id} has not added this partition to an open transaction"
+        raise RefusedError(ErrorCode.TRANSACTION_ENDED, detail)
+
+
+def _end_open(
+    known: Transactions, producer: ProducerValue, now_ms: int, *, commit: bool
+) -> list[Entry]:
+    value = known.by_id.get(producer.transaction_id)
+    if value is None or value.state is not State.OPEN:
+        return []
+    return state.end(known, producer.transaction_id, now_ms, commit=commit, wrote=True)
+
+
+def _entry(name: str, producer: ProducerValue, spare_id: int) -> Entry:
+    if producer.epoch >= EPOCHS_END:
+        producer = producer._replace(transaction_id=spare_id, epoch=0)
+    return Entry(Key(Kind.PRODUCER, name, ""), producer)

@@ -1,0 +1,144 @@
+"""The steps of every change: show the form, preview, apply, redirect to the result.
+
+A browser sends a password or certificate with every request, even if another site caused it. So a
+change needs a secret that only this console's own pages have: the same random text in a cookie and
+in the form. The browser's word on where the request comes from has to agree.
+"""
+
+from __future__ import annotations
+
+from hmac import compare_digest
+from typing import TYPE_CHECKING, Any
+from urllib.parse import parse_qsl
+
+from starlette.responses import HTMLResponse, Response
+
+from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.http.console.actions import ACTIONS
+from streambus_broker.http.console.visit import NotThereError
+from streambus_broker.http.cross_site import host_of, is_address
+from streambus_broker.http.view import is_open
+from streambus_broker.network.peers import PeerError
+from streambus_protocol import ErrorCode, ProtocolError
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from starlette.requests import Request
+
+    from streambus_broker.http.console.actions import Action, Outcome
+    from streambus_broker.http.console.app import Console
+    from streambus_broker.http.console.visit import Visit
+
+COOKIE = "streambus_console"
+_FORM_BYTES_MAX = 2 * 1024 * 1024
+
+
+async def change(console: Console, request: Request, headers: Mapping[str, str]) -> Response:
+    """Serve the form of a change, its preview, and the change."""
+    visit = console.visit(request)
+    secret = request.cookies.get(COOKIE) or f"{console.broker.node.random.getrandbits(192):048x}"
+    given = dict(request.query_params)
+    action, outcome, problem, status = None, None, "", 200
+    async with visit.reader:
+        try:
+            if request.method == "POST":
+                given = await _form(request)
+                _check_origin(visit, given.get("secret", ""))
+            action = _action(visit, given.get("do", ""))
+            asked = dict.fromkeys(("name", "sure", *(each.name for each in action.fields)), "")
+            given = asked | given
+            if (request.method == "POST" and "back" not in given) or not action.fields:
+                outcome = await _go_on(visit, action, given)
+                if given["sure"] and request.method == "POST":
+                    return Response(None, 303, {**headers, "Location": outcome.leads})
+        except (RefusedError, UncertainError, ProtocolError, NotThereError, PeerError) as error:
+            problem, status = str(error), 400
+            if getattr(error, "code", None) == ErrorCode.NOT_ALLOWED:
+                status = 403
+    context: dict[str, Any] = {
+        "title": "Change",
+        "action": action,
+        "given": given,
+        "outcome": outcome,
+        "problem": problem,
+        "secret": secret,
+        "command": outcome.command if outcome else "",
+    }
+    answer = HTMLResponse(console.render("change", visit, context), status, dict(headers))
+    is_https = not is_open(console.broker)
+    answer.set_cookie(COOKIE, secret, path=None, secure=is_https, httponly=True, samesite="strict")
+    return answer
+
+
+async def _go_on(visit: Visit, action: Action, given: Mapping[str, str]) -> Outcome:
+    """Carry out a confirmed action, or preview an unconfirmed one.
+
+    Raises:
+        RefusedError: It cannot be done, or the name that has to be typed is another one.
+    """
+    is_sure = bool(given["sure"]) and visit.request.method == "POST"
+    if is_sure and action.is_final and given.get("typed", "").strip() != given["name"]:
+        detail = f"nothing was deleted: type {given['name']} to delete it"
+        raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+    outcome = await action.act(visit, given, is_sure)
+    if is_sure:  # also on a broker without certificates, which keeps no audit log
+        visit.broker.logger("http").info("console", outcome.says, address=visit.visitor.address)
+    return outcome
+
+
+def _action(visit: Visit, name: str) -> Action:
+    """Look up an action by its name.
+
+    Raises:
+        RefusedError: The console only reads, or there is no such change.
+    """
+    if not visit.broker.node.config.console_writes:
+        detail = "this console only reads; the setting console_writes = true lets it change things"
+        raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
+    if name not in ACTIONS:
+        raise RefusedError(ErrorCode.INVALID_REQUEST, f"there is no change {name!r:.60}")
+    return ACTIONS[name]
+
+
+async def _form(request: Request) -> dict[str, str]:
+    """Read a form's fields.
+
+    Raises:
+        RefusedError: It is too large, or none.
+    """
+    body = b""
+    async for part in request.stream():
+        body += part
+        if len(body) > _FORM_BYTES_MAX:
+            detail = f"a form has at most {_FORM_BYTES_MAX} bytes; use the command line"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+    try:
+        return dict(parse_qsl(body.decode("utf-8"), keep_blank_values=True, max_num_fields=30))
+    except ValueError as error:
+        raise RefusedError(ErrorCode.INVALID_REQUEST, f"this is no form: {error}") from None
+
+
+def _check_origin(visit: Visit, secret: str) -> None:
+    """See that one of this console's pages has sent a form.
+
+    Raises:
+        RefusedError: The request may come from another site.
+    """
+    request = visit.request
+    expected = request.cookies.get(COOKIE, "")
+    is_own = bool(expected) and compare_digest(secret.encode(), expected.encode())
+    site = request.headers.get("sec-fetch-site", "same-origin")
+    if not is_own or site not in ("same-origin", "none"):
+        detail = (
+            "this form did not come from this console; open its page again (cookies must be on)"
+        )
+        raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
+    host = host_of(request.scope)
+    if is_open(visit.broker) and not is_address(host):
+        # Without authentication, another site could resolve its own name to this address.
+        detail = (
+            f"anybody may have given this broker the name {host!a:.300}, and it has no"
+            " certificates: open the console by its IP address, or use `streambus security init`"
+        )
+        raise RefusedError(ErrorCode.NOT_ALLOWED, detail)

@@ -1,0 +1,379 @@
+"""Prometheus metrics, built from plain counters when they are scraped.
+
+Nothing here runs on the hot path. Names have base units and the prefix ``streambus_``, or
+``process_`` for what every process has; labels are bounded (no client, key or principal).
+``/metrics`` is small, ``/metrics/detail`` is per partition, ``/metrics/kafka`` speaks the names of
+kafka_exporter so that existing dashboards work.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import platform
+import shutil
+from typing import TYPE_CHECKING
+
+import anyio
+from prometheus_client import (
+    CONTENT_TYPE_LATEST,
+    CollectorRegistry,
+    ProcessCollector,
+    generate_latest,
+)
+from prometheus_client.metrics_core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    InfoMetricFamily,
+    Metric,
+)
+from starlette.responses import Response
+from starlette.routing import Route
+
+from streambus_broker._compat import renamed_metrics
+from streambus_broker._version import __version__
+from streambus_broker.http.cluster_health import cluster_health, health_metrics
+from streambus_broker.http.metrics.backup import backup_metrics
+from streambus_broker.http.metrics.cluster import cluster_metrics, partition_metrics
+from streambus_broker.http.metrics.groups import group_metrics
+from streambus_broker.http.metrics.links import link_metrics
+from streambus_broker.http.metrics.security import security_metrics
+from streambus_broker.http.metrics.transactions import transaction_metrics
+from streambus_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from starlette.requests import Request
+
+    from streambus_broker.http.view import BrokerView
+    from streambus_broker.network.connection import ApiStats
+
+_FIRST_BUCKET_BIT, _LAST_BUCKET_BIT = 12, 34  # 4 microseconds to 17 seconds, powers of two
+
+
+class _Small:
+    """The collector behind ``/metrics``."""
+
+    def __init__(self, broker: BrokerView) -> None:
+        self._broker = broker
+
+    def collect(self) -> Iterator[Metric]:
+        """Read every counter."""
+        yield from _requests(self._broker)
+        yield from _network(self._broker)
+        yield from _records(self._broker)
+        yield from _storage(self._broker)
+        yield from _broker(self._broker)
+        yield from transaction_metrics(self._broker)
+        yield from backup_metrics(self._broker)
+        yield from link_metrics(self._broker)
+        yield from cluster_metrics(self._broker)
+        yield from security_metrics(self._broker)
+        yield from self._broker.more_metrics()
+
+
+class _Detail:
+    """The collector behind ``/metrics/detail``."""
+
+    def __init__(self, broker: BrokerView) -> None:
+        self._broker = broker
+
+    def collect(self) -> Iterator[Metric]:
+        """Read every partition."""
+        labels = ["topic", "partition"]
+        gauges = {
+            "log_start_offset": "First offset that is kept.",
+            "next_offset": "Offset that the next record will have.",
+            "high_watermark": "First offset that consumers may not see yet.",
+            "stable_offset": "The end offset for readers of committed records.",
+            "size_bytes": "Bytes of batches that are kept.",
+            "leader_epoch": "Epoch of the leader.",
+        }
+        for name, text in gauges.items():
+            family = GaugeMetricFamily(f"streambus_partition_{name}", text, labels=labels)
+            for (topic, partition), log in self._broker.node.logs.items():
+                family.add_metric([topic, str(partition)], getattr(log, name))
+            yield family
+        yield from partition_metrics(self._broker)
+        yield from self._broker.more_metrics(detail=True)
+
+
+class _Kafka:
+    """The collector behind ``/metrics/kafka``."""
+
+    def __init__(self, broker: BrokerView) -> None:
+        self._broker = broker
+
+    def collect(self) -> Iterator[Metric]:
+        """Read this broker's share under kafka_exporter's names.
+
+        Dashboards add series up, so only one broker reports each. A leader reports its partitions.
+        The controller reports the counts, and the partitions without a leader.
+        """
+        node, is_controller = self._broker.node, self._broker.quorum.is_controller
+        if is_controller:
+            brokers = len(node.state.living)
+            yield GaugeMetricFamily("kafka_brokers", "Number of brokers.", value=brokers)
+        counts = GaugeMetricFamily("kafka_topic_partitions", "Partitions.", labels=["topic"])
+        labels = ["topic", "partition"]
+        prefix = "kafka_topic_partition_"
+        families = {
+            name: GaugeMetricFamily(prefix + name, text, labels=labels)
+            for name, text in (
+                ("current_offset", "Next offset to be written."),
+                ("oldest_offset", "First offset kept."),
+                ("in_sync_replica", "In-sync replicas."),
+                ("leader", "Leader's broker id."),
+                ("replicas", "Replicas."),
+                ("under_replicated_partition", "1 if fewer in sync than replicas."),
+            )
+        }
+        for topic in node.state.topics.values():
+            if is_controller:
+                counts.add_metric([topic.name], len(topic.partitions))
+            for number, record in enumerate(topic.partitions):
+                leads = record.leader == node.config.node_id
+                if not (leads or (is_controller and record.leader < 0)):
+                    continue
+                key = [topic.name, str(number)]
+                log = node.logs.get((topic.name, number))
+                if leads and log is not None:
+                    families["current_offset"].add_metric(key, log.high_watermark)
+                    families["oldest_offset"].add_metric(key, log.log_start_offset)
+                in_sync, replicas = len(record.in_sync), len(record.replicas)
+                families["in_sync_replica"].add_metric(key, in_sync)
+                families["leader"].add_metric(key, record.leader)
+                families["replicas"].add_metric(key, replicas)
+                under = float(in_sync < replicas)
+                families["under_replicated_partition"].add_metric(key, under)
+        yield counts
+        yield from families.values()
+        yield from group_metrics(self._broker)
+
+
+class _Read:
+    """The metrics that were collected from a broker."""
+
+    def __init__(self, families: list[Metric]) -> None:
+        self._families = families
+
+    def collect(self) -> list[Metric]:
+        """Give it once more."""
+        return self._families
+
+
+class Metrics:
+    """The three pages as text."""
+
+    def __init__(self, broker: BrokerView) -> None:
+        self._writing = asyncio.Lock()
+        self._pages: dict[str, CollectorRegistry] = {}
+        for name, collector in (
+            ("small", _Small(broker)),
+            ("detail", _Detail(broker)),
+            ("kafka", _Kafka(broker)),
+        ):
+            registry = CollectorRegistry(auto_describe=False)
+            registry.register(collector)
+            self._pages[name] = registry
+        ProcessCollector(registry=self._pages["small"])
+
+    async def page(self, name: str, more: Iterable[Metric] = ()) -> bytes:
+        """Write one page: ``small``, ``detail`` or ``kafka``, followed by ``more``.
+
+        Counters are read at once. Their text takes several times as long, half a second for 5,000
+        partitions: a thread writes it, one page after the other.
+        """
+        async with self._writing:
+            read = CollectorRegistry(auto_describe=False)
+            families = list(self._pages[name].collect())
+            read.register(_Read([*families, *renamed_metrics(families), *more]))
+            return await anyio.to_thread.run_sync(generate_latest, read)
+
+
+def _counter(name: str, text: str, value: float) -> Metric:
+    return CounterMetricFamily(f"streambus_{name}", text, value=value)
+
+
+def _gauge(name: str, text: str, value: float) -> Metric:
+    return GaugeMetricFamily(f"streambus_{name}", text, value=value)
+
+
+def _labelled(name: str, text: str, label: str, values: dict[str, int]) -> Metric:
+    family = CounterMetricFamily(f"streambus_{name}", text, labels=[label])
+    for key, value in values.items():
+        family.add_metric([key], value)
+    return family
+
+
+def _requests(broker: BrokerView) -> Iterator[Metric]:
+    stats = broker.api_stats
+    served = {api: one.requests for api, one in stats.items()}
+    failed = {api: one.errors for api, one in stats.items()}
+    yield _labelled("requests", "Requests served.", "api", served)
+    yield _labelled("request_errors", "Requests answered with an error as a whole.", "api", failed)
+    family = HistogramMetricFamily(
+        "streambus_request_handling_seconds",
+        "Time in the handler, waiting for records or for durability not included.",
+        labels=["api"],
+    )
+    for api, one in stats.items():
+        family.add_metric([api], buckets=_buckets(one), sum_value=one.ns_total / 1e9)
+    yield family
+
+
+def _buckets(stats: ApiStats) -> list[tuple[str, float]]:
+    """Cumulate the power-of-two buckets; bucket n counts what took less than 2**n ns."""
+    cumulated = sum(stats.buckets[:_FIRST_BUCKET_BIT])
+    rows: list[tuple[str, float]] = []
+    for bit in range(_FIRST_BUCKET_BIT, _LAST_BUCKET_BIT + 1):
+        cumulated += stats.buckets[bit]
+        rows.append((f"{2**bit / 1e9:g}", cumulated))
+    rows.append(("+Inf", sum(stats.buckets)))
+    return rows
+
+
+def _network(broker: BrokerView) -> Iterator[Metric]:
+    server = broker.node.server
+    yield _gauge("connections", "Open connections.", len(server.connections))
+    yield _counter("connections_accepted", "Connections let in.", server.accepted)
+    refused, closed = server.refused, server.closed_for
+    yield _labelled("connections_refused", "Connections over a limit.", "limit", refused)
+    yield _labelled("connections_closed", "Connections closed by the broker.", "reason", closed)
+    yield _labelled("logins", "Logins that have ended.", "outcome", server.logins)
+    yield _counter("received_bytes", "Bytes received.", server.bytes_in)
+    yield _counter("sent_bytes", "Bytes sent.", server.bytes_out)
+    yield _counter("bad_requests", "Requests that could not be read.", server.bad_requests)
+    yield _counter("unexpected_errors", "Errors of the broker's own.", server.unexpected_errors)
+    yield _gauge("unfinished_frame_bytes", "Bytes of unfinished requests.", server.held_bytes)
+    yield _counter(
+        "reading_paused", "Times that a client was not read from.", server.reading_paused
+    )
+
+
+def _records(broker: BrokerView) -> Iterator[Metric]:
+    produce, fetch, node = *broker.handlers, broker.node
+    yield _counter("produced_batches", "Batches appended.", produce.batches)
+    yield _counter("produced_records", "Records appended.", produce.records)
+    yield _counter("produced_bytes", "Bytes of batches appended.", produce.record_bytes)
+    yield _counter("produce_stalls", "Requests that waited for storage.", produce.stalled)
+    rejected = {ErrorCode(code).name.lower(): count for code, count in produce.rejected.items()}
+    yield _labelled("rejected_batches", "Batches refused.", "error", rejected)
+    yield _counter("fetched_bytes", "Bytes of batches sent to consumers.", fetch.record_bytes)
+    yield _counter("fetch_waits", "Fetches that had to wait.", fetch.waited)
+    yield _gauge("fetches_waiting", "Fetches that wait now.", node.waits.count)
+    reads = {"memory": node.store.tail_reads, "tree": node.store.tree_reads}
+    yield _labelled("log_reads", "Reads of a partition, by where they were served.", "from", reads)
+    deleted = node.retention_deleted_bytes
+    yield _counter("retention_deleted_bytes", "Bytes deleted by retention.", deleted)
+    removed = node.compaction_removed_bytes
+    yield _counter("compaction_removed_bytes", "Bytes removed by compaction.", removed)
+
+
+def _storage(broker: BrokerView) -> Iterator[Metric]:
+    node = broker.node
+    queue = node.durability
+    syncs = HistogramMetricFamily(
+        "streambus_fsync_seconds",
+        "From asking for a sync of the records until its waiters are told.",
+        labels=["tree"],
+    )
+    syncs.add_metric(["data"], [("+Inf", queue.syncs)], queue.sync_ns_total / 1e9)
+    yield syncs
+    waits = GaugeMetricFamily(
+        "streambus_durability_waits", "Writes of records that wait to be durable.", labels=["tree"]
+    )
+    waits.add_metric(["data"], len(queue))
+    yield waits
+    yield _counter(
+        "storage_errors", "Writes or reads that storage refused.", node.storage.error_count
+    )
+    failed = float(node.storage.error is not None)
+    yield _gauge("storage_failed", "1 while writes fail.", failed)
+    disk = shutil.disk_usage(node.config.data_dir)
+    yield _gauge("disk_free_bytes", "Room that is left on the disk of the records.", disk.free)
+    yield _gauge("disk_bytes", "Size of that disk.", disk.total)
+    yield from _trees(broker)
+
+
+_TREE_GAUGES = {
+    "tables": "Table files.",
+    "table_bytes": "Size of the table files.",
+    "memtable_bytes": "Memory of the active memtable.",
+    "frozen_memtables": "Memtables that wait for their flush.",
+    "log_segments": "Live segments of the write-ahead log.",
+    "level0_depth": "Tables of level 0 that overlap where most do.",
+    "write_amplification": "Bytes written for each byte stored, since the start.",
+    "cache_bytes": "Decoded blocks in the cache.",
+}
+_TREE_COUNTERS = {
+    "user_bytes": "Keys and values written.",
+    "log_bytes": "Bytes appended to the write-ahead log.",
+    "flush_bytes": "Bytes of flushed tables.",
+    "compaction_bytes": "Bytes that compaction wrote.",
+    "flushes": "Memtables flushed.",
+    "merges": "Compactions that read and wrote.",
+    "moves": "Tables that changed level without being read.",
+    "dropped_tables": "Tables dropped unread.",
+    "syncs": "Syncs of the write-ahead log.",
+    "stalls": "Writes that met a stall.",
+    "cache_hits": "Blocks found in the cache.",
+    "cache_misses": "Blocks read from the disk.",
+}
+
+
+def _trees(broker: BrokerView) -> Iterator[Metric]:
+    stats = {name: tree.stats() for name, tree in broker.trees.items()}
+    for name, text in _TREE_GAUGES.items():
+        gauge = GaugeMetricFamily(f"streambus_storage_{name}", text, labels=["tree"])
+        for tree, one in stats.items():
+            gauge.add_metric([tree], getattr(one, name))
+        yield gauge
+    for name, text in _TREE_COUNTERS.items():
+        counter = CounterMetricFamily(f"streambus_storage_{name}", text, labels=["tree"])
+        for tree, one in stats.items():
+            counter.add_metric([tree], getattr(one, name))
+        yield counter
+
+
+def _broker(broker: BrokerView) -> Iterator[Metric]:
+    node, lag = broker.node, broker.lag
+    health = broker.health()
+    yield InfoMetricFamily(
+        "streambus_build",
+        "Version of this broker.",
+        {"version": __version__, "python_version": platform.python_version()},
+    )
+    yield _gauge("topics", "Topics.", len(node.state.topics))
+    yield _gauge("partitions", "Partitions served here.", len(node.logs))
+    yield _gauge(
+        "loop_lag_max_seconds",
+        "Longest delay of the event loop in the last 10 s.",
+        lag.recent_max_s,
+    )
+    yield _counter("loop_lag_seconds", "Delays of the event loop, summed up.", lag.total_s)
+    yield _counter("loop_turns", "Delays that were measured.", lag.turns)
+    yield _counter("log_events_dropped", "Events that were not logged.", broker.logs_dropped)
+    yield _gauge("ready", "1 if clients should be sent here.", float(health.ready))
+    yield _gauge("uptime_seconds", "Time since the data port opened.", health.uptime_ms / 1000)
+    runs = {job.name: job.runs for job in broker.jobs.jobs}
+    failures = {job.name: job.failures for job in broker.jobs.jobs}
+    # Prometheus sets the label `job` itself, and would rename ours.
+    yield _labelled("job_runs", "Runs of background work.", "work", runs)
+    yield _labelled("job_failures", "Runs of background work that failed.", "work", failures)
+
+
+def metrics_routes(broker: BrokerView) -> Sequence[Route]:
+    """Make the routes ``/metrics``, ``/metrics/detail`` and ``/metrics/kafka``."""
+    metrics = Metrics(broker)
+
+    def page(name: str) -> Route:
+        async def serve(_: Request) -> Response:
+            more = health_metrics(await cluster_health(broker)) if name == "small" else ()
+            return Response(await metrics.page(name, more), media_type=CONTENT_TYPE_LATEST)
+
+        path = "/metrics" if name == "small" else f"/metrics/{name}"
+        return Route(path, serve)
+
+    return tuple(map(page, ("small", "detail", "kafka")))

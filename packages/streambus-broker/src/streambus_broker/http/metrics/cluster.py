@@ -1,0 +1,202 @@
+"""Prometheus metrics of a broker's part in its cluster."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily
+
+from streambus_broker.controller.cluster_version import highest
+from streambus_broker.controller.describe import member_state, troubles
+from streambus_broker.partitions.catch_up import copies
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from prometheus_client.metrics_core import Metric
+
+    from streambus_broker.http.view import BrokerView
+    from streambus_protocol import PartitionReplicas, ReplicaProgress
+
+STATES = ("alive", "fenced", "leaving", "maintenance", "read_only")
+PROBLEMS = ("offline", "under_min_in_sync", "under_replicated", "reassigning")
+
+
+def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
+    """For the small page."""
+    node, quorum = broker.node, broker.quorum
+    status = quorum.server.metrics().status
+    yield _gauge("controller", "1 on the controller.", float(quorum.is_controller))
+    yield _gauge("registered", "1 while this broker is registered.", float(node.me is not None))
+    yield _gauge("raft_term", "Term of the metadata quorum.", status.term)
+    yield _gauge("raft_commit_index", "Committed metadata entries.", status.commit)
+    yield _gauge("raft_applied_index", "Metadata entries applied.", node.state.index)
+    level = "Which commands and formats the brokers may use."
+    yield _gauge("cluster_level", level, node.state.cluster.level)
+    yield _gauge(
+        "cluster_level_possible",
+        "The level that `streambus cluster upgrade --finalize` can reach.",
+        highest(node.state),
+    )
+    states = Counter(member_state(each) for each in node.state.brokers.values())
+    yield _labelled("brokers", "Brokers of the cluster.", "state", states, STATES)
+    others = Counter(
+        {str(each): int(quorum.transport.is_connected(each)) for each in node.state.brokers}
+    )
+    others.pop(str(node.config.node_id), None)
+    yield _labelled(
+        "connected_to_broker", "1 if this broker's connection to another one works.", "broker",
+        others, tuple(others),
+    )  # fmt: skip
+    problems = Counter(each.problem for each in troubles(node.state))
+    yield _labelled(
+        "troubled_partitions",
+        "Partitions of the whole cluster that need attention, by the worst of it.",
+        "problem",
+        problems,
+        PROBLEMS,
+    )
+    leads = sum(each.leading is not None for each in node.replicas.values())
+    yield _gauge("partitions_led", "Partitions that this broker leads.", leads)
+    yield _gauge("replicas", "Partitions that this broker holds.", len(node.replicas))
+    yield _gauge("followers", "Connections of followers.", len(node.fetch_sessions))
+    yield _gauge(
+        "replica_lag_records_max",
+        "The most records that a follower is behind in a partition led here.",
+        max((lag for _, _, lag in _lags(broker)), default=0),
+    )
+    copied = [each for _, each in _copies(broker)]
+    yield _gauge("copied_replicas", "Replicas that are copied from this broker now.", len(copied))
+    yield _gauge(
+        "copied_replicas_missing_bytes",
+        "Bytes that these still lack.",
+        sum(each.total_bytes - each.copied_bytes for each in copied),
+    )
+    yield _gauge(
+        "copied_replicas_bytes_per_second",
+        "How fast they are copied, all together, over the last ten seconds.",
+        sum(each.bytes_per_s for each in copied),
+    )
+    yield _gauge(
+        "replication_throttle_bytes_per_second",
+        "The throttle for replicas that are not in sync; -1 for no limit.",
+        node.fetch_sessions.throttle.bytes_per_s,
+    )
+    yield CounterMetricFamily(
+        "streambus_replicated_out_bytes",
+        "Bytes of batches sent to followers.",
+        value=node.fetch_sessions.sent_bytes,
+    )
+    yield CounterMetricFamily(
+        "streambus_replicated_in_bytes",
+        "Bytes of batches fetched from leaders.",
+        value=node.fetchers.fetched_bytes,
+    )
+    yield from _reads(broker)
+    yield from _scrubbing(broker)
+    yield CounterMetricFamily(
+        "streambus_preferred_elections",
+        "Leaders given back to preferred replicas by this broker as the controller.",
+        value=broker.control.elections,
+    )
+
+
+def _scrubbing(broker: BrokerView) -> Iterator[Metric]:
+    """Metrics of the scrubber, which reads all stored data to find and repair damage."""
+    scrubber = broker.scrubber
+    if scrubber is None:
+        return
+    age_s = (broker.node.clock_ms() - scrubber.done_ms) / 1000
+    yield _gauge(
+        "scrub_age_seconds",
+        "Since everything stored here was last read, checked and compared with other brokers.",
+        max(0.0, age_s),
+    )
+    yield _gauge("damaged_places", "Damage on disk that is not mended yet.", len(scrubber.wounds))
+    counters = {
+        "scrub_read_bytes": ("Bytes read to look for damage.", scrubber.read_bytes),
+        "damage_found": ("Damaged places that were found on disk.", scrubber.found),
+        "damage_mended": ("Damaged places repaired from other brokers.", scrubber.mended),
+    }
+    for name, (meaning, value) in counters.items():
+        yield CounterMetricFamily(f"streambus_{name}", meaning, value=value)
+
+
+def _reads(broker: BrokerView) -> Iterator[Metric]:
+    """Consumers that read from the closest replica."""
+    fetch = broker.handlers.fetch
+    counters = {
+        "preferred_read_replica_answers": (
+            "Fetches that were sent on to a replica in the consumer's rack, by partition.",
+            fetch.sent_on,
+        ),
+        "follower_reads": (
+            "Answers with records, by partition, that this broker gave as a follower.",
+            fetch.follower_reads,
+        ),
+        "follower_read_bytes": ("Bytes of batches in them.", fetch.follower_read_bytes),
+        "follower_refusals": (
+            "Fetches, by partition, that this broker refused as a follower.",
+            fetch.follower_refusals,
+        ),
+    }
+    for name, (text, value) in counters.items():
+        yield CounterMetricFamily(f"streambus_{name}", text, value=value)
+
+
+def partition_metrics(broker: BrokerView) -> Iterator[Metric]:
+    """For the detailed page."""
+    family = GaugeMetricFamily(
+        "streambus_replica_lag_records",
+        "Records that a follower has not yet synced.",
+        labels=["topic", "partition", "follower"],
+    )
+    for (topic, partition), follower, lag in _lags(broker):
+        family.add_metric([topic, str(partition), str(follower)], lag)
+    yield family
+    labels = ["topic", "partition", "follower"]
+    copied = GaugeMetricFamily(
+        "streambus_replica_copied_bytes", "Bytes that a copied replica has.", labels=labels
+    )
+    total = GaugeMetricFamily(
+        "streambus_replica_copy_bytes", "Total bytes of the copy.", labels=labels
+    )
+    for place, each in _copies(broker):
+        names = [place.topic, str(place.partition), str(each.broker_id)]
+        copied.add_metric(names, each.copied_bytes)
+        total.add_metric(names, each.total_bytes)
+    yield copied
+    yield total
+
+
+def _copies(broker: BrokerView) -> list[tuple[PartitionReplicas, ReplicaProgress]]:
+    """The replicas that copy from this broker; none while its log cannot be read."""
+    try:
+        return list(copies(broker.node))
+    except StorageError:
+        return []
+
+
+def _lags(broker: BrokerView) -> Iterator[tuple[tuple[str, int], int, int]]:
+    """How far every follower of a partition led here is behind."""
+    for replica in broker.node.replicas.values():
+        leading = replica.leading
+        if leading is not None:
+            for follower, known in leading.followers.items():
+                lag = leading.log_end - max(0, known.durable)
+                yield (replica.topic, replica.partition), follower, lag
+
+
+def _gauge(name: str, text: str, value: float) -> Metric:
+    return GaugeMetricFamily(f"streambus_{name}", text, value=value)
+
+
+def _labelled(
+    name: str, text: str, label: str, counts: Counter[str], known: tuple[str, ...]
+) -> Metric:
+    family = GaugeMetricFamily(f"streambus_{name}", text, labels=[label])
+    for key in known:
+        family.add_metric([key], counts.get(key, 0))
+    return family

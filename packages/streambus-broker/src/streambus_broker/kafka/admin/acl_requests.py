@@ -1,0 +1,229 @@
+"""DescribeAcls, CreateAcls and DeleteAcls.
+
+A request is applied whole or refused whole: storing an ACL that allows without the one beside it
+that denies would give more access than was asked for.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import groupby
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.controller.acls import Acl
+from streambus_broker.controller.authorizer import is_allowed
+from streambus_broker.controller.commands import AlterAcls, AlterGrants
+from streambus_broker.controller.grants import ADMIN
+from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.kafka.acls import (
+    ACL_LEVEL,
+    Deletion,
+    Filter,
+    deletion,
+    listed,
+    problem_of,
+    wanted,
+)
+from streambus_broker.kafka.group.classic_requests import GroupRequest
+from streambus_broker.kafka.translation import kafka_code
+from streambus_broker.requests.authorizer import Operation
+from streambus_protocol import ApiKey, ErrorCode
+from streambus_protocol.kafka import KafkaErrorCode
+from streambus_protocol.kafka.messages import create_acls, delete_acls, describe_acls
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable
+
+    from streambus_broker.partitions.node import Node
+
+_UPGRADE = "every ACL is supported after `streambus cluster upgrade --finalize`"
+_DISABLED = (
+    KafkaErrorCode.SECURITY_DISABLED,
+    "this broker asks for no certificate and no login: see `streambus security`",
+)
+
+
+class _AclRequest(GroupRequest):
+    """The base of the three ACL requests."""
+
+    api = ApiKey.ALTER_GRANTS
+
+    def __init__(self, request: Any, version: int, node: Node) -> None:
+        super().__init__(request, version, node)
+        self.native = request
+
+    @property
+    def is_disabled(self) -> bool:
+        """Whether everybody may do everything here."""
+        return self.node.server.credentials is None
+
+    @property
+    def stores_acls(self) -> bool:
+        """Whether every broker of the cluster evaluates ACLs."""
+        return self.node.state.cluster.level >= ACL_LEVEL
+
+    async def change(
+        self,
+        call: Any,
+        work: Callable[[], Awaitable[Any]],
+        affected: Callable[[], Iterable[Acl]],
+    ) -> Any:
+        """Run ``work`` and return its response; the audit log gets the ``affected`` ACLs."""
+        if self.is_disabled:
+            return self.said(*_DISABLED)
+
+        def tell() -> dict[str, list[str]]:
+            return {"acls": [str(acl) for acl in sorted(affected())]}
+
+        try:
+            return await self.pipeline.carry_out(call, self.native, work, tell)
+        except RefusedError as error:
+            return self.refused(ErrorCode(error.code), error.detail)
+        except UncertainError as error:
+            return self.said(KafkaErrorCode.REQUEST_TIMED_OUT, str(error))
+
+    def refused(self, code: ErrorCode, detail: str) -> Any:
+        """Refuse the whole request. In Kafka, ACL requests need a right on the cluster."""
+        found = kafka_code(code)
+        if code == ErrorCode.NOT_ALLOWED:
+            found = KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED
+        return self.said(found, detail)
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Build the response for an error."""
+        return self.said(code, None)
+
+    def said(self, code: KafkaErrorCode, detail: str | None) -> Any:
+        """Build a response with the same result for every item of the request."""
+        raise NotImplementedError
+
+
+class DescribeAcls(_AclRequest):
+    """Lists the ACLs that match a filter."""
+
+    operation = Operation.DESCRIBE
+
+    def serve(self, call: Any) -> Any:
+        """List them by resource."""
+        del call
+        if self.is_disabled:
+            return self.said(*_DISABLED)
+        asked = _filter(self.request)
+        found = sorted(filter(asked.matches, listed(self.node.state)))
+        resources = tuple(
+            describe_acls.DescribeAclsResource(
+                kind,
+                name,
+                pattern,
+                tuple(describe_acls.AclDescription(*acl[3:]) for acl in several),
+            )
+            for (kind, name, pattern), several in groupby(found, key=lambda acl: acl[:3])
+        )
+        return describe_acls.DescribeAclsResponse(error_message=None, resources=resources)
+
+    def said(self, code: KafkaErrorCode, detail: str | None) -> Any:
+        """Build the response for an error."""
+        return describe_acls.DescribeAclsResponse(error_code=code, error_message=detail)
+
+
+class CreateAcls(_AclRequest):
+    """Stores ACLs."""
+
+    async def serve(self, call: Any) -> Any:
+        """Store all ACLs of the request, or none."""
+        acls = [Acl(*each) for each in self.request.creations]
+        return await self.change(
+            call, partial(self._create, acls), lambda: listed(self.node.state).intersection(acls)
+        )
+
+    async def _create(self, acls: list[Acl]) -> Any:
+        for number, acl in enumerate(acls, 1):
+            if problem := problem_of(acl):
+                detail = f"no ACL was created, because of ACL {number} of the request: {problem}"
+                raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+        if self.stores_acls:
+            await self.node.propose(AlterAcls(tuple(map(tuple, acls))))
+            return self.said(KafkaErrorCode.NONE, None)
+        grants, refused = wanted(acls)
+        for place, problem in refused.items():
+            detail = f"no ACL was created, because of `{acls[place]}`: {problem}; {_UPGRADE}"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+        for user, each in grants.items():
+            await self.node.propose(AlterGrants(user, tuple(map(tuple, each)), ()))
+        return self.said(KafkaErrorCode.NONE, None)
+
+    def said(self, code: KafkaErrorCode, detail: str | None) -> Any:
+        """Give every ACL the same result."""
+        result = create_acls.AclCreationResult(code, detail)
+        return create_acls.CreateAclsResponse(results=(result,) * len(self.request.creations))
+
+
+class DeleteAcls(_AclRequest):
+    """Deletes the ACLs that match the filters."""
+
+    async def serve(self, call: Any) -> Any:
+        """Delete the matches of all filters, or none."""
+        filters = [_filter(each) for each in self.request.filters]
+        return await self.change(
+            call,
+            partial(self._delete, filters),
+            lambda: set().union(*deletion(self.node.state, filters).matches),
+        )
+
+    async def _delete(self, filters: list[Filter]) -> Any:
+        # An empty change is a read barrier: an ACL just created through another broker must match.
+        await self.node.propose(AlterGrants(ADMIN, (), ()))
+        found = deletion(self.node.state, filters)
+        if found.grants or any(found.matches):
+            await self._apply(found)
+        results = (
+            delete_acls.DeleteAclsFilterResult(
+                error_message=None,
+                matching_acls=tuple(
+                    delete_acls.DeleteAclsMatchingAcl(0, None, *acl) for acl in sorted(matched)
+                ),
+            )
+            for matched in found.matches
+        )
+        return delete_acls.DeleteAclsResponse(filter_results=tuple(results))
+
+    async def _apply(self, found: Deletion) -> None:
+        if any(grant.right == ADMIN for _, grant in found.grants) and not is_allowed(
+            self.node.state, self.caller, "manage", "grants"
+        ):
+            detail = "no ACL was deleted: only an administrator may remove the grant `admin`"
+            raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
+        if self.stores_acls:
+            await self.node.propose(
+                AlterAcls(
+                    tuple(map(tuple, sorted(found.remainder))),
+                    tuple(tuple(acl) for matched in found.matches for acl in sorted(matched)),
+                    tuple((holder, *grant) for holder, grant in found.grants),
+                )
+            )
+            return
+        if found.remainder:
+            detail = (
+                f"no ACL was deleted: `{min(found.remainder)}` is part of the same grant and must"
+                f" be deleted too; {_UPGRADE}"
+            )
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+        for holder, pairs in groupby(found.grants, key=lambda pair: pair[0]):
+            await self.node.propose(AlterGrants(holder, (), tuple(tuple(g) for _, g in pairs)))
+
+    def said(self, code: KafkaErrorCode, detail: str | None) -> Any:
+        """Give every filter the same result."""
+        result = delete_acls.DeleteAclsFilterResult(code, detail)
+        return delete_acls.DeleteAclsResponse(filter_results=(result,) * len(self.request.filters))
+
+
+def _filter(asked: Any) -> Filter:
+    return Filter(
+        asked.resource_type_filter,
+        asked.resource_name_filter,
+        asked.pattern_type_filter,
+        asked.principal_filter,
+        asked.host_filter,
+        asked.operation,
+        asked.permission_type,
+    )

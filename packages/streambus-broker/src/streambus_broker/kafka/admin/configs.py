@@ -1,0 +1,223 @@
+"""DescribeConfigs and IncrementalAlterConfigs: settings of topics, and those of this broker."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.controller.election import min_in_sync_of
+from streambus_broker.errors import RefusedError
+from streambus_broker.kafka.settings import SHARED, ConfigType, KafkaSetting, to_kafka, to_native
+from streambus_broker.kafka.translation import Translation, kafka_code
+from streambus_broker.requests.authorizer import Operation
+from streambus_protocol import (
+    AlterTopicsRequest,
+    AlterTopicsResponse,
+    ApiKey,
+    DescribeTopicsRequest,
+    DescribeTopicsResponse,
+    ErrorCode,
+    TopicAlteration,
+    TopicSettings,
+)
+from streambus_protocol.kafka import KafkaErrorCode
+from streambus_protocol.kafka.messages import (
+    alter_configs,
+    describe_configs,
+    incremental_alter_configs,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from streambus_broker.partitions.node import Node
+
+TOPIC, BROKER = 2, 4
+_SOURCES = {"topic": 1, "broker": 4, "default": 5}
+_SET, _DELETE, _APPEND, _SUBTRACT = range(4)
+_LIST = "cleanup.policy"
+"""The only stored setting that is a list."""
+_AS_NOW = -1
+_UNSUPPORTED = "only topics and brokers have settings here"
+
+
+class DescribeConfigsTranslation(Translation):
+    """Asks for settings in force."""
+
+    api = ApiKey.DESCRIBE_TOPICS
+    operation = Operation.DESCRIBE_CONFIGS
+
+    def __init__(self, request: Any, version: int, node: Node) -> None:
+        super().__init__(request, version, node)
+        topics = (one.resource_name for one in request.resources if one.resource_type == TOPIC)
+        self.native = DescribeTopicsRequest(tuple(topics))
+        self._refusal: tuple[ErrorCode, str] | None = None
+
+    def answer(self, found: Any, throttle_ms: int) -> describe_configs.DescribeConfigsResponse:
+        """List the settings of each resource, under Kafka's names."""
+        topics = iter(found.topics)
+        return describe_configs.DescribeConfigsResponse(
+            throttle_ms,
+            tuple(
+                self._resource(one, next(topics) if one.resource_type == TOPIC else None)
+                for one in self.request.resources
+            ),
+        )
+
+    def _resource(
+        self, asked: Any, topic: TopicSettings | None
+    ) -> describe_configs.DescribeConfigsResult:
+        code, detail = KafkaErrorCode.NONE, None
+        settings: Iterable[tuple[KafkaSetting, int]] = ()
+        if topic is not None:
+            code, detail = kafka_code(topic.error), topic.detail
+            settings = self._of_topic(asked.resource_name, topic)
+        elif self._refusal is not None:
+            code, detail = kafka_code(self._refusal[0]), self._refusal[1]
+        elif asked.resource_type == BROKER:
+            settings = ((one, _SOURCES["broker"]) for one in self._of_broker())
+        else:
+            code, detail = KafkaErrorCode.INVALID_REQUEST, _UNSUPPORTED
+        wanted = asked.configuration_keys
+        configs = tuple(
+            describe_configs.DescribeConfigsResourceResult(
+                setting.name,
+                setting.value,
+                read_only=asked.resource_type == BROKER,
+                config_source=source,
+                config_type=setting.type,
+                documentation=None,
+            )
+            for setting, source in settings
+            if not wanted or setting.name in wanted
+        )
+        return describe_configs.DescribeConfigsResult(
+            code, detail, asked.resource_type, asked.resource_name, configs
+        )
+
+    def _of_topic(self, name: str, topic: TopicSettings) -> Iterator[tuple[KafkaSetting, int]]:
+        record = self.node.state.topics.get(name)
+        for one in topic.settings:
+            setting = to_kafka(one.name, one.value)
+            if setting is None:
+                continue
+            if setting.value == str(_AS_NOW) and one.name == "min_insync_replicas" and record:
+                # Kafka has no value for "a majority": give the actual number.
+                minimum = min_in_sync_of(record.partitions[0], record.overrides)
+                setting = setting._replace(value=str(minimum))
+            yield setting, _SOURCES[one.source]
+
+    def _of_broker(self) -> Iterator[KafkaSetting]:
+        config, node = self.node.config, self.node
+        yield KafkaSetting("node.id", str(config.node_id), ConfigType.INT)
+        scheme = "PLAINTEXT" if node.server.credentials is None else "SASL_SSL"
+        host, port = node.kafka_advertised
+        yield KafkaSetting("advertised.listeners", f"{scheme}://{host}:{port}", ConfigType.LIST)
+        yield KafkaSetting("num.partitions", str(node.default_partitions()), ConfigType.INT)
+        factor = node.default_replication_factor()
+        yield KafkaSetting("default.replication.factor", str(factor), ConfigType.INT)
+        creates = str(config.auto_create_topics).lower()
+        yield KafkaSetting("auto.create.topics.enable", creates, ConfigType.STRING)
+        largest = str(node.topic_defaults.max_message_bytes)
+        yield KafkaSetting("message.max.bytes", largest, ConfigType.INT)
+
+    def refused(self, code: ErrorCode, detail: str) -> Any:
+        """Refuse every topic, and the settings of brokers."""
+        self._refusal = code, detail
+        return DescribeTopicsResponse((TopicSettings(code, detail, ()),) * len(self.native.topics))
+
+
+class ChangeConfigsTranslation(Translation):
+    """Changes single settings of topics (KIP-339)."""
+
+    api = ApiKey.ALTER_TOPICS
+    operation = Operation.ALTER_CONFIGS
+    _messages: Any = incremental_alter_configs
+    _response: Any = incremental_alter_configs.IncrementalAlterConfigsResponse
+
+    def __init__(self, request: Any, version: int, node: Node) -> None:
+        super().__init__(request, version, node)
+        self._refused: dict[int, tuple[KafkaErrorCode, str]] = {}
+        changes = []
+        for place, one in enumerate(request.resources):
+            if one.resource_type != TOPIC:
+                detail = "only the settings of topics can be changed in this way"
+                self._refused[place] = (KafkaErrorCode.INVALID_REQUEST, detail)
+                continue
+            try:
+                config = self._changed(one)
+            except RefusedError as error:
+                self._refused[place] = (kafka_code(error.code), error.detail)
+            else:
+                changes.append(TopicAlteration(one.resource_name, _AS_NOW, config))
+        timeout_ms = 30_000  # the request has none
+        self.native = AlterTopicsRequest(tuple(changes), timeout_ms, request.validate_only)
+
+    def _changed(self, one: Any) -> dict[str, str | None]:
+        """The settings to change; None resets one.
+
+        Raises:
+            RefusedError: The requested change is not possible.
+        """
+        return to_native((each.name, self._value(one.resource_name, each)) for each in one.configs)
+
+    def _value(self, topic: str, change: Any) -> str | None:
+        """A setting's new value; None resets it.
+
+        Raises:
+            RefusedError: The value is missing, or the operation does not apply to the setting.
+        """
+        if change.config_operation == _DELETE:
+            return None
+        if change.value is None:
+            detail = f"{change.name!r} needs a value; delete the setting to restore its default"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+        if change.config_operation == _SET:
+            return str(change.value)
+        if change.name != _LIST or change.config_operation not in (_APPEND, _SUBTRACT):
+            detail = f"{change.name!r} can only be set or deleted as a whole"
+            raise RefusedError(ErrorCode.INVALID_CONFIG, detail)
+        record = self.node.state.topics.get(topic)
+        now = "delete" if record is None else self.node.topic_settings(record).cleanup_policy
+        named = [item.strip() for item in change.value.split(",")]
+        items = [item for item in now.split(",") if item not in named]
+        return ",".join(sorted(items + (named if change.config_operation == _APPEND else [])))
+
+    def answer(self, found: Any, throttle_ms: int) -> Any:
+        """Report the outcome for each resource."""
+        outcomes = iter(found.topics)
+        answers = []
+        for place, one in enumerate(self.request.resources):
+            if place in self._refused:
+                code, detail = self._refused[place]
+            else:
+                error, detail = next(outcomes)
+                code = kafka_code(error)
+            answers.append(
+                self._messages.AlterConfigsResourceResponse(
+                    code, detail, one.resource_type, one.resource_name
+                )
+            )
+        return self._response(throttle_ms, tuple(answers))
+
+    def refused(self, code: ErrorCode, detail: str) -> Any:
+        """Refuse every topic. An unauthorised caller learns nothing of other problems."""
+        everyone = range(len(self.request.resources))
+        self._refused = dict.fromkeys(everyone, (kafka_code(code), detail))
+        return AlterTopicsResponse(())
+
+
+class ReplaceConfigsTranslation(ChangeConfigsTranslation):
+    """Sets all settings of topics: a setting that is not named goes back to its default.
+
+    Settings that Kafka lacks stay, such as ``importing``: its clients cannot name them.
+    """
+
+    _messages = alter_configs
+    _response = alter_configs.AlterConfigsResponse
+
+    def _changed(self, one: Any) -> dict[str, str | None]:
+        topic = self.node.state.topics.get(one.resource_name)
+        shared = {each.name for each in SHARED.values()}
+        known = topic.overrides if topic else ()
+        reset: dict[str, str | None] = {name: None for name in known if name in shared}
+        return reset | to_native((each.name, each.value) for each in one.configs)

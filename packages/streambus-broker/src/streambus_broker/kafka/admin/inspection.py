@@ -1,0 +1,181 @@
+"""Requests with which Kafka's consoles inspect topics and disks.
+
+DescribeTopicPartitions gives topics in pages, DescribeLogDirs the size of each replica, and
+ListConfigResources the names of the resources that have settings.
+"""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.kafka.admin.configs import BROKER, TOPIC
+from streambus_broker.kafka.group.classic_requests import GroupRequest
+from streambus_broker.kafka.metadata import MetadataTranslation
+from streambus_broker.kafka.translation import Translation, kafka_code
+from streambus_protocol import ApiKey, ErrorCode, MetadataRequest
+from streambus_protocol.kafka import KafkaErrorCode
+from streambus_protocol.kafka.messages import (
+    alter_replica_log_dirs,
+    describe_log_dirs,
+    describe_topic_partitions,
+    list_config_resources,
+    metadata,
+)
+
+if TYPE_CHECKING:
+    from streambus_broker.partitions.node import Node
+
+_PAGE_MAX = 2000
+"""Partitions in one answer; Kafka's own limit."""
+
+
+class DescribeTopicPartitions(Translation):
+    """Topics in pages: by name, or all of them."""
+
+    api = ApiKey.METADATA
+
+    def __init__(self, request: Any, version: int, node: Node) -> None:
+        super().__init__(request, version, node)
+        names = sorted({one.name for one in request.topics})
+        known = tuple(metadata.MetadataRequestTopic(name=name) for name in names)
+        asked = metadata.MetadataRequest(known or None, allow_auto_topic_creation=False)
+        self._topics = MetadataTranslation(asked, 12, node)
+        self.native, self.named = self._topics.native, self._topics.named
+
+    def answer(
+        self, found: Any, throttle_ms: int
+    ) -> describe_topic_partitions.DescribeTopicPartitionsResponse:
+        """Give as many partitions as one answer holds, and where the next one begins."""
+        cursor = self.request.cursor
+        first, number = ("", 0) if cursor is None else cursor
+        room = min(max(1, self.request.response_partition_limit), _PAGE_MAX)
+        topics = sorted(self._topics.answer(found, 0).topics, key=lambda one: one.name or "")
+        page, behind = [], None
+        for topic in topics:
+            if (topic.name or "") < first:
+                continue
+            begins = number if topic.name == first else 0
+            if room <= 0:
+                behind = describe_topic_partitions.Cursor(topic.name or "", 0)
+                break
+            rows = topic.partitions[begins : begins + room]
+            room -= len(rows)
+            page.append(
+                describe_topic_partitions.DescribeTopicPartitionsResponseTopic(
+                    topic.error_code, topic.name, topic.topic_id, topic.is_internal,
+                    tuple(_partition(row) for row in rows),
+                    self.operations("topic", topic.name or "", asked=not topic.error_code),
+                )
+            )  # fmt: skip
+            if begins + len(rows) < len(topic.partitions):
+                behind = describe_topic_partitions.Cursor(topic.name or "", begins + len(rows))
+                break
+        return describe_topic_partitions.DescribeTopicPartitionsResponse(
+            throttle_ms, tuple(page), behind
+        )
+
+    def refused(self, code: ErrorCode, detail: str) -> Any:
+        """Say the error of every topic."""
+        del detail
+        return self._topics.failed(code)
+
+
+def _partition(
+    row: metadata.MetadataResponsePartition,
+) -> describe_topic_partitions.DescribeTopicPartitionsResponsePartition:
+    error, number, leader, epoch, replicas, in_sync, offline = row
+    return describe_topic_partitions.DescribeTopicPartitionsResponsePartition(
+        error, number, leader, epoch, replicas, in_sync, (), (), offline
+    )
+
+
+class DescribeLogDirs(GroupRequest):
+    """This broker's replicas and its free disk space."""
+
+    api = ApiKey.DESCRIBE_REPLICAS
+
+    def serve(self, call: Any) -> Any:
+        """Measure every replica that is asked for."""
+        del call
+        node, wanted = self.node, self.request.topics
+        chosen = None if wanted is None else {
+            (topic.topic, number) for topic in wanted for number in topic.partitions
+        }  # fmt: skip
+        topics: dict[str, list[describe_log_dirs.DescribeLogDirsPartition]] = {}
+        for (name, number), log in node.logs.items():
+            if chosen is None or (name, number) in chosen:
+                lag = max(0, log.high_watermark - log.next_offset)
+                row = describe_log_dirs.DescribeLogDirsPartition(number, log.size_bytes, lag)
+                topics.setdefault(name, []).append(row)
+        folder = Path(node.config.data_dir).absolute()
+        total, _, free = shutil.disk_usage(folder)
+        rows = tuple(
+            describe_log_dirs.DescribeLogDirsTopic(name, tuple(several))
+            for name, several in sorted(topics.items())
+        )
+        result = describe_log_dirs.DescribeLogDirsResult(0, str(folder), rows, total, free)
+        return describe_log_dirs.DescribeLogDirsResponse(results=(result,))
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Build the response for an error."""
+        return describe_log_dirs.DescribeLogDirsResponse(error_code=code)
+
+
+class AlterReplicaLogDirs(GroupRequest):
+    """Moves replicas between directories. A broker has one, so every other target is an error."""
+
+    api = ApiKey.DESCRIBE_REPLICAS
+
+    def serve(self, call: Any) -> Any:
+        """Confirm each replica that is where it is wanted."""
+        del call
+        return self.failed(KafkaErrorCode.NONE)
+
+    def _outcome(self, path: str, topic: str, partition: int) -> KafkaErrorCode:
+        if Path(path) != Path(self.node.config.data_dir).absolute():
+            return KafkaErrorCode.LOG_DIR_NOT_FOUND
+        is_here = (topic, partition) in self.node.logs
+        return KafkaErrorCode.NONE if is_here else KafkaErrorCode.REPLICA_NOT_AVAILABLE
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Build the response with this error for every replica, or with its own outcome."""
+        row = alter_replica_log_dirs.AlterReplicaLogDirPartitionResult
+        results = tuple(
+            alter_replica_log_dirs.AlterReplicaLogDirTopicResult(
+                name, tuple(row(one, code or self._outcome(path, name, one)) for one in numbers)
+            )
+            for path, topics in self.request.dirs
+            for name, numbers in topics
+        )
+        return alter_replica_log_dirs.AlterReplicaLogDirsResponse(0, results)
+
+
+class ListConfigResources(Translation):
+    """The topics and brokers: nothing else has settings of its own."""
+
+    api = ApiKey.METADATA
+
+    def __init__(self, request: Any, version: int, node: Node) -> None:
+        super().__init__(request, version, node)
+        self._types = request.resource_types or ((TOPIC, BROKER) if version else ())
+        self.native = MetadataRequest(None if TOPIC in self._types else ())
+
+    def answer(self, found: Any, throttle_ms: int) -> Any:
+        """List them."""
+        if isinstance(found, ErrorCode):
+            code = KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED
+            if found is not ErrorCode.NOT_ALLOWED:
+                code = kafka_code(found)
+            return list_config_resources.ListConfigResourcesResponse(throttle_ms, code)
+        names = [(topic.name, TOPIC) for topic in found.topics]
+        if BROKER in self._types:
+            names += [(str(one.broker_id), BROKER) for one in found.brokers]
+        resources = tuple(list_config_resources.ConfigResource(*one) for one in names)
+        return list_config_resources.ListConfigResourcesResponse(throttle_ms, 0, resources)
+
+    def refused(self, code: ErrorCode, detail: str) -> ErrorCode:
+        """The error as it is."""
+        del detail
+        return code

@@ -1,0 +1,227 @@
+"""Moves replicas and leaders: the APIs for reassignments and elections.
+
+An item that names a partition that does not exist, or is otherwise invalid, is refused by itself.
+The rest of a request is one change of the cluster: all or none of it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.kafka.group.classic_requests import GroupRequest
+from streambus_broker.kafka.translation import Translation, kafka_code
+from streambus_protocol import (
+    ApiKey,
+    ElectLeadersRequest,
+    ElectLeadersResponse,
+    ErrorCode,
+    PartitionMove,
+    ReassignRequest,
+    ReassignResponse,
+    TopicPartition,
+)
+from streambus_protocol.kafka import KafkaErrorCode
+from streambus_protocol.kafka.messages import (
+    alter_partition_reassignments,
+    elect_leaders,
+    list_partition_reassignments,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_broker.controller.records import PartitionRecord
+    from streambus_broker.partitions.node import Node
+
+_Refusal = tuple[KafkaErrorCode, str | None]
+_PREFERRED = 0
+
+
+def _record(node: Node, topic: str, partition: int) -> PartitionRecord | None:
+    known = node.state.topics.get(topic)
+    there = known is not None and 0 <= partition < len(known.partitions)
+    return known.partitions[partition] if known is not None and there else None
+
+
+class AlterReassignments(Translation):
+    """Moves partitions to other brokers, or cancels that."""
+
+    api = ApiKey.REASSIGN
+
+    def __init__(self, request: Any, version: int, node: Node) -> None:
+        super().__init__(request, version, node)
+        self._refused: dict[tuple[str, int], _Refusal] = {}
+        moves = []
+        for topic in request.topics:
+            for one in topic.partitions:
+                refusal = self._refusal(topic.name, one)
+                if refusal is None:
+                    moves.append(PartitionMove(topic.name, one.partition_index, one.replicas))
+                else:
+                    self._refused[topic.name, one.partition_index] = refusal
+        self.native = ReassignRequest(tuple(moves))
+
+    def _refusal(self, topic: str, wanted: Any) -> _Refusal | None:
+        """Say why a single partition is not moved; None where it may be."""
+        record = _record(self.node, topic, wanted.partition_index)
+        if record is None:
+            detail = f"there is no partition {wanted.partition_index} of {topic[:300]!r}"
+            return KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, detail
+        if wanted.replicas is None:
+            under_way = record.adding or record.removing
+            return None if under_way else (KafkaErrorCode.NO_REASSIGNMENT_IN_PROGRESS, None)
+        replicas, brokers = wanted.replicas, self.node.state.brokers
+        if not replicas or len(set(replicas)) != len(replicas) or not set(replicas) <= set(brokers):
+            detail = f"replicas {list(replicas)}: name brokers of {sorted(brokers)}, each once"
+            return KafkaErrorCode.INVALID_REPLICA_ASSIGNMENT, detail
+        if len(replicas) != len(record.replicas) - len(record.adding) and (
+            not self.request.allow_replication_factor_change
+        ):
+            detail = "the number of replicas may not change by this request"
+            return KafkaErrorCode.INVALID_REPLICATION_FACTOR, detail
+        return None
+
+    def answer(self, found: ReassignResponse, throttle_ms: int) -> Any:
+        """Report the outcome for each partition."""
+        code = kafka_code(found.error)
+        detail = found.detail if found.error else None
+        return alter_partition_reassignments.AlterPartitionReassignmentsResponse(
+            throttle_ms,
+            self.request.allow_replication_factor_change,
+            error_message=None,
+            responses=tuple(
+                alter_partition_reassignments.ReassignableTopicResponse(
+                    topic.name,
+                    tuple(
+                        alter_partition_reassignments.ReassignablePartitionResponse(
+                            one.partition_index,
+                            *self._refused.get((topic.name, one.partition_index), (code, detail)),
+                        )
+                        for one in topic.partitions
+                    ),
+                )
+                for topic in self.request.topics
+            ),
+        )
+
+    def refused(self, code: ErrorCode, detail: str) -> ReassignResponse:
+        """Refuse every move."""
+        self._refused.clear()
+        return ReassignResponse(code, detail)
+
+
+class ListReassignments(GroupRequest):
+    """The partitions that are being moved."""
+
+    api = ApiKey.DESCRIBE_CLUSTER
+
+    def serve(self, call: Any) -> Any:
+        """List them as this broker knows them."""
+        del call
+        wanted = self.request.topics
+        if wanted is None:
+            names = {name: range(len(one.partitions)) for name, one in self._topics.items()}
+        else:
+            names = {one.name: one.partition_indexes for one in wanted}
+        topics = (
+            list_partition_reassignments.OngoingTopicReassignment(
+                name, tuple(self._moving(name, numbers))
+            )
+            for name, numbers in names.items()
+        )
+        return list_partition_reassignments.ListPartitionReassignmentsResponse(
+            error_message=None, topics=tuple(one for one in topics if one.partitions)
+        )
+
+    @property
+    def _topics(self) -> dict[str, Any]:
+        return self.node.state.topics
+
+    def _moving(
+        self, name: str, numbers: Any
+    ) -> Iterator[list_partition_reassignments.OngoingPartitionReassignment]:
+        for number in numbers:
+            record = _record(self.node, name, number)
+            if record is not None and (record.adding or record.removing):
+                yield list_partition_reassignments.OngoingPartitionReassignment(
+                    number, record.replicas, record.adding, record.removing
+                )
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Build the response for an error."""
+        return list_partition_reassignments.ListPartitionReassignmentsResponse(error_code=code)
+
+
+class ElectLeaders(Translation):
+    """Elects the preferred leaders or, if unclean, any live replica."""
+
+    api = ApiKey.ELECT_LEADERS
+
+    def __init__(self, request: Any, version: int, node: Node) -> None:
+        super().__init__(request, version, node)
+        self._unclean = request.election_type != _PREFERRED
+        if request.topic_partitions is None:
+            self._asked = [
+                (name, number)
+                for name, topic in node.state.topics.items()
+                for number in range(len(topic.partitions))
+                if self._is_needed(name, number)
+            ]
+        else:
+            self._asked = [
+                (topic.topic, number)
+                for topic in request.topic_partitions
+                for number in topic.partitions
+            ]
+        needed = [one for one in self._asked if self._is_needed(*one)]
+        self._needless = set(self._asked) - set(needed)
+        chosen = tuple(TopicPartition(*one) for one in needed)
+        self.native = ElectLeadersRequest(chosen, self._unclean)
+
+    def _is_needed(self, topic: str, partition: int) -> bool:
+        record = _record(self.node, topic, partition)
+        if record is None:
+            return False
+        return record.leader < 0 if self._unclean else record.leader != record.replicas[0]
+
+    def answer(
+        self, found: ElectLeadersResponse, throttle_ms: int
+    ) -> elect_leaders.ElectLeadersResponse:
+        """Say of each partition whether it has the leader that was asked for."""
+        topics: dict[str, list[elect_leaders.PartitionResult]] = {}
+        for topic, partition in self._asked:
+            code, detail = self._outcome(topic, partition, found)
+            result = elect_leaders.PartitionResult(partition, code, detail)
+            topics.setdefault(topic, []).append(result)
+        is_denied = found.error == ErrorCode.NOT_ALLOWED
+        return elect_leaders.ElectLeadersResponse(
+            throttle_ms,
+            KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED if is_denied and self.version else 0,
+            replica_election_results=tuple(
+                elect_leaders.ReplicaElectionResult(topic, tuple(results))
+                for topic, results in topics.items()
+            ),
+        )
+
+    def _outcome(self, topic: str, partition: int, found: ElectLeadersResponse) -> _Refusal:
+        if found.error == ErrorCode.NOT_ALLOWED:  # and does not hear whether it exists
+            return kafka_code(found.error), found.detail
+        if _record(self.node, topic, partition) is None:
+            return KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "there is no such partition"
+        if (topic, partition) in self._needless:
+            return KafkaErrorCode.ELECTION_NOT_NEEDED, "it has that leader already"
+        if found.error:
+            return kafka_code(found.error), found.detail
+        if not self._is_needed(topic, partition):
+            return KafkaErrorCode.NONE, None
+        if self._unclean:
+            return KafkaErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE, "none of its replicas lives"
+        detail = "its preferred leader is not in sync, or may not lead"
+        return KafkaErrorCode.PREFERRED_LEADER_NOT_AVAILABLE, detail
+
+    def refused(self, code: ErrorCode, detail: str) -> ElectLeadersResponse:
+        """Refuse every election."""
+        self._needless.clear()
+        if code is ErrorCode.NOT_ALLOWED and self.request.topic_partitions is None:
+            self._asked = []  # the caller has not named these topics, and may not see them
+        return ElectLeadersResponse(code, detail, 0, ())

@@ -1,0 +1,163 @@
+"""Users with passwords, as Kafka's tools show and change them (KIP-554).
+
+Setting or deleting the credential of one mechanism leaves that of the other. Deleting a credential
+leaves the user's grants.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.controller.command_kinds import LEVEL_OF
+from streambus_broker.controller.commands import AlterCredentials
+from streambus_broker.controller.users import as_set_password
+from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.kafka.group.classic_requests import GroupRequest
+from streambus_broker.kafka.translation import kafka_code
+from streambus_broker.network.calls import Turn
+from streambus_broker.requests.authorizer import Operation
+from streambus_protocol import AlterUserRequest, ApiKey, ErrorCode
+from streambus_protocol.kafka import KafkaErrorCode
+from streambus_protocol.kafka.messages.alter_user_scram_credentials import (
+    AlterUserScramCredentialsResponse,
+    AlterUserScramCredentialsResult,
+)
+from streambus_protocol.kafka.messages.describe_user_scram_credentials import (
+    CredentialInfo,
+    DescribeUserScramCredentialsResponse,
+    DescribeUserScramCredentialsResult,
+)
+from streambus_protocol.sasl import SCRAM_SHA_256, SCRAM_SHA_512, keys_of_salted
+
+if TYPE_CHECKING:
+    from streambus_broker.partitions.node import Node
+
+_MECHANISMS = {1: SCRAM_SHA_256, 2: SCRAM_SHA_512}
+_NUMBERS = {name: number for number, name in _MECHANISMS.items()}
+_SECRET_BYTES = 32
+_EVERYBODY = AlterUserRequest("list", "", ())
+
+
+class DescribeScramUsers(GroupRequest):
+    """Which mechanisms the users have."""
+
+    api = ApiKey.ALTER_USER
+    operation = Operation.DESCRIBE
+
+    def __init__(self, request: Any, version: int, node: Node) -> None:
+        super().__init__(request, version, node)
+        self.native = _EVERYBODY
+
+    def serve(self, call: Any) -> Any:
+        """Answer at once: it is in the metadata."""
+        del call
+        known = self.node.state.users.passwords
+        asked = [each.name for each in self.request.users or ()] or sorted(known)
+        results = []
+        for name in asked:
+            found = tuple(
+                CredentialInfo(_NUMBERS[mechanism], keys.iterations)
+                for mechanism, keys in known.get(name, {}).items()
+            )
+            code, text = KafkaErrorCode.NONE, None
+            if not found:
+                code, text = KafkaErrorCode.RESOURCE_NOT_FOUND, f"{name:.300} has no password"
+            results.append(DescribeUserScramCredentialsResult(name, code, text, found))
+        return DescribeUserScramCredentialsResponse(0, 0, None, tuple(results))
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Build the error response for the whole request."""
+        return DescribeUserScramCredentialsResponse(error_code=code)
+
+    def refused(self, code: ErrorCode, detail: str) -> Any:
+        """Say why the caller may not ask."""
+        return DescribeUserScramCredentialsResponse(0, _code(code), detail)
+
+
+class AlterScramUsers(GroupRequest):
+    """Sets and deletes passwords."""
+
+    api = ApiKey.ALTER_USER
+
+    def __init__(self, request: Any, version: int, node: Node) -> None:
+        super().__init__(request, version, node)
+        said = (*request.deletions, *request.upsertions)
+        self._names = tuple(dict.fromkeys(each.name for each in said))
+        self._given: dict[str, list[Any]] = {name: [] for name in self._names}
+        self._deleted: dict[str, set[int]] = {name: set() for name in self._names}
+        for upsertion in request.upsertions:
+            self._given[upsertion.name].append(upsertion)
+        for deletion in request.deletions:
+            self._deleted[deletion.name].add(deletion.mechanism)
+        self.native = _EVERYBODY
+        if len(self._names) == 1:
+            self.native = AlterUserRequest("password", self._names[0], ())
+
+    async def serve(self, call: Any) -> Any:
+        """Change one user after the other; each has a result of its own."""
+        results, turn = [], Turn(self.node.server, self.node.steady_s)
+        for name in self._names:
+            await turn.wait_if_over()  # a refused change waits for nothing else
+            code, text = KafkaErrorCode.NONE, None
+            native = AlterUserRequest("password", name, ())
+            try:
+                await self.pipeline.carry_out(call, native, partial(self._change, name))
+            except RefusedError as error:
+                code, text = _code(error.code), error.detail
+            except UncertainError as error:
+                code, text = KafkaErrorCode.REQUEST_TIMED_OUT, str(error)
+            results.append(AlterUserScramCredentialsResult(name, code, text))
+        return AlterUserScramCredentialsResponse(0, tuple(results))
+
+    async def _change(self, name: str) -> None:
+        """Propose the requested change of a user.
+
+        Raises:
+            RefusedError: A mechanism is unknown, or the metadata says no.
+            UncertainError: Whether it has changed is not known.
+        """
+        given, deleted = self._given[name], self._deleted[name]
+        if not {*deleted, *(each.mechanism for each in given)} <= set(_MECHANISMS):
+            detail = "a password is kept for SCRAM-SHA-256 or SCRAM-SHA-512"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+        if deleted.intersection(each.mechanism for each in given):
+            detail = f"{name:.300} cannot get and lose a password for the same mechanism at once"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+        credentials = {
+            _MECHANISMS[each.mechanism]: keys_of_salted(
+                _MECHANISMS[each.mechanism], each.salted_password, each.salt, each.iterations
+            )
+            for each in given
+        }
+        command = AlterCredentials(
+            name,
+            tuple((mechanism, *keys) for mechanism, keys in credentials.items()),
+            tuple(_MECHANISMS[number] for number in sorted(deleted)),
+            self.node.random.randbytes(_SECRET_BYTES),
+        )
+        state = self.node.state
+        # This also refuses the deletion of a missing credential without a write to the log.
+        merged = as_set_password(state.users, command)
+        # Only the state machine merges concurrent changes of a user's two mechanisms correctly.
+        is_supported = state.cluster.level >= LEVEL_OF[AlterCredentials]
+        await self.node.propose(command if is_supported else merged)
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Give every user the same error."""
+        results = tuple(AlterUserScramCredentialsResult(name, code, None) for name in self._names)
+        return AlterUserScramCredentialsResponse(0, results)
+
+    def refused(self, code: ErrorCode, detail: str) -> Any:
+        """Say why the caller may not change them."""
+        results = tuple(
+            AlterUserScramCredentialsResult(name, _code(code), detail) for name in self._names
+        )
+        return AlterUserScramCredentialsResponse(0, results)
+
+
+def _code(code: int) -> KafkaErrorCode:
+    """Give Kafka's code; users are a matter of the cluster there."""
+    if code == ErrorCode.NOT_ALLOWED:
+        return KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED
+    return kafka_code(code)

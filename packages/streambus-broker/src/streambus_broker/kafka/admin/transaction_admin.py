@@ -1,0 +1,202 @@
+"""ListTransactions, DescribeTransactions and DescribeProducers: find a transaction that hangs.
+
+The first two know producers with a ``transactional.id``. Transactions of StreamBus's own clients
+have no name: `streambus transaction list` shows them.
+
+Source: KIP-664 (tools for hanging transactions).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.controller.authorizer import is_allowed
+from streambus_broker.coordinators.entries import State
+from streambus_broker.errors import RefusedError
+from streambus_broker.kafka.group.classic_requests import GroupRequest
+from streambus_broker.kafka.group.service import group_code
+from streambus_broker.kafka.patterns import Pattern, PatternError
+from streambus_broker.kafka.translation import kafka_code
+from streambus_broker.network.calls import Turn
+from streambus_protocol import ApiKey, FetchPartition, FetchRequest, MetadataRequest
+from streambus_protocol.kafka import KafkaErrorCode
+from streambus_protocol.kafka.messages import (
+    describe_producers,
+    describe_transactions,
+    list_transactions,
+)
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    from streambus_broker.coordinators.entries import TransactionValue
+    from streambus_broker.log.partition import PartitionLog
+    from streambus_broker.partitions.node import Node
+    from streambus_protocol import ErrorCode
+
+_STATES = frozenset({
+    "Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead",
+    "PrepareEpochFence",
+})  # fmt: skip
+
+
+def _state(value: TransactionValue | None) -> str:
+    """Kafka's name for the state of a producer's last transaction."""
+    if value is None:
+        return "Empty"
+    if value.state is State.OPEN:
+        return "Ongoing"
+    phase = "Prepare" if value.partitions else "Complete"
+    return phase + ("Commit" if value.state is State.COMMITTED else "Abort")
+
+
+class _Inquiry(GroupRequest):
+    """A request that every client may send; the answer holds only what the caller may see."""
+
+    api = ApiKey.METADATA
+
+    def __init__(self, request: Any, version: int, node: Node) -> None:
+        super().__init__(request, version, node)
+        self.native = MetadataRequest(())
+
+    def _shows(self, call: Any, kind: str, name: str) -> bool:
+        return is_allowed(self.node.state, call.connection.principal, "describe", kind, name)
+
+
+class ListTransactions(_Inquiry):
+    """The transactional ids that this broker coordinates."""
+
+    async def serve(self, call: Any) -> Any:
+        """List the ids that pass all filters of the request."""
+        request = self.request
+        text = request.transactional_id_pattern
+        try:
+            pattern = Pattern(text) if text else None
+        except PatternError:
+            return self.failed(KafkaErrorCode.INVALID_REGULAR_EXPRESSION)
+        states, ids = set(request.state_filters), set(request.producer_id_filters)
+        found = []
+        for coordinator in await self.groups.coordinators.all():
+            known = coordinator.shard.transactions
+            for name, producer in known.producers.items():
+                number = producer.transaction_id
+                value = known.by_id.get(number)
+                age_ms = 0 if value is None else max(0, self.node.own_time_ms() - value.began_ms)
+                if (
+                    (not states or _state(value) in states)
+                    and (not ids or number in ids)
+                    and age_ms > request.duration_filter
+                    and (pattern is None or pattern.matches(name))
+                    and self._shows(call, "transaction", name)
+                ):
+                    found.append(list_transactions.TransactionState(name, number, _state(value)))
+            await coordinator.committed()
+        unknown = tuple(sorted(states - _STATES))
+        return list_transactions.ListTransactionsResponse(0, 0, unknown, tuple(found))
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Build the response for an error."""
+        if code is KafkaErrorCode.NOT_COORDINATOR:  # clients retry only after this one
+            code = KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+        return list_transactions.ListTransactionsResponse(0, code)
+
+
+class DescribeTransactions(_Inquiry):
+    """State, producer and partitions of transactional ids."""
+
+    async def serve(self, call: Any) -> Any:
+        """Describe each id, or give its error."""
+        found, turn = [], Turn(self.node.server, self.node.steady_s)
+        for name in self.request.transactional_ids:
+            await turn.wait_if_over()
+            try:
+                found.append(await self._describe(call, name))
+            except RefusedError as error:
+                found.append(describe_transactions.TransactionState(group_code(error.code), name))
+        return describe_transactions.DescribeTransactionsResponse(0, tuple(found))
+
+    async def _describe(self, call: Any, name: str) -> describe_transactions.TransactionState:
+        described = describe_transactions.TransactionState
+        if not self._shows(call, "transaction", name):
+            return described(KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, name)
+        coordinator = self.groups.coordinators.of(name)
+        producer = coordinator.shard.transactions.producers.get(name)
+        if producer is None:
+            return described(KafkaErrorCode.TRANSACTIONAL_ID_NOT_FOUND, name)
+        value = coordinator.shard.transactions.by_id.get(producer.transaction_id)
+        await coordinator.committed()
+        topics: dict[str, tuple[int, ...]] = {}
+        for _, topic, partition in () if value is None else value.partitions:
+            if self._shows(call, "topic", topic):
+                topics[topic] = (*topics.get(topic, ()), partition)
+        return described(
+            transactional_id=name,
+            transaction_state=_state(value),
+            transaction_timeout_ms=producer.timeout_ms,
+            transaction_start_time_ms=-1 if value is None else value.began_ms,
+            producer_id=producer.transaction_id,
+            producer_epoch=producer.epoch,
+            topics=tuple(map(describe_transactions.TopicData._make, topics.items())),
+        )
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Build the response with the same error for every id."""
+        names = self.request.transactional_ids
+        states = tuple(describe_transactions.TransactionState(code, name) for name in names)
+        return describe_transactions.DescribeTransactionsResponse(0, states)
+
+
+class DescribeProducers(GroupRequest):
+    """The producers that replicas on this broker remember. It needs the right to read the topic."""
+
+    api = ApiKey.FETCH
+
+    def __init__(self, request: Any, version: int, node: Node) -> None:
+        super().__init__(request, version, node)
+        named = tuple(FetchPartition(topic.name, 0, 0, -1, 0) for topic in request.topics)
+        self.native = FetchRequest(0, 0, 0, named)
+
+    def serve(self, call: Any) -> Any:
+        """Describe each partition, or give its error."""
+        del call
+        return self._response(None)
+
+    def refused(self, code: ErrorCode, detail: str) -> Any:
+        """Refuse every partition."""
+        return self._response((code, detail))
+
+    def _response(self, refusal: tuple[ErrorCode, str] | None) -> Any:
+        topics = tuple(
+            describe_producers.TopicResponse(
+                name, tuple(self._partition(name, one, refusal) for one in dict.fromkeys(numbers))
+            )
+            for name, numbers in self.request.topics
+        )
+        return describe_producers.DescribeProducersResponse(0, topics)
+
+    def _partition(
+        self, topic: str, number: int, refusal: tuple[ErrorCode, str] | None
+    ) -> describe_producers.PartitionResponse:
+        log = self.node.logs.get((topic, number))
+        if refusal is None and log is not None:
+            try:
+                return describe_producers.PartitionResponse(number, 0, None, self._producers(log))
+            except StorageError as error:
+                refusal = self.node.storage.failed("read", error)
+        code, detail = refusal or self.node.why_not(topic, number)
+        return describe_producers.PartitionResponse(number, kafka_code(code), detail)
+
+    def _producers(self, log: PartitionLog) -> tuple[describe_producers.ProducerState, ...]:
+        found = []
+        for producer_id, epoch, batch in log.producers.last_batches():
+            headers = self.node.store.headers(log, batch.base_offset, batch.last_offset + 1)
+            found.append(
+                describe_producers.ProducerState(
+                    producer_id,
+                    epoch,
+                    batch.last_sequence,
+                    last_timestamp=max((each.max_timestamp_ms for each in headers), default=-1),
+                    coordinator_epoch=-1,
+                    current_txn_start_offset=log.transactions.open.get(producer_id, -1),
+                )
+            )
+        return tuple(found)

@@ -1,0 +1,179 @@
+"""Access checks for each topic, group or broker that a Kafka client's request names.
+
+A native request is refused as a whole. Kafka answers for each part: a producer that may write to
+one of two topics does so, and gets an error only for the other.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.kafka.admin.configs import TOPIC
+from streambus_broker.kafka.topic_ids import UNKNOWN, names_by_id
+from streambus_broker.network.repeats import refuse_repeats
+from streambus_broker.requests.authorizer import CLUSTER, Resource
+from streambus_protocol import NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Hashable, Sequence
+
+    from streambus_broker.errors import RefusedError
+    from streambus_broker.partitions.node import Node
+
+    Find = Callable[[Any, Node], Resource]
+
+
+class Parts(NamedTuple):
+    """Where the parts of an API's messages are.
+
+    Attributes:
+        asked: The field of the request.
+        answered: The field of the response; it has an item for each of the request's.
+        resource: Returns the resource that an item of the request names.
+    """
+
+    asked: str
+    answered: str
+    resource: Find
+
+
+class Refused(NamedTuple):
+    """The parts of a request that are refused.
+
+    Attributes:
+        request: The request with these alone.
+        error: Why the first of them is.
+        places: For each part of the whole request, whether it is one of these.
+        answered: The field of the response that holds an item for each part.
+    """
+
+    request: Any
+    error: RefusedError
+    places: tuple[bool, ...]
+    answered: str
+
+    def merge(self, response: Any, refusals: Any) -> Any:
+        """Put the answers to both halves of a request into its order.
+
+        Where a response has pages, the refused parts stand at the end of each.
+        """
+        served, others = getattr(response, self.answered), getattr(refusals, self.answered)
+        merged = (*served, *others)
+        if len(merged) == len(self.places):
+            allowed, refused = iter(served), iter(others)
+            merged = tuple(next(refused if each else allowed) for each in self.places)
+        return response._replace(**{self.answered: merged})
+
+
+def split(
+    key: int, request: Any, node: Node, judge: Callable[[Resource], RefusedError | None]
+) -> tuple[Any, Refused | None]:
+    """Split a request into its allowed and its refused parts.
+
+    Args:
+        key: Kafka's number of the API.
+        request: Kafka's request.
+        node: This broker, for the names of topics that are named by their ids.
+        judge: Says why the caller may not do this to a resource; None where it may.
+
+    Raises:
+        RefusedError: The caller may do nothing of it.
+    """
+    parts = next((each for each in _PARTS.get(key, ()) if getattr(request, each.asked)), None)
+    if parts is None:
+        return request, None
+    asked: Sequence[Any] = getattr(request, parts.asked)
+    errors = [judge(parts.resource(each, node)) for each in asked]
+    places = tuple(each is not None for each in errors)
+    first = next((each for each in errors if each is not None), None)
+    if first is None:
+        return request, None
+    if all(places):
+        raise first
+
+    def half(refused: bool) -> Any:
+        chosen = (
+            each for each, is_refused in zip(asked, places, strict=True) if is_refused is refused
+        )
+        return request._replace(**{parts.asked: tuple(chosen)})
+
+    return half(False), Refused(half(True), first, places, parts.answered)
+
+
+def refuse_repeated_parts(key: int, request: Any) -> None:
+    """Refuse a request that keeps asking for the same group, offset or resource.
+
+    Raises:
+        RefusedError: It repeats too many names.
+    """
+    named = _DESCRIBED.get(key)
+    if named is not None:
+        refuse_repeats(named(request))
+
+
+def _topic(item: Any, _: Node) -> Resource:
+    """A topic by the name of an item, whichever field it is in."""
+    name = item.topic if hasattr(item, "topic") else item.name
+    return Resource("topic", name)
+
+
+def _identified(item: Any, node: Node) -> Resource:
+    """A topic by its name or its id; an unknown id names no topic."""
+    return Resource("topic", item.name or names_by_id(node).get(item.topic_id, UNKNOWN))
+
+
+def _setting(item: Any, _: Node) -> Resource:
+    """A topic; the settings of everything else are the cluster's."""
+    return Resource("topic", item.resource_name) if item.resource_type == TOPIC else CLUSTER
+
+
+def _named(item: str, _: Node) -> Resource:
+    return Resource("topic", item)
+
+
+def _group(item: Any, _: Node) -> Resource:
+    return Resource("group", item if isinstance(item, str) else item.group_id)
+
+
+def _offsets_asked(request: Any) -> list[Hashable]:
+    """The groups that are asked for as a whole, and the single partitions of the others."""
+    groups = request.groups or (request,)  # before version 8, a request names one group
+    whole: list[Hashable] = [group.group_id for group in groups if group.topics is None]
+    return whole + [
+        (group.group_id, topic.name, number)
+        for group in groups
+        for topic in group.topics or ()
+        if topic.name  # all unknown ids have the empty name
+        for number in topic.partition_indexes
+    ]
+
+
+_DESCRIBED: dict[int, Callable[[Any], Sequence[Hashable]]] = {
+    9: _offsets_asked,
+    15: lambda request: request.groups,
+    32: lambda request: [(each.resource_type, each.resource_name) for each in request.resources],
+    69: lambda request: request.group_ids,
+}
+"""Kafka's number of an API → the names in its request that each get a long answer."""
+
+_PARTS: dict[int, tuple[Parts, ...]] = {
+    0: (Parts("topic_data", "responses", _topic),),
+    1: (Parts("topics", "responses", _topic),),
+    2: (Parts("topics", "topics", _topic),),
+    3: (Parts("topics", "topics", _identified),),
+    9: (Parts("groups", "groups", _group),),
+    15: (Parts("groups", "groups", _group),),
+    19: (Parts("topics", "topics", _topic),),
+    20: (Parts("topics", "responses", _identified), Parts("topic_names", "responses", _named)),
+    21: (Parts("topics", "topics", _topic),),
+    23: (Parts("topics", "topics", _topic),),
+    32: (Parts("resources", "results", _setting),),
+    33: (Parts("resources", "responses", _setting),),
+    37: (Parts("topics", "results", _topic),),
+    42: (Parts("groups_names", "results", _group),),
+    61: (Parts("topics", "topics", _topic),),
+    69: (Parts("group_ids", "groups", _group),),
+    75: (Parts("topics", "topics", _topic),),
+    44: (Parts("resources", "responses", _setting),),
+}
+"""Kafka's number of an API → where its parts are, the first field that holds any."""

@@ -1,0 +1,243 @@
+"""Requests of members of groups: join, deal, live, leave."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.kafka.group.classic import Joined, Joining, State, Synced
+from streambus_broker.kafka.group.service import group_code
+from streambus_broker.kafka.translation import Translation
+from streambus_broker.network.calls import Later, Turn
+from streambus_protocol import ApiKey, NamedTuple
+from streambus_protocol.kafka import KafkaErrorCode
+from streambus_protocol.kafka.messages import heartbeat, join_group, leave_group, sync_group
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from streambus_broker.kafka.group.classic import ClassicGroup
+    from streambus_broker.kafka.group.service import KafkaGroups
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.requests.pipeline import Pipeline
+    from streambus_protocol import ErrorCode
+
+_REBALANCE_FROM = 1
+_ASKS_TWICE_FROM = 4
+_SKIPS_FROM = 9
+_MEMBERS_FROM = 3
+_PROTOCOL_TYPE_FROM = 7
+
+
+class NamedGroups(NamedTuple):
+    """The groups that a request is about, for the rules of the pipeline; None for all."""
+
+    groups: tuple[str, ...] | None
+
+
+class GroupRequest(Translation):
+    """A request that the listener serves itself; ``serve`` gives Kafka's response at once or later.
+
+    Attributes:
+        groups: The groups of this broker; set before it is served.
+        pipeline: Authorises and audits its changes; set before it is served.
+    """
+
+    api = ApiKey.COMMIT_OFFSETS
+    groups: KafkaGroups
+    pipeline: Pipeline
+
+    def __init__(self, request: Any, version: int, node: Node) -> None:
+        super().__init__(request, version, node)
+        self.native = NamedGroups((getattr(request, "group_id", ""),))
+
+    def serve(self, call: Any) -> Any:
+        """Give the response, or None where it comes later.
+
+        Raises:
+            RefusedError: This broker does not coordinate the group.
+        """
+        raise NotImplementedError
+
+    def answer(self, found: Any, throttle_ms: int) -> tuple[Any, ...]:
+        """The response is Kafka's already."""
+        response: tuple[Any, ...] = found
+        if throttle_ms:
+            response = found._replace(throttle_time_ms=throttle_ms)
+        return response
+
+    def refused(self, code: ErrorCode, detail: str) -> Any:
+        """Say the error of the request as a whole."""
+        del detail
+        return self.failed(group_code(code))
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Build the response that says an error."""
+        raise NotImplementedError
+
+    async def described(self, names: Iterable[str], one: Callable[[str], Any]) -> tuple[Any, ...]:
+        """Describe each group with ``one``; other requests have their turn in between."""
+        asked = self.request.include_authorized_operations
+        groups, turn = [], Turn(self.node.server, self.node.steady_s)
+        for name in names:
+            await turn.wait_if_over()
+            operations = self.operations("group", name, asked=asked)
+            groups.append(one(name)._replace(authorized_operations=operations))
+        return tuple(groups)
+
+
+class JoinGroup(GroupRequest):
+    """A member joins or rejoins."""
+
+    def serve(self, call: Any) -> Any:
+        """Answer when all members have joined."""
+        request, groups = self.request, self.groups
+        group = groups.of(request.group_id)
+        known = group.coordinator.shard.groups.get(group.name)
+        if known is not None and known.members:  # StreamBus's own clients are at work
+            return self.failed(KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+        rebalance_ms = request.rebalance_timeout_ms
+        if self.version < _REBALANCE_FROM:
+            rebalance_ms = request.session_timeout_ms
+        client_id = call.client_id
+        said = Joining(
+            request.member_id,
+            request.group_instance_id,
+            client_id,
+            call.connection.address,
+            request.session_timeout_ms / 1000,
+            max(rebalance_ms, 0) / 1000,
+            request.protocol_type,
+            {one.name: one.metadata for one in request.protocols},
+        )
+        later = Later(call)
+        group.classic.join(
+            said,
+            groups.now_s,
+            partial(self._tell, later, group.classic),
+            new_id=groups.new_member_id(client_id),
+            asks_twice=self.version >= _ASKS_TWICE_FROM,
+            can_skip=self.version >= _SKIPS_FROM,
+        )
+        groups.changed(group)
+        return None
+
+    def _tell(self, later: Later, classic: ClassicGroup, joined: Joined) -> None:
+        response = self._told(joined, classic.kind)
+        if joined.error or not (classic.has_news and classic.state is State.STABLE):
+            later.answer(response)
+            return
+        # A static member has a new id. A coordinator that does not know the id would fence it.
+        unknown = self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
+        self.groups.answer_later(
+            lambda problem: later.answer(response if problem is None else unknown)
+        )
+
+    def _told(self, joined: Joined, kind: str) -> join_group.JoinGroupResponse:
+        return join_group.JoinGroupResponse(
+            error_code=joined.error,
+            generation_id=joined.generation,
+            protocol_type=kind,
+            protocol_name=joined.protocol,
+            leader=joined.leader,
+            skip_assignment=joined.skips_assignment,
+            member_id=joined.member_id,
+            members=tuple(join_group.JoinGroupResponseMember(*one) for one in joined.members),
+        )
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Build the response that says an error."""
+        return join_group.JoinGroupResponse(error_code=code, member_id=self.request.member_id)
+
+
+class SyncGroup(GroupRequest):
+    """A member asks for its partitions; the leader brings those of all."""
+
+    def serve(self, call: Any) -> Any:
+        """Answer when the leader has dealt."""
+        request = self.request
+        group = self.groups.of(request.group_id)
+        if group.classic.is_replaced(request.member_id, request.group_instance_id):
+            return self.failed(KafkaErrorCode.FENCED_INSTANCE_ID)
+        classic = group.classic
+        if request.protocol_name not in (None, classic.protocol) and classic.protocol:
+            return self.failed(KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+        later = Later(call)
+        classic.sync(
+            request.member_id,
+            request.generation_id,
+            {one.member_id: one.assignment for one in request.assignments},
+            self.groups.now_s,
+            partial(self._tell, later, classic.kind, classic.protocol),
+        )
+        self.groups.changed(group)
+        return None
+
+    def _tell(self, later: Later, kind: str, protocol: str, synced: Synced) -> None:
+        response = sync_group.SyncGroupResponse(
+            error_code=synced.error,
+            protocol_type=kind,
+            protocol_name=protocol,
+            assignment=synced.assignment,
+        )
+        if synced.error:
+            later.answer(response)
+            return
+        unknown = self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
+        self.groups.answer_later(
+            lambda problem: later.answer(response if problem is None else unknown)
+        )
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Build the response that says an error."""
+        if code is KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS:  # a round in progress is lost
+            code = KafkaErrorCode.REBALANCE_IN_PROGRESS
+        return sync_group.SyncGroupResponse(error_code=code)
+
+
+class Heartbeat(GroupRequest):
+    """A member says that it lives."""
+
+    def serve(self, call: Any) -> Any:
+        """Tell the member whether it must rejoin."""
+        del call
+        request = self.request
+        group = self.groups.of(request.group_id)
+        if group.classic.is_replaced(request.member_id, request.group_instance_id):
+            return self.failed(KafkaErrorCode.FENCED_INSTANCE_ID)
+        code = group.classic.heartbeat(request.member_id, request.generation_id, self.groups.now_s)
+        return heartbeat.HeartbeatResponse(error_code=code)
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Build the response that says an error."""
+        if code is KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS:  # Java's members would give up
+            code = KafkaErrorCode.NONE
+        return heartbeat.HeartbeatResponse(error_code=code)
+
+
+class LeaveGroup(GroupRequest):
+    """Members leave."""
+
+    def serve(self, call: Any) -> Any:
+        """Let them go."""
+        del call
+        request, now_s = self.request, self.groups.now_s
+        group = self.groups.of(request.group_id)
+        if self.version < _MEMBERS_FROM:
+            code = group.classic.leave(request.member_id, None, now_s)
+            self.groups.changed(group)
+            return leave_group.LeaveGroupResponse(error_code=code)
+        answers = tuple(
+            leave_group.MemberResponse(
+                one.member_id,
+                one.group_instance_id,
+                group.classic.leave(one.member_id, one.group_instance_id, now_s),
+            )
+            for one in request.members
+        )
+        self.groups.changed(group)
+        return leave_group.LeaveGroupResponse(members=answers)
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Build the response that says an error."""
+        return leave_group.LeaveGroupResponse(error_code=code)

@@ -1,0 +1,267 @@
+"""Groups whose coordinator assigns the partitions (KIP-848): `group.protocol=consumer`.
+
+StreamBus's own groups work like this. So members of KIP-848 are ordinary members of them, beside
+clients of the other kind. Only the messages differ: see `holdings`.
+
+While a group has members of the older protocol, the newer ones are told to wait. So a rolling
+restart changes a group over: the last of the old members hands it to the new ones.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.controller.authorizer import is_allowed
+from streambus_broker.errors import RefusedError
+from streambus_broker.kafka.group.classic import State
+from streambus_broker.kafka.group.classic_requests import GroupRequest, NamedGroups
+from streambus_broker.kafka.group.service import group_code
+from streambus_broker.kafka.patterns import PatternError
+from streambus_broker.kafka.topic_ids import names_by_id
+from streambus_protocol import (
+    ApiKey,
+    ErrorCode,
+    GroupHeartbeatRequest,
+    GroupHeartbeatResponse,
+    NamedTuple,
+)
+from streambus_protocol.kafka import KafkaErrorCode
+from streambus_protocol.kafka.messages import consumer_group_describe, consumer_group_heartbeat
+
+if TYPE_CHECKING:
+    from streambus_broker.coordinators.shard import Group
+    from streambus_broker.kafka.group.member_assignment import Holding, Partition
+    from streambus_broker.kafka.group.service import KafkaGroup
+    from streambus_broker.partitions.node import Node
+
+_JOINS, _LEAVES, _COMES_BACK = 0, -1, -2
+INTERVAL_MS = 1000
+"""Between two heartbeats: a partition moves in two or three of them."""
+_UNIFORM, _RANGE = _ASSIGNORS = ("uniform", "range")
+EPOCH_MAX = 2**31 - 1
+_NOTHING = ""
+"""The name of no topic, for a member that wants none."""
+_CODES = {
+    ErrorCode.UNKNOWN_MEMBER: KafkaErrorCode.UNKNOWN_MEMBER_ID,
+    ErrorCode.DUPLICATE_MEMBER: KafkaErrorCode.UNRELEASED_INSTANCE_ID,
+    ErrorCode.GROUP_NOT_EMPTY: KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS,  # it waits
+    ErrorCode.INVALID_REQUEST: KafkaErrorCode.INVALID_REQUEST,
+}
+
+
+class _Subscription(NamedTuple):
+    """A member's group and topics, for authorisation."""
+
+    group: str
+    topics: tuple[str, ...]
+
+
+class ConsumerHeartbeat(GroupRequest):
+    """A member's heartbeat, which is answered with its assignment."""
+
+    api = ApiKey.GROUP_HEARTBEAT
+
+    def __init__(self, request: Any, version: int, node: Node) -> None:
+        super().__init__(request, version, node)
+        self.native = _Subscription(request.group_id, request.subscribed_topic_names or ())
+        self._member_id = request.member_id
+        self._group: KafkaGroup | None = None
+
+    def serve(self, call: Any) -> Any:
+        """Answer once the member's assignment is committed."""
+        request, epoch = self.request, self.request.member_epoch
+        if request.server_assignor not in (None, *_ASSIGNORS):
+            return self.failed(KafkaErrorCode.UNSUPPORTED_ASSIGNOR)
+        group = self._group = self.groups.of(request.group_id)
+        member_id = self._member_id = request.member_id or self.groups.new_member_id(call.client_id)
+        if epoch == _COMES_BACK:
+            self.groups.expect_back(group, member_id)
+            return consumer_group_heartbeat.ConsumerGroupHeartbeatResponse(
+                member_id=member_id, member_epoch=epoch
+            )
+        holding = self.groups.holding(group, member_id)
+        was_partial, holding.is_partial = holding.is_partial, False
+        if was_partial and epoch > _JOINS and request.rebalance_timeout_ms < 0:
+            # Clients omit unchanged fields, and send all of them again after this error.
+            self.groups.give_time(group, member_id, holding.rebalance_s)
+            return self.failed(KafkaErrorCode.NOT_COORDINATOR)
+        if epoch == _JOINS:
+            holding.begin()
+        self._note(holding)
+        try:
+            topics = self._wanted(holding, call)
+        except PatternError as error:
+            code = KafkaErrorCode.INVALID_REGULAR_EXPRESSION
+            return self.failed(code)._replace(error_message=str(error))
+        names = names_by_id(self.node)
+        if request.server_assignor is not None:
+            self.groups.deal_by(group, by_range=request.server_assignor == _RANGE)
+        owned = request.topic_partitions
+        owned = None if owned is None else {
+            (names.get(bytes(topic.topic_id), ""), number)
+            for topic in owned for number in topic.partitions
+        }  # fmt: skip
+        group.coordinator.heartbeat(
+            call,
+            GroupHeartbeatRequest(
+                request.group_id, "consumer", member_id, int(self.groups.now_s * 1e6),
+                epoch == _JOINS, epoch == _LEAVES, holding.name, call.client_id, holding.rack,
+                topics, *holding.epochs(owned), takes_more=True, busy_ms=0, wait_max_ms=0,
+            ),
+        )  # fmt: skip
+        self.groups.give_time(group, member_id, holding.rebalance_s)
+        return None
+
+    def _note(self, holding: Holding) -> None:
+        """Store the request's fields; None means that a field has not changed."""
+        request = self.request
+        if request.rebalance_timeout_ms >= 0:
+            holding.rebalance_s = request.rebalance_timeout_ms / 1000
+        if request.instance_id is not None:
+            holding.name = request.instance_id
+        if request.rack_id is not None:
+            holding.rack = request.rack_id or None
+        if request.subscribed_topic_names is not None:
+            holding.topics = request.subscribed_topic_names
+        if request.subscribed_topic_regex is not None:
+            holding.pattern = request.subscribed_topic_regex
+
+    def _wanted(self, holding: Holding, call: Any) -> tuple[str, ...]:
+        """The names of the topics that a member reads now.
+
+        Raises:
+            PatternError: Its regular expression is invalid.
+        """
+        if not holding.pattern:
+            return holding.topics or (_NOTHING,)
+        state, caller = self.node.state, call.connection.principal
+        matching = (
+            name
+            for name in self.groups.matching(holding.pattern)
+            if is_allowed(state, caller, "read", "topic", name)
+        )
+        return tuple(dict.fromkeys((*holding.topics, *matching))) or (_NOTHING,)
+
+    def answer(self, found: Any, throttle_ms: int) -> Any:
+        """Say which partitions the member may read."""
+        if not isinstance(found, GroupHeartbeatResponse):
+            return super().answer(found, throttle_ms)
+        group, epoch = self._group, self.request.member_epoch
+        assert group is not None, "it was served"
+        response = consumer_group_heartbeat.ConsumerGroupHeartbeatResponse(
+            throttle_ms, member_id=self._member_id, member_epoch=epoch
+        )
+        if epoch == _LEAVES:
+            self.groups.forget(group, self._member_id)
+            return response
+        known = group.coordinator.shard.groups.get(group.name)
+        request = self.request
+        wants_all = epoch == _JOINS or (
+            request.topic_partitions is not None and request.rebalance_timeout_ms >= 0
+        )
+        holding = self.groups.holding(group, self._member_id)
+        partitions = holding.learn(found, wants_all=wants_all)
+        return response._replace(
+            member_epoch=epoch_of(known),
+            heartbeat_interval_ms=INTERVAL_MS,
+            assignment=None if partitions is None else self._assignment(partitions),
+        )
+
+    def _assignment(self, partitions: frozenset[Partition]) -> consumer_group_heartbeat.Assignment:
+        topics: dict[str, list[int]] = {}
+        for name, number in sorted(partitions):
+            topics.setdefault(name, []).append(number)
+        known = self.node.state.topics
+        return consumer_group_heartbeat.Assignment(
+            tuple(
+                consumer_group_heartbeat.TopicPartitions(known[name].topic_id, tuple(numbers))
+                for name, numbers in topics.items()
+                if name in known
+            )
+        )
+
+    def refused(self, code: ErrorCode, detail: str) -> Any:
+        """Build the error response, with its message."""
+        found = _CODES.get(ErrorCode(code)) or group_code(code)
+        return self.failed(found)._replace(error_message=detail)
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Build the response for an error."""
+        return consumer_group_heartbeat.ConsumerGroupHeartbeatResponse(error_code=code)
+
+
+def epoch_of(group: Group | None) -> int:
+    """The epoch reported to members: it rises whenever a partition changes its owner."""
+    value = None if group is None else group.value
+    return 1 if value is None else min(max(1, value.epoch), EPOCH_MAX)
+
+
+class DescribeConsumerGroups(GroupRequest):
+    """Describes the groups whose coordinator assigns the partitions."""
+
+    api = ApiKey.DESCRIBE_GROUPS
+
+    def __init__(self, request: Any, version: int, node: Node) -> None:
+        super().__init__(request, version, node)
+        self.native = NamedGroups(tuple(request.group_ids))
+
+    async def serve(self, call: Any) -> Any:
+        """Describe each group."""
+        del call
+        groups = await self.described(self.request.group_ids, self._one)
+        return consumer_group_describe.ConsumerGroupDescribeResponse(groups=groups)
+
+    def _one(self, name: str) -> consumer_group_describe.DescribedGroup:
+        kind = consumer_group_describe.DescribedGroup
+        try:
+            group = self.groups.of(name)
+        except RefusedError as error:
+            return kind(group_code(error.code), error.detail, name)
+        known = group.coordinator.shard.groups.get(name)
+        if known is None or not known.members:  # tools ask for one of the older protocol then
+            detail = f"group {name!r} has no members whose coordinator deals the partitions"
+            return kind(KafkaErrorCode.GROUP_ID_NOT_FOUND, detail, name)
+        if not self._may_see_topics(known):  # KAFKA-18813
+            detail = f"group {name!r} reads a topic that you may not see"
+            return kind(KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED, detail, name)
+        epoch = epoch_of(known)
+        attendance = group.coordinator.attendance(name)
+        state = "Reconciling" if attendance.asked_back else State.STABLE
+        return kind(
+            0, None, name, state, epoch, epoch, _RANGE if attendance.by_range else _UNIFORM,
+            tuple(self._member(known, member_id, epoch) for member_id in known.members),
+        )  # fmt: skip
+
+    def _may_see_topics(self, group: Group) -> bool:
+        """Whether the caller may see every topic that a member reads, or subscribes to."""
+        topics = {topic for member in group.members.values() for topic in member.topics}
+        topics |= {claim.topic for claim in group.claims.values() if claim.owner in group.members}
+        state = self.node.state
+        return all(is_allowed(state, self.caller, "describe", "topic", each) for each in topics)
+
+    def _member(self, group: Group, member_id: str, epoch: int) -> consumer_group_describe.Member:
+        member = group.members[member_id]
+        topics: dict[str, list[int]] = {}
+        for partition_id in group.owned.get(member_id, ()):
+            claim = group.claims[partition_id]
+            topics.setdefault(claim.topic, []).append(claim.partition)
+        known = self.node.state.topics
+        reads = consumer_group_describe.Assignment(
+            tuple(
+                consumer_group_describe.TopicPartitions(
+                    known[name].topic_id, name, tuple(sorted(numbers))
+                )
+                for name, numbers in topics.items()
+                if name in known
+            )
+        )
+        return consumer_group_describe.Member(
+            member_id, member.name, member.rack, epoch, member.client_id, member.host,
+            member.topics, None, reads, reads, member_type=1,
+        )  # fmt: skip
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Build a response with the same error for every group."""
+        kind = consumer_group_describe.DescribedGroup
+        groups = tuple(kind(code, group_id=name) for name in self.request.group_ids)
+        return consumer_group_describe.ConsumerGroupDescribeResponse(groups=groups)

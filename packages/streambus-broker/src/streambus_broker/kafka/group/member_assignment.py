@@ -1,0 +1,103 @@
+"""The partitions of a member under KIP-848 (server-side assignment), as its coordinator sees them.
+
+Pure.
+
+Such a member speaks of partitions, and StreamBus's own groups of claims: each ownership has its own
+epoch. The broker keeps a member's claims for it, so that both kinds of client are members of the
+same groups. A successor of the coordinator takes them from its log.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.coordinators.group.sessions import RETURN_S
+from streambus_protocol import NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from streambus_protocol import GroupHeartbeatResponse
+
+Partition = tuple[str, int]
+"""Topic and number."""
+
+
+class Epochs(NamedTuple):
+    """The claims that a heartbeat reports: see `GroupHeartbeatRequest`."""
+
+    held: tuple[int, ...]
+    returning: tuple[int, ...]
+    returned: tuple[int, ...]
+
+
+class Holding:
+    """One member.
+
+    Attributes:
+        topics: The names that it reads.
+        pattern: The regular expression for further ones; empty for none.
+        name: Its fixed name, or None.
+        rack: Where it is, or None.
+        rebalance_s: How long it may take to give a partition back.
+        is_partial: Whether it comes from the log, which lacks pattern, assignor and timeout.
+    """
+
+    def __init__(self) -> None:
+        self.topics: tuple[str, ...] = ()
+        self.pattern = ""
+        self.name: str | None = None
+        self.rack: str | None = None
+        self.rebalance_s = RETURN_S
+        self.is_partial = False
+        self._claims: dict[int, Partition] = {}
+        self._asked: set[int] = set()
+        self._told: dict[int, Partition] | None = None
+        self._may_read: set[Partition] = set()  # reported by the member, or told to it
+
+    def inherit(self, claims: Mapping[int, Partition]) -> None:
+        """Take the claims of an earlier coordinator, which may have told the member of them."""
+        self._claims, self._may_read = dict(claims), set(claims.values())
+        self.is_partial = True
+
+    def begin(self) -> None:
+        """Drop all claims: the member joins or rejoins."""
+        self._claims.clear()
+        self._asked.clear()
+        self._may_read.clear()
+        self._told = None
+
+    def epochs(self, owned: Collection[Partition] | None) -> Epochs:
+        """Translate the member's partitions into claim epochs; None means unchanged.
+
+        It gives a claim back when it was asked to, and does not name the partition any more. A
+        claim of which it was never told goes back at once.
+        """
+        if owned is not None:
+            self._may_read = {*owned, *(self._told or {}).values()}
+        held = tuple(epoch for epoch in self._claims if epoch not in self._asked)
+        returned = tuple(
+            epoch for epoch in self._asked if self._claims.get(epoch) not in self._may_read
+        )
+        return Epochs(held, tuple(self._asked), returned)
+
+    def learn(
+        self, answer: GroupHeartbeatResponse, *, wants_all: bool
+    ) -> frozenset[Partition] | None:
+        """Apply the coordinator's answer; return the partitions that the member may now read.
+
+        Returns None if the assignment is unchanged, unless the member ``wants_all``.
+        """
+        for claim in answer.gained:
+            self._claims[claim.epoch] = (claim.topic, claim.partition)
+        self._asked.update(answer.asked_back)
+        for epoch in answer.taken:
+            self._claims.pop(epoch, None)
+            self._asked.discard(epoch)
+        # Claims are compared, not names: a topic that was made again has another id.
+        now = {epoch: each for epoch, each in self._claims.items() if epoch not in self._asked}
+        if now == self._told and not wants_all:
+            return None
+        self._told = now
+        self._may_read.update(now.values())
+        return frozenset(now.values())

@@ -1,0 +1,353 @@
+"""OffsetCommit, OffsetFetch, and FindCoordinator: how far groups are, and which broker knows."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.controller.authorizer import is_allowed
+from streambus_broker.coordinators.group.offsets import Kept
+from streambus_broker.errors import RefusedError
+from streambus_broker.kafka.group.classic import State
+from streambus_broker.kafka.group.classic_requests import GroupRequest, NamedGroups
+from streambus_broker.kafka.group.consumer_requests import EPOCH_MAX
+from streambus_broker.kafka.topic_ids import NO_ID
+from streambus_broker.kafka.translation import Translation
+from streambus_broker.network.calls import Later
+from streambus_broker.requests.authorizer import Operation
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    ApiKey,
+    ErrorCode,
+    MetadataRequest,
+    MetadataResponse,
+    coordination_partition,
+)
+from streambus_protocol.kafka import KafkaErrorCode
+from streambus_protocol.kafka.messages import find_coordinator, offset_commit, offset_fetch
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_broker.coordinators.coordinator import Coordinator
+    from streambus_broker.coordinators.shard import Group
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.security.principal import Principal
+
+_GROUP, _TRANSACTION = 0, 1
+_BATCH_FROM = 4
+_GROUPS_FROM = 8
+_METADATA_CHARACTERS_MAX = 4096
+_NO_GENERATION = -1
+_EARLIEST = -2
+"""KafkaJS commits this offset for "earliest". As a claim's offset it would mean "expired", so the
+claim has no offset, and keeps this value as its leader epoch."""
+
+
+class FindCoordinator(Translation):
+    """Which broker coordinates groups and transactions: it leads a partition of one log."""
+
+    api = ApiKey.METADATA
+
+    def __init__(self, request: Any, version: int, node: Node) -> None:
+        super().__init__(request, version, node)
+        self.native = MetadataRequest((COORDINATION_TOPIC,))
+
+    def answer(self, found: Any, throttle_ms: int) -> find_coordinator.FindCoordinatorResponse:
+        """Name the brokers."""
+        is_batch = self.version >= _BATCH_FROM
+        keys = self.request.coordinator_keys if is_batch else (self.request.key,)
+        answers = tuple(self._one(key, found) for key in keys)
+        if is_batch:
+            return find_coordinator.FindCoordinatorResponse(throttle_ms, coordinators=answers)
+        _, node_id, host, port, code, detail = answers[0]
+        return find_coordinator.FindCoordinatorResponse(
+            throttle_ms, code, detail, node_id, host, port
+        )
+
+    def _one(self, key: str, found: Any) -> find_coordinator.Coordinator:
+        if self.request.key_type not in (_GROUP, _TRANSACTION):
+            detail = "only groups and transactions have coordinators here"
+            code = KafkaErrorCode.INVALID_REQUEST
+            return find_coordinator.Coordinator(key, -1, "", -1, code, detail)
+        partitions = found.topics[0].partitions if found.topics else ()
+        number = coordination_partition(key)
+        leader = partitions[number].leader if number < len(partitions) else -1
+        broker = self.node.state.brokers.get(leader)
+        if broker is None or not broker.kafka_port:
+            detail = "the coordinator is not known at the moment; try again"
+            code = KafkaErrorCode.COORDINATOR_NOT_AVAILABLE
+            return find_coordinator.Coordinator(key, -1, "", -1, code, detail)
+        return find_coordinator.Coordinator(
+            key, leader, broker.kafka_host, broker.kafka_port, 0, None
+        )
+
+    def refused(self, code: ErrorCode, detail: str) -> Any:
+        """Name nobody."""
+        del code, detail
+        return MetadataResponse("", -1, (), ())
+
+
+class OffsetCommit(GroupRequest):
+    """A member says how far it is, or a client without a group does."""
+
+    def serve(self, call: Any) -> Any:
+        """Store the offsets; answer when they are committed."""
+        request = self.request
+        group = self.groups.of(request.group_id)
+        known = group.coordinator.shard.groups.get(group.name)
+        problem = self._problem(group.classic, known)
+        if problem:
+            return self.failed(KafkaErrorCode(problem))
+        codes, kept = self._chosen(call, known)
+        self.groups.commit(group, kept, partial(self._tell, Later(call), codes))
+        return None
+
+    def _chosen(self, call: Any, known: Group | None) -> tuple[list[int], list[Kept]]:
+        """Return an error code for each partition, and the offsets to store."""
+        request = self.request
+        codes: list[int] = []
+        kept = []
+        state, caller = self.node.state, call.connection.principal
+        for topic in request.topics:
+            if not topic.name:
+                codes += [KafkaErrorCode.UNKNOWN_TOPIC_ID] * len(topic.partitions)
+                continue
+            if not is_allowed(state, caller, "read", "topic", topic.name):
+                call.note_refusal(f"topic {topic.name}")
+                codes += [KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED] * len(topic.partitions)
+                continue
+            for one in topic.partitions:
+                metadata = one.committed_metadata or ""
+                if len(metadata) > _METADATA_CHARACTERS_MAX:
+                    codes.append(KafkaErrorCode.OFFSET_METADATA_TOO_LARGE)
+                    continue
+                try:
+                    partition_id = self.groups.placed(topic.name, one.partition_index)
+                except RefusedError:
+                    codes.append(KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+                    continue
+                if known is not None and self._is_stale(known, partition_id):
+                    codes.append(KafkaErrorCode.STALE_MEMBER_EPOCH)
+                    continue
+                codes.append(0)
+                kept.append(
+                    Kept(
+                        partition_id,
+                        topic.name,
+                        one.partition_index,
+                        max(-1, one.committed_offset),
+                        _kept_epoch(one.committed_offset, one.committed_leader_epoch),
+                        metadata,
+                    )
+                )
+        return codes, kept
+
+    def _is_stale(self, group: Group, partition_id: int) -> bool:
+        """Whether the partition has changed its owner since the sender's epoch (KIP-1251)."""
+        member_id: str = self.request.member_id
+        epoch: int = self.request.generation_id_or_member_epoch
+        claim, member = group.claims.get(partition_id), group.members.get(member_id)
+        if claim is None:
+            return False
+        if member is None or claim.topic not in member.topics:
+            return claim.owner in group.members and claim.owner != member_id
+        return claim.owner != member_id or epoch < min(claim.epoch, EPOCH_MAX)
+
+    def _problem(self, classic: Any, native: Group | None) -> int:
+        """Say why offsets are not taken from this client."""
+        request = self.request
+        generation = request.generation_id_or_member_epoch
+        if generation == _NO_GENERATION and not request.member_id:
+            busy = classic.members or (native is not None and native.members)
+            return KafkaErrorCode.UNKNOWN_MEMBER_ID if busy else 0
+        if native is not None and request.member_id in native.members:
+            return 0  # its coordinator knows its partitions: see `serve`
+        if classic.is_replaced(request.member_id, request.group_instance_id):
+            return KafkaErrorCode.FENCED_INSTANCE_ID
+        problem: int = classic.check(request.member_id, generation)
+        if not problem:
+            classic.members[request.member_id].heard_s = self.groups.now_s
+            if classic.state is State.COMPLETING:
+                return KafkaErrorCode.REBALANCE_IN_PROGRESS
+        return problem
+
+    def _tell(self, later: Later, codes: list[int], problem: str | None) -> None:
+        if problem is not None:
+            later.answer(self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE))
+        else:
+            later.answer(self._response(iter(codes)))
+
+    def _response(self, codes: Iterable[int]) -> offset_commit.OffsetCommitResponse:
+        code = iter(codes)
+        return offset_commit.OffsetCommitResponse(
+            topics=tuple(
+                offset_commit.OffsetCommitResponseTopic(
+                    topic.name,
+                    topic.topic_id,
+                    tuple(
+                        offset_commit.OffsetCommitResponsePartition(one.partition_index, next(code))
+                        for one in topic.partitions
+                    ),
+                )
+                for topic in self.request.topics
+            )
+        )
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Build the response that says an error of every partition."""
+        count = sum(len(topic.partitions) for topic in self.request.topics)
+        return self._response([code] * count)
+
+
+def _kept_epoch(offset: int, leader_epoch: int) -> int:
+    """The leader epoch to store with a committed offset.
+
+    No partition has the epoch 0: Sarama and kafka-go send it where they know none. A consumer that
+    validated its position with it (KIP-320) would return to the start of the log.
+    """
+    if offset == _EARLIEST:
+        return _EARLIEST
+    return leader_epoch if leader_epoch > 0 else -1
+
+
+class OffsetFetch(GroupRequest):
+    """Asks how far groups are. Every partition that is asked for is in the answer."""
+
+    operation = Operation.DESCRIBE
+
+    def __init__(self, request: Any, version: int, node: Node) -> None:
+        super().__init__(request, version, node)
+        if version >= _GROUPS_FROM:
+            self.native = NamedGroups(tuple(each.group_id for each in request.groups))
+        self._caller: Principal | None = None
+        self._coordinators: dict[str, Coordinator] = {}
+
+    def serve(self, call: Any) -> Any:
+        """Read the offsets now, and answer once they are committed.
+
+        After the wait, the state may hold newer offsets, or the lease may have lapsed.
+        """
+        self._caller = call.connection.principal
+        self._coordinators = {name: self.groups.of(name).coordinator for name in self.native.groups}
+        waiting = dict.fromkeys(self._coordinators.values())
+        response = self._one() if self.version < _GROUPS_FROM else self._several()
+        later, missing = Later(call), len(waiting)
+
+        def told(problem: str | None) -> None:
+            nonlocal missing
+            missing -= 1
+            if problem and missing >= 0:
+                missing = -1
+                later.answer(self.failed(KafkaErrorCode.NOT_COORDINATOR))
+            elif missing == 0:
+                later.answer(response)
+
+        for coordinator in waiting:
+            coordinator.when_committed(told)
+        if not waiting:
+            later.answer(response)
+        return None
+
+    def _one(self) -> offset_fetch.OffsetFetchResponse:
+        found = self._offsets(self.request.group_id, self.request.topics)
+        topics = tuple(
+            offset_fetch.OffsetFetchResponseTopic(
+                name, tuple(offset_fetch.OffsetFetchResponsePartition(*one) for one in partitions)
+            )
+            for name, _, partitions in found
+        )
+        return offset_fetch.OffsetFetchResponse(topics=topics)
+
+    def _several(self) -> offset_fetch.OffsetFetchResponse:
+        return offset_fetch.OffsetFetchResponse(
+            groups=tuple(
+                offset_fetch.OffsetFetchResponseGroup(
+                    each.group_id,
+                    tuple(
+                        offset_fetch.OffsetFetchResponseTopics(
+                            name,
+                            topic_id,
+                            tuple(
+                                offset_fetch.OffsetFetchResponsePartitions(*one)
+                                for one in partitions
+                            ),
+                        )
+                        for name, topic_id, partitions in self._offsets(each.group_id, each.topics)
+                    ),
+                )
+                for each in self.request.groups
+            )
+        )
+
+    def _offsets(
+        self, name: str, topics: Any
+    ) -> list[tuple[str, bytes, list[tuple[int, int, int, str, int]]]]:
+        """Name, id and partitions of each topic: offset, leader epoch, metadata and error.
+
+        Offsets of a deleted topic are not those of a new one with its name.
+        """
+        shard = self._coordinators[name].shard
+        group = shard.groups.get(name)
+        claims = {} if group is None else group.claims
+        unstable = shard.transactions.unstable(name) if self.request.require_stable else set()
+        known = self.groups.coordinators.catalogue().topics
+        if topics is None:
+            wanted = [
+                (topic, NO_ID, [p.partition for p in known[topic] if p.partition_id in claims])
+                for topic in sorted({claim.topic for claim in claims.values()})
+                if topic in known
+                and is_allowed(self.node.state, self._caller, "describe", "topic", topic)
+            ]
+        else:
+            wanted = [
+                (one.name, getattr(one, "topic_id", NO_ID), list(one.partition_indexes))
+                for one in topics
+            ]
+        found = []
+        for topic, topic_id, partitions in wanted:
+            placed = known.get(topic, ())
+            rows = []
+            if topic and not is_allowed(self.node.state, self._caller, "describe", "topic", topic):
+                denied = int(KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED)
+                found.append((topic, topic_id, [(each, -1, -1, "", denied) for each in partitions]))
+                continue
+            for partition in partitions:
+                there = 0 <= partition < len(placed)
+                if there and placed[partition].partition_id in unstable:
+                    row = (partition, -1, -1, "", int(KafkaErrorCode.UNSTABLE_OFFSET_COMMIT))
+                    rows.append(row)
+                    continue
+                claim = claims.get(placed[partition].partition_id) if there else None
+                if claim is not None and claim.offset >= 0:
+                    row = (partition, claim.offset, claim.leader_epoch, claim.metadata, 0)
+                    rows.append(row)
+                elif claim is not None and claim.leader_epoch == _EARLIEST:
+                    rows.append((partition, _EARLIEST, -1, claim.metadata, 0))
+                elif topics is not None:
+                    error = 0 if topic else KafkaErrorCode.UNKNOWN_TOPIC_ID
+                    rows.append((partition, -1, -1, "", error))
+            if rows or topics is not None:
+                record = self.node.state.topics.get(topic)
+                found.append((topic, topic_id if record is None else record.topic_id, rows))
+        return found
+
+    def failed(self, code: KafkaErrorCode) -> Any:
+        """Build the response that says an error of every group."""
+        if self.version < _GROUPS_FROM:
+            topics = tuple(  # version 1 has no other place for an error
+                offset_fetch.OffsetFetchResponseTopic(
+                    topic.name,
+                    tuple(
+                        offset_fetch.OffsetFetchResponsePartition(one, -1, -1, "", code)
+                        for one in topic.partition_indexes
+                    ),
+                )
+                for topic in self.request.topics or ()
+            )
+            return offset_fetch.OffsetFetchResponse(topics=topics, error_code=code)
+        groups = tuple(
+            offset_fetch.OffsetFetchResponseGroup(each.group_id, error_code=code)
+            for each in self.request.groups
+        )
+        return offset_fetch.OffsetFetchResponse(groups=groups)

@@ -1,0 +1,276 @@
+"""The groups of Kafka's clients on this broker: their members here, their offsets in the log.
+
+Offsets are those of StreamBus's own groups: clients of the other kind can take a group over and
+continue at its offsets. While a group has members of one kind, the other kind is refused.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary
+
+from streambus_broker.controller.commands import TakeProducerIds
+from streambus_broker.coordinators.group.membership import check_name
+from streambus_broker.coordinators.group.offsets import Kept, keep_round
+from streambus_broker.coordinators.group.sessions import Patience
+from streambus_broker.errors import RefusedError
+from streambus_broker.kafka.group.classic import ClassicGroup
+from streambus_broker.kafka.group.member_assignment import Holding
+from streambus_broker.kafka.offsets_topic import other_name
+from streambus_broker.kafka.patterns import Pattern
+from streambus_broker.requests.producer_ids import ProducerIds
+from streambus_protocol import ErrorCode, NamedTuple
+from streambus_protocol.kafka import KafkaErrorCode
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Callable, Iterator, Sequence
+
+    from streambus_broker.coordinators.coordinator import Coordinator
+    from streambus_broker.coordinators.group.membership import Catalogue
+    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.partitions.node import Node
+
+SESSION_S = 45.0
+"""Kafka's default session timeout: its programs pause for longer than StreamBus's."""
+BROKEN_S = 6.0
+"""Time to connect again: the next heartbeat does so, and waits longer after each failure."""
+_PATTERNS_MAX = 1_000
+_CODES = {
+    ErrorCode.OFFSET_NOT_AVAILABLE: KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+    ErrorCode.NOT_ENOUGH_REPLICAS: KafkaErrorCode.COORDINATOR_NOT_AVAILABLE,
+    ErrorCode.GROUP_NOT_EMPTY: KafkaErrorCode.NON_EMPTY_GROUP,
+    ErrorCode.INVALID_REQUEST: KafkaErrorCode.INVALID_GROUP_ID,
+    ErrorCode.NOT_ALLOWED: KafkaErrorCode.GROUP_AUTHORIZATION_FAILED,
+    ErrorCode.UNKNOWN_GROUP: KafkaErrorCode.GROUP_ID_NOT_FOUND,
+}
+
+
+def group_code(code: int) -> KafkaErrorCode:
+    """Kafka's code for a coordinator's refusal; NOT_COORDINATOR by default."""
+    return _CODES.get(ErrorCode(code), KafkaErrorCode.NOT_COORDINATOR)
+
+
+class KafkaGroup(NamedTuple):
+    """A group and its coordinator.
+
+    Attributes:
+        coordinator: the group's coordinator, which stores the offsets.
+        name: the group's name.
+        classic: its members.
+    """
+
+    coordinator: Coordinator
+    name: str
+    classic: ClassicGroup
+
+
+class KafkaGroups:
+    """Keeps the membership and the timers of Kafka clients' groups.
+
+    Args:
+        node: This broker.
+        coordinators: This broker's coordinators.
+
+    Attributes:
+        coordinators: This broker's coordinators.
+        producer_ids: Gives ids to producers.
+    """
+
+    def __init__(self, node: Node, coordinators: Coordinators) -> None:
+        self.coordinators = coordinators
+        self._node = node
+        self._known: WeakKeyDictionary[Coordinator, dict[str, ClassicGroup]] = WeakKeyDictionary()
+        self._timers: dict[tuple[Coordinator, str], asyncio.TimerHandle] = {}
+        self._answers: list[Callable[[str | None], None]] = []
+        self._holdings: WeakKeyDictionary[Coordinator, dict[tuple[str, str], Holding]] = (
+            WeakKeyDictionary()
+        )
+        self._kept: WeakKeyDictionary[Coordinator, int] = WeakKeyDictionary()  # by the last drop
+        self._patterns: dict[str, tuple[Catalogue, list[str]]] = {}
+        coordinators.on_read = self._meet
+        self.producer_ids = ProducerIds(
+            lambda count: node.propose(TakeProducerIds(count)),
+            lambda: node.state.next_producer_id,
+            node.random,
+        )
+
+    @property
+    def now_s(self) -> float:
+        """The clock of memberships."""
+        return self._node.loop.time()
+
+    def new_member_id(self, client_id: str) -> str:
+        """Draw an id."""
+        return f"{client_id or 'member'}-{self._node.random.getrandbits(96):024x}"
+
+    def of(self, name: str) -> KafkaGroup:
+        """The group of this name.
+
+        Raises:
+            RefusedError: Another broker coordinates it, or the name is invalid.
+        """
+        check_name(name)
+        coordinator = self.coordinators.of(name)
+        classic = self._meet(coordinator).get(name) or ClassicGroup()
+        return KafkaGroup(coordinator, name, classic)
+
+    def _meet(self, coordinator: Coordinator) -> dict[str, ClassicGroup]:
+        """Continue with the groups that a new coordinator has found in its log."""
+        known = self._known.get(coordinator)
+        if known is None:
+            known = self._known[coordinator] = {}
+            for name, group in list(coordinator.shard.groups.items()):
+                if group.classic is not None:
+                    kind = "consumer" if group.value is None else group.value.kind
+                    classic = ClassicGroup.restored(kind, group.classic, self.now_s)
+                    self.changed(KafkaGroup(coordinator, name, classic))
+        return known
+
+    def all(self) -> Iterator[tuple[str, ClassicGroup]]:
+        """Every group that has members."""
+        for coordinator, groups in list(self._known.items()):
+            if coordinator.in_office:
+                yield from list(groups.items())
+
+    def answer_later(self, answer: Callable[[str | None], None]) -> None:
+        """Call back once the next change is stored: with None, or with why that is unknown."""
+        self._answers.append(answer)
+
+    def changed(self, group: KafkaGroup) -> None:
+        """Store a changed group, and keep it as long as it has members."""
+        coordinator, name, classic = group
+        known = self._known.setdefault(coordinator, {})
+        answers, self._answers = self._answers, []
+        try:
+            self._store_round(group)
+        except RefusedError as error:  # tried again by the next look
+            for answer in answers:
+                answer(error.detail)
+        else:
+            for answer in answers:
+                coordinator.when_committed(answer)
+        due_s = classic.next_due()
+        if classic.members or classic.has_news or due_s != float("inf"):
+            known[name] = classic
+            coordinator.foreign.add(name)
+        else:
+            known.pop(name, None)
+            coordinator.foreign.discard(name)
+        timer = self._timers.pop((coordinator, name), None)
+        if timer is not None:
+            timer.cancel()
+        if name in known:
+            look_s = min(due_s, self.now_s + 1.0)  # a coordinator may end without a word
+            self._timers[coordinator, name] = self._node.loop.call_at(look_s, self._look, group)
+
+    # --- members of KIP-848 --------------------------------------------------------------------
+
+    def holding(self, group: KafkaGroup, member_id: str) -> Holding:
+        """A member's claims; after a change of coordinator, those that the log gives it."""
+        known = self._holdings.setdefault(group.coordinator, {})
+        holding = known.get((group.name, member_id))
+        if holding is None:
+            self._drop_departed(group.coordinator)
+            holding = known[group.name, member_id] = Holding()
+            entries = group.coordinator.shard.groups.get(group.name)
+            if entries is not None and member_id in entries.members:
+                holding.name, _, _, holding.rack, holding.topics = entries.members[member_id]
+                claims = (entries.claims[each] for each in entries.owned.get(member_id, ()))
+                holding.inherit({each.epoch: (each.topic, each.partition) for each in claims})
+        return holding
+
+    def _drop_departed(self, coordinator: Coordinator) -> None:
+        """Forget expelled and refused members, each time the holdings have doubled."""
+        known, groups = self._holdings[coordinator], coordinator.shard.groups
+        if len(known) > 2 * self._kept.get(coordinator, 0):
+            for name, member_id in list(known):
+                if name not in groups or member_id not in groups[name].members:
+                    del known[name, member_id]
+            self._kept[coordinator] = len(known)
+
+    def give_time(self, group: KafkaGroup, member_id: str, rebalance_s: float) -> None:
+        """Give a Kafka member the timeouts that its program expects."""
+        presence = group.coordinator.attendance(group.name).present.get(member_id)
+        if presence is not None:
+            presence.patience = Patience(SESSION_S, BROKEN_S, rebalance_s)
+
+    def deal_by(self, group: KafkaGroup, *, by_range: bool) -> None:
+        """Choose a group's assignor; the last member to ask decides."""
+        attendance = group.coordinator.attendance(group.name)
+        if attendance.by_range is not by_range:
+            attendance.by_range, attendance.settled = by_range, False
+
+    def forget(self, group: KafkaGroup, member_id: str) -> None:
+        """A member has left."""
+        self._holdings.setdefault(group.coordinator, {}).pop((group.name, member_id), None)
+
+    def expect_back(self, group: KafkaGroup, member_id: str) -> None:
+        """A member with a fixed name ends, and will come back under another id (KIP-345)."""
+        presence = group.coordinator.attendance(group.name).present.get(member_id)
+        if presence is not None:
+            presence.broken_s = self.now_s
+        self.forget(group, member_id)
+
+    def matching(self, pattern: str) -> list[str]:
+        """The topics that a regular expression matches; internal ones too, as in Kafka.
+
+        Raises:
+            PatternError: The pattern is invalid.
+        """
+        catalogue = self.coordinators.catalogue()
+        known = self._patterns.get(pattern)
+        if known is None or known[0] is not catalogue:
+            if len(self._patterns) >= _PATTERNS_MAX:
+                self._patterns.clear()
+            matches = Pattern(pattern).matches
+            found = [name for name in catalogue.topics if matches(other_name(name))]
+            known = self._patterns[pattern] = (catalogue, found)
+        return known[1]
+
+    # --- time ----------------------------------------------------------------------------------
+
+    def _look(self, group: KafkaGroup) -> None:
+        self._timers.pop((group.coordinator, group.name), None)
+        if not group.coordinator.in_office or self._node.closing:
+            group.classic.end()
+            self._known.pop(group.coordinator, None)
+            return
+        group.classic.tick(self.now_s)
+        self.changed(group)
+
+    def _store_round(self, group: KafkaGroup) -> None:
+        """Store the group's current generation, if it has changed.
+
+        Raises:
+            RefusedError: It could not be stored.
+        """
+        coordinator, name, classic = group
+        if not classic.has_news:
+            return
+        known, now_ms = coordinator.shard.groups.get(name), self._node.own_time_ms()
+        coordinator.store(keep_round(known, name, classic.kind, classic.last_round(), now_ms))
+        classic.has_news = False
+
+    def commit(
+        self, group: KafkaGroup, offsets: Sequence[Kept], done: Callable[[str | None], None]
+    ) -> None:
+        """Store offsets; ``done`` is called when they are committed, or with why that is unknown.
+
+        Raises:
+            RefusedError: They could not be stored; nothing changed.
+        """
+        coordinator, name, _ = group
+        coordinator.keep(name, offsets)
+        coordinator.when_committed(done)
+
+    def placed(self, topic: str, partition: int) -> int:
+        """The id of a partition.
+
+        Raises:
+            RefusedError: There is none.
+        """
+        placed = self.coordinators.catalogue().topics.get(topic, ())
+        if not 0 <= partition < len(placed):
+            raise RefusedError(ErrorCode.UNKNOWN_PARTITION, f"there is no {topic}[{partition}]")
+        return placed[partition].partition_id

@@ -1,0 +1,272 @@
+"""Operators' requests about links: ALTER_LINK and DESCRIBE_LINKS. Every action may be repeated."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.link_commands import SetLink
+from streambus_broker.controller.link_records import (
+    DRAINING,
+    FOLLOWING,
+    PROMOTED,
+    REWINDING,
+    SEALED,
+    LinkRecord,
+)
+from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.links.lag import UNKNOWN
+from streambus_broker.links.planning import Link, check_patterns, matches
+from streambus_broker.links.reconciler import finish_all, plan_for, why_not_whole
+from streambus_broker.links.schemas import PROBLEM
+from streambus_broker.links.source import Listing, open_source
+from streambus_client import ClientError
+from streambus_protocol import (
+    CopyDescription,
+    ErrorCode,
+    LinkDescription,
+    LinkTopicsRequest,
+    LinkTopicsResponse,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from streambus_broker.controller.link_records import CopyRecord
+    from streambus_broker.controller.records import TopicRecord
+    from streambus_broker.controller.state import ClusterState
+    from streambus_broker.links.local import Survey
+    from streambus_broker.partitions.node import Node
+    from streambus_protocol import AlterLinkRequest
+
+LINKS_MAX = 64
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
+_TOPIC_PATTERN = re.compile(r"[A-Za-z0-9._*-]{1,249}")
+_NEW = LinkRecord("", ("*",), ("*",), "")
+_SOURCE_S = 2.5
+"""Shorter than a client's first attempt, or it would blame the controller for a silent source."""
+_SCHEMAS = "(schemas)"
+"""Stands for the schemas in a list of topics; no topic can have this name."""
+_AT_ONCE = "`--now` promotes the copies as they are"
+
+
+async def alter_link(node: Node, request: AlterLinkRequest, schema_problem: str | None) -> None:
+    """Carry out an operator's request.
+
+    Args:
+        node: This broker.
+        request: The request.
+        schema_problem: Why the link cannot copy a schema, as last seen; None if it can.
+
+    Raises:
+        RefusedError: It is refused; nothing was changed.
+        UncertainError: The metadata quorum did not answer.
+    """
+    _check(request)
+    name, action = request.name, request.action
+    known = node.state.links.get(name)
+    record: LinkRecord | None
+    if action in ("create", "reverse"):
+        record = await _created(node, request, known)
+    elif known is None:
+        raise RefusedError(ErrorCode.UNKNOWN_LINK, ErrorCode.UNKNOWN_LINK.advice)
+    elif action == "delete":
+        _check_not_rewinding(node.state, Link(name, known))
+        record = None
+    elif action in ("promote", "promote_now") and known.state == PROMOTED:
+        _check_still_open(node.state, name)
+        record = known
+    elif action == "promote_now":
+        record = known._replace(state=SEALED) if known.copies else known
+    elif action == "promote":
+        if schema_problem and known.state == FOLLOWING:
+            raise _invalid(f"{schema_problem}; {_AT_ONCE}")
+        record = await _draining(node, Link(name, known)) if known.state == FOLLOWING else known
+    elif action not in ("alter", "cancel"):
+        raise _invalid(f"action {action!r:.40} is unknown")
+    elif not known.copies:
+        raise _invalid("it is promoted: run `streambus link reverse` on the other cluster")
+    elif action == "cancel":
+        record = known._replace(state=FOLLOWING)
+    else:
+        record = await _verified(node, name, _with(known, request))
+    if record != known:
+        await node.propose(SetLink(name, 0 if known is None else known.revision, record))
+        node.cluster_logger.info("link", "link changed", link=name, action=action)
+    if action in ("create", "reverse", "alter"):
+        with contextlib.suppress(
+            RefusedError, UncertainError
+        ):  # the next round does it, or says why
+            await _create_copies(node, name)
+
+
+async def _create_copies(node: Node, name: str) -> None:
+    """Create the copies before reporting success to the operator."""
+    if (record := node.state.links.get(name)) is not None and record.copies:
+        listing = Listing(await _ask(node, record, LinkTopicsRequest(record.topics)))
+        await finish_all(map(node.propose, plan_for(node, Link(name, record), listing).commands))
+
+
+def _check(request: AlterLinkRequest) -> None:
+    for what, name in (("name", request.name), ("profile", request.profile or "none")):
+        if not _NAME.fullmatch(name):
+            raise _invalid(f"the {what} needs 1 to 100 letters, digits, '.', '_' or '-'; no path")
+    if request.topics == ():
+        raise _invalid("name at least one topic, or '*' for all")
+    for pattern in request.topics or ():
+        if not _TOPIC_PATTERN.fullmatch(pattern):
+            raise _invalid(f"{pattern!r:.300} is no topic name; only * is a wildcard")
+    check_patterns(*(request.topics or ("*",)), *(request.groups or ("*",)))
+
+
+def _check_still_open(state: ClusterState, name: str) -> None:
+    """Do not report an earlier promotion as a success, if its topics were closed since."""
+    for topic in state.topics.values():
+        if topic.copy is not None and topic.copy.link == name and topic.overrides.get("importing"):
+            raise _invalid(
+                f"it was promoted before, and topic {topic.name!r} was closed since: reverse the"
+                f" link, or open it with `streambus topic alter {topic.name} --unset importing`"
+            )
+
+
+def _check_not_rewinding(state: ClusterState, link: Link) -> None:
+    """Keep a link that has cut a topic, and has yet to set its groups back."""
+    for topic, copy in link.copies(state):
+        if copy.state == REWINDING and any(cut.shortens for cut in copy.cuts.values()):
+            raise _invalid(
+                f"it has just cut topic {topic.name!r}, whose groups would skip new records: let"
+                f" the reversal finish, or end it with `streambus link promote {link.name} --now`"
+            )
+
+
+def _with(record: LinkRecord, request: AlterLinkRequest) -> LinkRecord:
+    """A link with the settings that a request names."""
+    given = {key: getattr(request, key) for key in ("source", "topics", "groups", "profile")}
+    return record._replace(**{key: value for key, value in given.items() if value is not None})
+
+
+async def _created(node: Node, request: AlterLinkRequest, known: LinkRecord | None) -> LinkRecord:
+    reverses = request.action == "reverse"
+    if known is not None and not (reverses and known.state == PROMOTED):
+        if known.copies and known.reverses == reverses and _with(known, request) == known:
+            return known
+        raise _invalid("it exists: change it with `streambus link alter`, or delete it first")
+    if known is None and len(node.state.links) >= LINKS_MAX:
+        raise _invalid(f"a cluster has {LINKS_MAX} links at most: delete one")
+    record = _with(_NEW._replace(reverses=reverses), request)
+    if reverses and request.topics is None:
+        answer = await _ask(node, record, LinkTopicsRequest((), request.name))
+        record = record._replace(topics=answer.patterns, groups=answer.group_patterns)
+    return await _verified(node, request.name, _with(record, request))
+
+
+async def _verified(node: Node, name: str, record: LinkRecord) -> LinkRecord:
+    """See that a link can work; give it with the source's identity."""
+    answer = await _ask(node, record._replace(brokers=()), LinkTopicsRequest(record.topics))
+    if answer.cluster_id == node.state.cluster.cluster_id:
+        raise _invalid(f"{record.source} is this cluster: run the command on the copying one")
+    link, listing = Link(name, record), Listing(answer)
+    commands, problems = plan_for(node, link, listing)
+    if record.reverses and any(each.forks for each in commands):
+        problems = {}  # a topic that both sites created meanwhile must not keep the others back
+    for topic, copy in link.copies(node.state):
+        source = listing.topics.get(topic.name)
+        if not record.cluster_id and source is not None and source.topic_id != copy.source_id:
+            problems[topic.name] = "it is the copy of another topic: check --from, or delete it"
+        if not matches(topic.name, record.topics):
+            problems[topic.name] = (
+                "it is a copy of this link, which --topics leaves out: delete the link first, then"
+                " delete or open the copy"
+            )
+    if problems:
+        raise _invalid("; ".join(f"topic {n!r}: {why}" for n, why in list(problems.items())[:3]))
+    brokers = tuple(sorted(listing.addresses.values()))
+    return record._replace(cluster_id=answer.cluster_id, brokers=brokers)
+
+
+async def _draining(node: Node, link: Link) -> LinkRecord:
+    try:
+        answer = await _ask(node, link.record, LinkTopicsRequest(link.record.topics))
+    except RefusedError as error:
+        raise _invalid(f"{error.detail}; {_AT_ONCE}") from error
+    if problem := why_not_whole(node, link, Listing(answer)):
+        raise _invalid(f"{problem}; {_AT_ONCE}")
+    return link.record._replace(state=DRAINING)
+
+
+async def _ask(node: Node, record: LinkRecord, request: LinkTopicsRequest) -> LinkTopicsResponse:
+    try:
+        async with open_source(node, record) as client:
+            return await client.ask(request, LinkTopicsResponse, _SOURCE_S)
+    except ClientError as error:
+        raise _invalid(f"the source cannot be used: {error}") from error
+
+
+def _invalid(detail: str) -> RefusedError:
+    return RefusedError(ErrorCode.INVALID_REQUEST, detail)
+
+
+# --- descriptions --------------------------------------------------------------------------------
+
+
+def describe_link(
+    state: ClusterState, link: Link, survey: Survey, conflicts: Mapping[str, str]
+) -> LinkDescription:
+    """Summarise a link from the metadata and the brokers' reports."""
+    name, record = link
+    copies = {
+        topic.name: _describe_copy(topic, topic.copy, survey)
+        for topic in state.topics.values()
+        if topic.copy is not None
+        and topic.copy.link == name
+        and (topic.read_only_copy is not None or not record.copies)
+    }
+    for topic in state.topics if record.reverses and record.copies else ():
+        writable = state.topics[topic].read_only_copy is None and not topic.startswith("__")
+        if writable and matches(topic, record.topics):
+            copies[topic] = _not_copied(topic, "local", None)
+    for topic, why in conflicts.items():
+        copies[topic] = _not_copied(topic, "conflict", why)
+    problems = []
+    for problem in survey.problems:
+        if problem.startswith(PROBLEM):  # as with a name conflict, waiting does not help
+            copies[_SCHEMAS] = _not_copied(_SCHEMAS, "conflict", problem.removeprefix(PROBLEM))
+        else:
+            problems.append(problem)
+    return LinkDescription(
+        name, record.state, record.source, record.topics, record.groups, record.profile,
+        next(iter(problems), None), survey.group_count,
+        tuple(copies[each] for each in sorted(copies)),
+    )  # fmt: skip
+
+
+def _not_copied(topic: str, state: str, problem: str | None) -> CopyDescription:
+    return CopyDescription(topic, state, 0, UNKNOWN, UNKNOWN, UNKNOWN, False, problem, 0, ())
+
+
+def _describe_copy(topic: TopicRecord, copy: CopyRecord, survey: Survey) -> CopyDescription:
+    found = [survey.partitions.get(each.partition_id) for each in topic.partitions]
+    problems = (
+        f"partition {number}: {'its leader here does not answer' if each is None else each.problem}"
+        for number, each in enumerate(found)
+        if copy.state != PROMOTED and (each is None or each.problem)
+    )
+
+    def lag(field: str, combine: Callable[[list[int]], int]) -> int:
+        values = [getattr(each, field, UNKNOWN) for each in found]
+        return UNKNOWN if copy.state != FOLLOWING or UNKNOWN in values else combine(values)
+
+    cuts = [copy.cuts[number] for number in sorted(copy.cuts)]
+    return CopyDescription(
+        topic.name,
+        copy.state,
+        len(found),
+        lag("lag_records", sum),
+        lag("lag_bytes", sum),
+        lag("lag_ms", max),
+        copy.state == FOLLOWING and all(each and each.measured for each in found),
+        copy.problem or next(problems, None),
+        sum(each.record_count for each in cuts),
+        tuple(each.file for each in cuts if each.file),
+    )

@@ -1,0 +1,229 @@
+"""One link on one broker: watch the source, and keep a task for each piece of work.
+
+A task works for one revision of the link and a fixed set of partitions. When either changes, the
+task is cancelled and another one begins from the logs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from functools import partial
+from itertools import chain
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.controller.link_records import DRAINING, FOLLOWING, REWINDING, SEALED, STOPPED
+from streambus_broker.errors import RefusedError
+from streambus_broker.links.fetcher import RETRY_S, LedCopy, Puller
+from streambus_broker.links.offsets import OffsetBarrier
+from streambus_broker.links.planning import MISSING, Link
+from streambus_broker.links.reconciler import Round, moved_elsewhere, plan_for
+from streambus_broker.links.schemas import SchemaCopier
+from streambus_broker.links.source import FAILURES, TIMEOUT_S, Listing, open_source, profile_stamp
+from streambus_broker.links.truncation import Rewinding
+from streambus_protocol import ApiKey, LinkTopicsRequest, LinkTopicsResponse, ProtocolError
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Hashable
+
+    from streambus_broker.controller.link_records import CopyRecord
+    from streambus_broker.links.local import Local
+
+    Work = Callable[[], Coroutine[Any, Any, None]]
+
+ROUND_S, _QUICK_ROUND_S = 1.0, 0.1
+
+
+class RunningLink:
+    """The tasks of one link on this broker.
+
+    Args:
+        local: This cluster.
+        name: The link's name.
+        begin: Runs a coroutine until it ends, or the broker does.
+
+    Attributes:
+        led: The copied partitions that this broker leads, by id.
+        conflicts: Why topics of the source are not copied, by their names.
+        group_count: How many groups the source showed in the last round here; -1 for unknown.
+        problem: Why the last round failed; None after a success.
+    """
+
+    def __init__(
+        self,
+        local: Local,
+        name: str,
+        begin: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
+    ) -> None:
+        self.led: dict[int, LedCopy] = {}
+        self.conflicts: dict[str, str] = {}
+        self.problem: str | None = None
+        self.group_count = -1
+        self._local = local
+        self._node = local.node
+        self._name = name
+        self._schemas = SchemaCopier(local.registry)
+        self._barrier = OffsetBarrier()
+        self._begin = begin
+        self._link: Link | None = None
+        self._listing: Listing | None = None
+        self._tasks: dict[Hashable, asyncio.Task[None]] = {}
+
+    def arrange(self) -> None:
+        """Start and stop tasks to match the metadata and the source's topic list."""
+        record = self._node.state.links.get(self._name)
+        link = None if record is None or self._node.closing else Link(self._name, record)
+        if link != self._link:
+            self._link, self._listing, self.problem, self.conflicts = link, None, None, {}
+            self._barrier = OffsetBarrier()
+        wanted = {} if link is None else self._wanted(link)
+        for key in [each for each in self._tasks if each not in wanted]:
+            self._tasks.pop(key).cancel()
+        for key, work in wanted.items():
+            if key not in self._tasks:
+                self._tasks[key] = self._begin(self._keep(work))
+
+    def _wanted(self, link: Link) -> dict[Hashable, Work]:
+        node, before, self.led = self._node, self.led, {}
+        wanted: dict[Hashable, Work] = {}
+        by_leader: dict[str, list[LedCopy]] = {}
+        for topic, copy in link.copies(node.state):
+            for number, record in enumerate(topic.partitions):
+                replica = node.replicas.get(record.partition_id)
+                if replica is None or replica.leading is None:
+                    continue
+                led = before.get(record.partition_id)
+                if led is None or not led.is_led:
+                    led = LedCopy(node, replica)
+                self.led[record.partition_id] = led
+                if copy.state == REWINDING and number not in copy.cuts and link.record.copies:
+                    wanted[link, REWINDING] = partial(self._rewind, link)
+                elif copy.state == FOLLOWING and (address := self._leader_of(led, copy)):
+                    by_leader.setdefault(address, []).append(led)
+        for address, copies in by_leader.items():
+            wanted[link, address, *copies] = Puller(node, link, address, copies).run
+        if link.record.copies:
+            wanted[link] = partial(self._watch, link)
+            wanted[link, SchemaCopier] = partial(self._copy_schemas, link)
+        elif link.record.state == SEALED:
+            wanted[link] = partial(self._promote, link)
+        return wanted
+
+    def _leader_of(self, led: LedCopy, copy: CopyRecord) -> str | None:
+        """The address of a partition's leader in the source; None while none is known."""
+        if self._listing is None:
+            return None
+        source = self._listing.topics.get(led.replica.topic)
+        if source is None or source.topic_id != copy.source_id:
+            led.problem = MISSING
+        elif led.replica.partition < len(source.leaders):
+            try:
+                return self._listing.address(source.leaders[led.replica.partition])
+            except RefusedError as error:
+                led.problem = error.detail
+        return None
+
+    async def _keep(self, work: Work) -> None:
+        """Repeat a piece of work until it is cancelled. No failure of a link ends the broker."""
+        while True:
+            try:
+                await work()
+            except FAILURES as error:
+                self._note(str(error))
+            except Exception as error:  # noqa: BLE001 - a fault of our own, or a source's nonsense
+                self._node.server.unexpected(ApiKey.LINK_FETCH, error)
+                self._note(repr(error))
+            await asyncio.sleep(RETRY_S)
+
+    @property
+    def schema_problem(self) -> str | None:
+        """Why a following link cannot copy a schema; only the controller knows."""
+        follows = self._link is not None and self._link.record.copies
+        return self._schemas.problem if follows and self._local.quorum.is_controller else None
+
+    @property
+    def obstacle(self) -> str | None:
+        """The first reason why the link, or one of its topics, is not copied here."""
+        copies = ((name, each.copy) for name, each in self._node.state.topics.items())
+        stopped = (
+            f"topic {name!r} has stopped: see `streambus link status {self._name}`"
+            for name, copy in copies
+            if copy is not None and copy.link == self._name and copy.state == STOPPED
+        )
+        taken = (f"topic {name!r}: {why}" for name, why in self.conflicts.items())
+        failing = (each.problem for each in self.led.values() if each.problem)
+        return self.problem or next(chain(stopped, taken, failing), self.schema_problem)
+
+    def _note(self, problem: str | None) -> None:
+        if problem is not None and self.problem is None:
+            self._node.cluster_logger.warning(
+                "link", problem, category="cluster", link=self._name, sparse=True
+            )
+        self.problem = problem
+
+    async def _watch(self, link: Link) -> None:
+        """List the source's topics again and again; the controller acts on each list.
+
+        It ends when the profile is replaced: a user without grants gets empty lists, and no error.
+        """
+        request = LinkTopicsRequest(link.record.topics)
+        stamp = profile_stamp(self._node, link.record)
+        async with open_source(self._node, link.record) as client:
+            while stamp == profile_stamp(self._node, link.record):
+                listing = Listing(await client.ask(request, LinkTopicsResponse, TIMEOUT_S))
+                self._listing = listing
+                self.conflicts = plan_for(self._node, link, listing).conflicts
+                self.arrange()
+                pause_s, problem = ROUND_S, moved_elsewhere(self._node, listing)
+                group_count = -1
+                if self._local.quorum.is_controller:
+                    try:
+                        current = Round(self._local, link, self._schemas, self._barrier)
+                        group_count = await current.follow(client, listing)
+                        pause_s = _QUICK_ROUND_S if link.record.state == DRAINING else ROUND_S
+                    except FAILURES as error:
+                        problem = str(error)
+                self.group_count = group_count
+                self._note(problem)
+                await asyncio.sleep(pause_s)
+
+    async def _copy_schemas(self, link: Link) -> None:
+        """Copy the schemas, beside the rounds: a large registry takes long."""
+        node = self._node
+        if not self._local.quorum.is_controller:
+            await asyncio.sleep(ROUND_S)
+            return
+        stamp = profile_stamp(node, link.record)
+
+        def is_current() -> bool:
+            return self._local.quorum.is_controller and stamp == profile_stamp(node, link.record)
+
+        with contextlib.suppress(*FAILURES):  # `_watch` reports a source that cannot be used
+            await self._schemas.reserve_ids(link.record)
+            async with open_source(node, link.record) as client:
+                while is_current():
+                    await self._schemas.copy(client, link.record)
+                    await asyncio.sleep(self._schemas.pause_s)
+
+    async def _promote(self, link: Link) -> None:
+        if self._local.quorum.is_controller:
+            await Round(self._local, link, self._schemas, self._barrier).promote()
+        self._note(None)
+
+    async def _rewind(self, link: Link) -> None:
+        """Rewind the partitions that this broker leads, one after the other."""
+        node = self._node
+        async with open_source(node, link.record) as client:
+            for led in list(self.led.values()):
+                name, number, listing = led.replica.topic, led.replica.partition, self._listing
+                copy = node.state.topics[name].copy if led.is_led else None
+                if copy is None or copy.state != REWINDING or number in copy.cuts:
+                    continue
+                if listing is None or self._leader_of(led, copy) is None:
+                    continue
+                try:
+                    ends = await listing.ends(client, [(listing.topics[name], number)])
+                    await Rewinding(node, led).run(link, ends[name, number])
+                except (*FAILURES, StorageError, ProtocolError, OSError) as error:
+                    led.problem = str(error)

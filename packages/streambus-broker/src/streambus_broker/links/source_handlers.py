@@ -1,0 +1,291 @@
+"""The source's side of a link. It keeps no state: the link is a client with the right to read."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from streambus_broker.config.table import MIB, setting_text, settings_of
+from streambus_broker.config.topics import TopicSettings
+from streambus_broker.controller.authorizer import is_allowed
+from streambus_broker.controller.link_records import PROMOTED
+from streambus_broker.errors import RefusedError
+from streambus_broker.jobs import set_or_later
+from streambus_broker.links.continuity import common_offset
+from streambus_broker.links.planning import check_patterns, matches
+from streambus_broker.log.delayed_fetch import Wait
+from streambus_broker.log.transactions import committed_only
+from streambus_broker.network.repeats import refuse_repeated_partitions
+from streambus_broker.partitions.append import leading_of
+from streambus_broker.partitions.committing import committed
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    BrokerInfo,
+    ErrorCode,
+    LinkData,
+    LinkFetchResponse,
+    LinkGroupsResponse,
+    LinkOffset,
+    LinkTopicsResponse,
+    LogEnd,
+    OffsetRange,
+    SourceTopic,
+    iterate_batches,
+)
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    from streambus_broker.controller.records import TopicRecord
+    from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.network.calls import Call
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
+    from streambus_broker.partitions.replica_log import ReplicaLog
+    from streambus_broker.quorum.metadata import MetadataQuorum
+    from streambus_protocol import (
+        LinkFetchRequest,
+        LinkGroupsRequest,
+        LinkPosition,
+        LinkTopicsRequest,
+    )
+
+_FRESH_S = 2.0
+_BYTES_MAX = 8 * MIB
+
+
+async def catch_up(quorum: MetadataQuorum) -> None:
+    """Wait until this broker's metadata holds every acknowledged change.
+
+    Raises:
+        RefusedError: The broker cannot reach the controller.
+    """
+    if not await quorum.catch_up(_FRESH_S):
+        raise RefusedError(ErrorCode.NO_QUORUM, "this broker cannot reach the controller")
+
+
+class Serving:
+    """The handlers.
+
+    Args:
+        node: This broker.
+        quorum: The metadata quorum.
+        coordinators: Those of this broker.
+    """
+
+    def __init__(self, node: Node, quorum: MetadataQuorum, coordinators: Coordinators) -> None:
+        self._node = node
+        self._quorum = quorum
+        self._coordinators = coordinators
+
+    def _may(self, call: Call, operation: str, kind: str, name: str) -> bool:
+        return is_allowed(self._node.state, call.connection.principal, operation, kind, name)
+
+    async def topics(self, call: Call, request: LinkTopicsRequest) -> LinkTopicsResponse:
+        """LINK_TOPICS."""
+        check_patterns(*request.patterns)
+        await catch_up(self._quorum)
+        state, patterns = self._node.state, request.patterns
+        groups: tuple[str, ...] = ()
+        if request.promoted_link:
+            link = state.links.get(request.promoted_link)
+            if link is None or link.state != PROMOTED:
+                raise RefusedError(
+                    ErrorCode.UNKNOWN_LINK,
+                    f"it has no promoted link {request.promoted_link!r:.120}: promote the link"
+                    " there first, or give --topics if it was deleted",
+                )
+            patterns, groups = link.topics, link.groups
+        coordination = state.topics.get(COORDINATION_TOPIC)
+        return LinkTopicsResponse(
+            state.cluster.cluster_id,
+            tuple(BrokerInfo(b.broker_id, b.host, b.port, b.rack) for b in state.brokers.values()),
+            () if coordination is None else tuple(each.leader for each in coordination.partitions),
+            patterns,
+            groups,
+            tuple(
+                self._listed(topic)
+                for name, topic in state.topics.items()
+                if not name.startswith("__")
+                and self._may(call, "read", "topic", name)
+                and matches(name, patterns)
+            ),
+        )
+
+    def _listed(self, topic: TopicRecord) -> SourceTopic:
+        settings = self._node.topic_settings(topic)
+        texts = {key: setting_text(getattr(settings, key)) for key in settings_of(TopicSettings)}
+        leaders = tuple(each.leader for each in topic.partitions)
+        listed, copy = SourceTopic(topic.name, topic.topic_id, leaders, texts), topic.copy
+        if copy is None:
+            return listed
+        listed = listed._replace(origin_id=copy.source_id, generation=copy.generation)
+        if copy.state == PROMOTED:
+            return listed._replace(forks=copy.forks)
+        link = self._node.state.links.get(copy.link)
+        return listed._replace(origin_cluster_id="" if link is None else link.cluster_id)
+
+    async def groups(self, call: Call, request: LinkGroupsRequest) -> LinkGroupsResponse:
+        """LINK_GROUPS."""
+        check_patterns(*request.topics, *request.groups)
+        readable = {
+            record.partition_id: topic.topic_id
+            for name, topic in self._node.state.topics.items()
+            if self._may(call, "read", "topic", name) and matches(name, request.topics)
+            for record in topic.partitions
+        }
+        offsets: list[LinkOffset] = []
+        unstable, transactional = False, set[str]()
+        for number in dict.fromkeys(request.coordinators):
+            coordinator = await self._coordinators.loaded(number)
+            offsets += (
+                LinkOffset(
+                    name, claim.topic, readable[partition_id], claim.partition, claim.offset,
+                    tuple(map(OffsetRange._make, claim.finished)), claim.metadata,
+                    claim.committed_ms,
+                )
+                for name, group in coordinator.shard.groups.items()
+                if self._may(call, "describe", "group", name) and matches(name, request.groups)
+                for partition_id, claim in group.claims.items()
+                if claim.offset >= 0 and partition_id in readable
+            )  # fmt: skip
+            groups = coordinator.shard.groups.values()
+            transactional |= {
+                each.name for each in groups if each.value and each.value.transactional
+            }
+            held = coordinator.shard.transactions.pending.values()
+            unstable |= any(offset[0] in readable for each in held for offset in each.offsets)
+            await coordinator.committed()
+        visible = transactional.intersection(each.group for each in offsets)
+        return LinkGroupsResponse(tuple(offsets), unstable, tuple(sorted(visible)))
+
+    # --- records -------------------------------------------------------------------------------
+
+    async def fetch(self, call: Call, request: LinkFetchRequest) -> LinkFetchResponse:
+        """LINK_FETCH; a link that is far over its quota learns only where the logs end."""
+        refuse_repeated_partitions(request.partitions, self._node.logs)
+        found = await self._read_all(call, request)
+        if request.wait_max_ms and all(
+            not data.error and data.end.offset == asked.offset
+            for asked, data in zip(request.partitions, found, strict=True)
+        ):
+            await self._wait(request)
+            found = await self._read_all(call, request)
+        return LinkFetchResponse(tuple(found))
+
+    async def _wait(self, request: LinkFetchRequest) -> None:
+        """Wait until one of the partitions has grown, or the request's time is over."""
+        node, grown = self._node, asyncio.Event()
+        ids = {node.logs[each.topic, each.partition].partition_id for each in request.partitions}
+        wait = Wait(grown.set, 1, tuple(ids))
+        node.waits.add(wait)
+        try:
+            wait_ms = min(request.wait_max_ms, node.config.fetch_wait_ms_max)
+            await set_or_later(grown, wait_ms / 1000)
+        finally:
+            node.waits.remove(wait)
+
+    async def _read_all(self, call: Call, request: LinkFetchRequest) -> list[LinkData]:
+        """Read after the sync, not before: a thousand waiting fetches would hold gigabytes."""
+        node, found = self._node, list[LinkData]()
+        wants_records = request.bytes_max and not call.withholds_records
+        problems = await self._sync(request) if wants_records else {}
+        asked_bytes = 0 if call.withholds_records else request.bytes_max
+        room_bytes = bytes_max = min(asked_bytes, node.config.fetch_bytes_max, _BYTES_MAX)
+        for asked in request.partitions:
+            try:
+                if problem := problems.get(asked):
+                    raise RefusedError(ErrorCode.NOT_LEADER, problem)
+                replica = self._replica(asked)
+                data = self._read(replica, asked, room_bytes, first=room_bytes == bytes_max)
+            except RefusedError as error:
+                data = LinkData(error.code, error.detail)
+            except StorageError as error:
+                data = LinkData(*node.storage.failed("read", error))
+            room_bytes -= len(data.batches)
+            found.append(data)
+        return found
+
+    async def _sync(self, request: LinkFetchRequest) -> dict[LinkPosition, str | None]:
+        """Wait until the readable records are synced; return the problem of each wait, if any.
+
+        A partition with one replica shows records before they are synced.
+        """
+        unsynced = {}
+        for asked in dict.fromkeys(request.partitions):
+            with suppress(RefusedError):  # reading reports it
+                replica = self._replica(asked)
+                _, stored = leading_of(self._node, replica)
+                if stored.log.stable_offset > max(asked.offset, stored.durable):
+                    unsynced[asked] = committed(self._node, replica, stored.log.stable_offset)
+        return dict(zip(unsynced, await asyncio.gather(*unsynced.values()), strict=True))
+
+    def _replica(self, asked: LinkPosition) -> Replica:
+        node = self._node
+        log = node.logs.get((asked.topic, asked.partition))
+        if log is None:
+            raise RefusedError(*node.why_not(asked.topic, asked.partition))
+        if node.state.topic(asked.topic).topic_id != asked.topic_id:
+            raise RefusedError(ErrorCode.UNKNOWN_TOPIC, "another topic has this name")
+        return node.replicas[log.partition_id]
+
+    def _read(
+        self, replica: Replica, asked: LinkPosition, room_bytes: int, *, first: bool
+    ) -> LinkData:
+        leading, stored = leading_of(self._node, replica)
+        log, store = stored.log, stored.store
+        end = LogEnd(asked.offset, asked.source_epoch)
+        copy = self._node.state.topic(asked.topic).copy
+        forks = copy.forks if copy is not None and copy.state == PROMOTED else ()
+        is_forked = asked.partition < len(forks)
+        if _diverges(stored, end) or (is_forked and _replaced(stored, end, forks[asked.partition])):
+            raise RefusedError(ErrorCode.IMPORT_CONFLICT, "the logs diverge")
+        if log.high_watermark < leading.epoch_start and log.high_watermark <= end.offset:
+            raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, "its leader has just changed")
+        if end.offset < log.log_start_offset:  # the link judges whether that is a gap
+            end = LogEnd(log.log_start_offset, -1)
+        stable, batches = log.stable_offset, b""
+        stop = min(stable, max(stored.durable, leading.high_watermark))  # the rest is not synced
+        if room_bytes > 0 and end.offset < stop:
+            batches = store.read(log, end.offset, room_bytes, at_least_one=first, stop_offset=stop)
+            for header, _ in iterate_batches(batches):
+                if header.base_offset < end.offset:
+                    raise RefusedError(ErrorCode.IMPORT_CONFLICT, "the copy ends inside a batch")
+                end = LogEnd(header.next_offset, header.leader_epoch)
+            if log.transactions.matters:
+                batches = committed_only(log.transactions, batches, stable).batches
+        return LinkData(
+            0, None, log.log_start_offset, log.high_watermark, log.compaction.cleaned_to,
+            log.compaction.forgetting_to, log.settings.importing and stable == log.next_offset, end,
+            store.bytes_from(log, end.offset) if end.offset < log.high_watermark else 0, batches,
+        )  # fmt: skip
+
+
+def _diverges(stored: ReplicaLog, copy: LogEnd) -> bool:
+    """Whether a copy holds records that this log has lost, by an unclean election for example."""
+    log = stored.log
+    if copy.offset > log.next_offset:
+        return True
+    if common_offset(stored.epochs, log.next_offset, copy) == copy.offset:
+        return False
+    # A rebuilt replica knows no epochs of records that retention or compaction had removed. So only
+    # a batch in the disputed range proves that the logs differ.
+    end = stored.epochs.end_of(copy.source_epoch, log.next_offset).end_offset
+    disputed = max(0, min(end, copy.offset - 1))
+    return any(True for _ in stored.store.headers(log, disputed, copy.offset))
+
+
+def _replaced(stored: ReplicaLog, copy: LogEnd, fork: LogEnd) -> bool:
+    """Whether a promoted log has lost copied records that its former source still has.
+
+    A former source knows no epoch of this log until it has copied a batch. But each batch before
+    the fork was imported, so one without a source epoch has taken the place of a lost batch.
+    """
+    log = stored.log
+    is_before_fork = copy.source_epoch < 0 and log.log_start_offset < copy.offset <= fork.offset
+    if not is_before_fork or fork.source_epoch < 0:
+        return False
+    return all(
+        any(header.source_epoch < 0 for header in stored.store.headers(log, end - 1, end))
+        for end in (fork.offset, copy.offset)
+    )

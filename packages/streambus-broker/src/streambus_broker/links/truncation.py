@@ -1,0 +1,100 @@
+"""A reversal at the leader of one partition: find the last common record, save the tail, cut.
+
+The leader only proposes the cut. Every replica truncates its own log when it applies that command
+(`ReplicaLog.rewind`), so no election brings the tail back. A leader that dies before then leaves a
+spare file, and its successor begins again.
+
+The cut lies before the last common record where the log could not be continued there. The link then
+copies those common records again. They are saved, too, in case the new source is lost before that.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.link_commands import CutCopy
+from streambus_broker.controller.link_records import Cut
+from streambus_broker.errors import RefusedError
+from streambus_broker.links.continuity import QuietPoint, common_offset, why_broken
+from streambus_broker.log.transactions import is_marker
+from streambus_broker.partitions.cut_records import CutRecords
+from streambus_protocol import ErrorCode, iterate_batches
+
+if TYPE_CHECKING:
+    from streambus_broker.links.fetcher import LedCopy
+    from streambus_broker.links.planning import Link
+    from streambus_broker.partitions.node import Node
+    from streambus_protocol import LinkData
+
+
+class Rewinding:
+    """Rewinds a partition to the last record that both clusters share.
+
+    Args:
+        node: This broker.
+        copy: The partition.
+    """
+
+    def __init__(self, node: Node, copy: LedCopy) -> None:
+        self._node = node
+        self._copy = copy
+        self._log = copy.replica.stored.log
+        self._records = CutRecords(node, self._log, self._check_led)
+
+    async def run(self, link: Link, source: LinkData) -> None:
+        """Save the tail, and have it cut. After a failure the log is unchanged, or cut.
+
+        Args:
+            link: The link.
+            source: Where the partition begins and ends in the new source.
+
+        Raises:
+            RefusedError, UncertainError: It has to be tried again.
+            StorageError, ProtocolError, OSError: The log cannot be read, or the file written.
+        """
+        node, log, epoch = self._node, self._log, self._log.leader_epoch
+        self._check_led()
+        if log.stable_offset < log.next_offset:
+            detail = "it waits until its last records are committed, and its transactions end"
+            raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, detail)
+        topic = node.state.topics[log.topic]
+        assert topic.copy is not None
+        common = 0  # the partition was added after the promotion
+        if log.partition < len(topic.copy.forks):
+            epochs = self._copy.replica.stored.epochs
+            common = common_offset(epochs, log.next_offset, topic.copy.forks[log.partition])
+        offset = await self._cut_offset(common, source)
+        count, file = await self._records.save(common, log.next_offset, "jsonl")
+        _, common_file = await self._records.save(
+            max(offset, source.log_start_offset), common, "common"
+        )
+        cut = Cut(offset, epoch + 1, common, offset < log.next_offset, count, file, common_file)
+        await node.propose(
+            CutCopy(link.name, link.record.revision, log.topic, topic.topic_id, log.partition, cut)
+        )
+
+    async def _cut_offset(self, common: int, source: LinkData) -> int:
+        log, offset = self._log, common
+        if await self._has_marker(common):
+            quiet = QuietPoint(min(common, log.log_start_offset))
+            async for batches in self._records.slices(0, common):
+                for header, _ in iterate_batches(batches):
+                    quiet.take(header)
+            offset = quiet.offset
+        if offset < log.next_offset:
+            offset, _, _ = self._node.store.end_before(log, offset)
+        # Compaction may have removed a common record in favour of a record that is cut now.
+        compacted = any(mark.clean_to > offset for mark in log.compaction.marks)
+        # Retention here may have deleted records that the new source keeps.
+        shorter = log.log_start_offset > offset
+        return 0 if compacted or shorter or why_broken(offset, 0, source) else offset
+
+    async def _has_marker(self, start: int) -> bool:
+        found = False
+        async for batches in self._records.slices(start, self._log.next_offset):
+            found = found or any(is_marker(header) for header, _ in iterate_batches(batches))
+        return found
+
+    def _check_led(self) -> None:
+        if not self._copy.is_led:
+            raise RefusedError(ErrorCode.NOT_LEADER, "the partition has another leader")

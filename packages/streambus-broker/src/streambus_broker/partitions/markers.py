@@ -1,0 +1,110 @@
+"""Write into partitions how transactions have ended, as their coordinators say."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from streambus_broker.errors import RefusedError
+from streambus_broker.log.transactions import encode_marker
+from streambus_broker.partitions.append import append_own
+from streambus_broker.partitions.committing import when_committed
+from streambus_broker.partitions.lingering import Lingering
+from streambus_protocol import COORDINATION_TOPIC, ErrorCode, PartitionAnswer
+from streambus_storage import StorageError
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Sequence
+
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
+    from streambus_protocol import TransactionMarker
+
+
+async def write_markers(
+    node: Node, markers: Sequence[TransactionMarker]
+) -> tuple[PartitionAnswer, ...]:
+    """Append markers to partitions that this broker leads; say which of them are committed.
+
+    A marker for a transaction that is not open here changes nothing: it was written before, or no
+    record of the transaction has come. Everything in the log is waited for all the same, because an
+    earlier marker may not be committed yet. A new leader also needs its followers to have
+    truncated. Otherwise the controller could elect a follower that still holds a batch of
+    the transaction.
+    """
+    by_partition: dict[int, list[TransactionMarker]] = {}
+    for marker in markers:
+        by_partition.setdefault(marker.partition_id, []).append(marker)
+    promised = {key: _write_soon(node, several) for key, several in by_partition.items()}
+    answers = {key: await answer for key, answer in promised.items()}
+    return tuple(answers[marker.partition_id] for marker in markers)
+
+
+def _write_soon(
+    node: Node, markers: Sequence[TransactionMarker]
+) -> asyncio.Future[PartitionAnswer]:
+    """Write one partition's markers, now or after a moment (`lingering`)."""
+    answer: asyncio.Future[PartitionAnswer] = node.loop.create_future()
+    replica = node.replicas.get(markers[0].partition_id)
+    leading = None if replica is None else replica.leading
+    write = partial(_write, node, markers, answer)
+    # A producer that reuses its id waits for the marker before it sends again.
+    if not (replica and leading and leading.followers) or any(each.reused for each in markers):
+        write()
+    else:
+        replica.lingering = replica.lingering or Lingering(node.loop)
+        replica.lingering.marker_came(write, announcing=leading.announced.is_asking)
+    return answer
+
+
+def _write(
+    node: Node, markers: Sequence[TransactionMarker], answer: asyncio.Future[PartitionAnswer]
+) -> None:
+    """Append one partition's markers, and answer once its log is committed."""
+
+    def give(code: int, detail: str | None) -> None:
+        if not answer.done():
+            answer.set_result(PartitionAnswer(code, detail))
+
+    def told(problem: str | None) -> None:
+        if problem is None and not (replica.leading and replica.leading.all_have_truncated()):
+            problem = "an in-sync replica has not followed this leader yet"
+        give(0 if problem is None else ErrorCode.NOT_LEADER, problem)
+
+    try:
+        for marker in markers:
+            replica = _append(node, marker)
+    except RefusedError as error:
+        give(error.code, error.detail)
+    except StorageError as error:
+        give(*node.storage.failed("mark", error))
+    else:
+        when_committed(node, replica, replica.stored.log.next_offset, told)
+
+
+def _append(node: Node, marker: TransactionMarker) -> Replica:
+    """Append one marker where its transaction is open.
+
+    Raises:
+        RefusedError: This broker does not lead the partition.
+        StorageError: It cannot be written.
+    """
+    replica = node.replicas.get(marker.partition_id)
+    if replica is None or replica.leading is None or node.lapsed():
+        raise RefusedError(ErrorCode.NOT_LEADER, "this broker does not lead the partition")
+    log, transaction_id = replica.stored.log, marker.transaction_id
+    is_open = transaction_id in log.transactions.open
+    if is_open and marker.reused and log.producers.epoch_of(transaction_id) > marker.epoch:
+        return replica  # a late repetition: the open transaction is the producer's next one
+    replica.leading.announced.ended(transaction_id)
+    if replica.topic == COORDINATION_TOPIC:  # it holds offsets for the transaction
+        node.release_offsets(replica.partition, marker)
+        return replica
+    if is_open:
+        timestamp_ms = max(0, log.max_timestamp_ms)
+        batch = encode_marker(
+            transaction_id, marker.epoch, timestamp_ms, commit=marker.commit, reused=marker.reused
+        )
+        append_own(node, replica, batch)
+    return replica

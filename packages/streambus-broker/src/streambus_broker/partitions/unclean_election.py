@@ -1,0 +1,91 @@
+"""Ranks the replicas of a leaderless partition by their logs, for an unclean election.
+
+The log whose last record has the newest leader epoch comes first, and among those the longest
+(KIP-966: unclean recovery compares logs). The other replicas truncate their logs to the winner's.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.reassignment import settled
+from streambus_broker.errors import RefusedError
+from streambus_broker.network.peers import PeerError
+from streambus_broker.partitions.digest import digest_of
+from streambus_broker.partitions.epochs import NO_EPOCH
+from streambus_protocol import ErrorCode, ReplicaDigestRequest, ReplicaDigestResponse
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable
+
+    from streambus_broker.network.peers import PeerConnection
+    from streambus_broker.partitions.node import Node
+
+    LinkTo = Callable[[int, float], Awaitable[PeerConnection | None]]
+
+_ANSWER_S = 3.0
+_CONNECT_S = 1.0
+"""A broker that has just started may be live before this one has connected to it."""
+
+
+async def fullest_replicas(
+    node: Node,
+    link_to: LinkTo,
+    partitions: Iterable[tuple[str, int]] | None,
+) -> dict[tuple[str, int, int], int]:
+    """Find the best live replica of each leaderless partition that has a live one.
+
+    Args:
+        node: This broker.
+        link_to: Gives the connection to another broker, and waits so many seconds for it.
+        partitions: (topic, partition); None for all.
+
+    Returns:
+        The end offset of each one, by (topic, partition, broker id).
+
+    Raises:
+        RefusedError: A live replica has not answered; it may be the fullest. The error is not
+            retriable: a retry would find that broker fenced, and elect a shorter log unasked.
+    """
+    chosen = None if partitions is None else set(partitions)
+    living = node.state.living
+    leaderless = [
+        (
+            topic.name,
+            number,
+            [each for each in (*settled(record), *record.adding) if each in living],
+        )
+        for topic in node.state.topics.values()
+        for number, record in enumerate(topic.partitions)
+        if record.leader < 0 and (chosen is None or (topic.name, number) in chosen)
+    ]
+    found = {}
+    for name, number, candidates in leaderless:
+        if candidates:
+            request = ReplicaDigestRequest(name, number, 0, 0, 1)  # reads no batch
+            ends = {each: _end_of(await _ask(node, link_to, each, request)) for each in candidates}
+            best = max(ends, key=ends.__getitem__)
+            found[name, number, best] = max(0, ends[best][1])
+    return found
+
+
+async def _ask(
+    node: Node, link_to: LinkTo, broker_id: int, request: ReplicaDigestRequest
+) -> ReplicaDigestResponse:
+    if broker_id == node.config.node_id:
+        return await digest_of(node, request)
+    problem = f"the log of broker {broker_id} cannot be compared; try again, or stop that broker"
+    link = await link_to(broker_id, _CONNECT_S)
+    if link is None:
+        raise RefusedError(ErrorCode.INVALID_REQUEST, f"{problem} (it is not connected)")
+    try:
+        return await link.request(request, ReplicaDigestResponse, _ANSWER_S)
+    except PeerError as error:
+        raise RefusedError(ErrorCode.INVALID_REQUEST, f"{problem} ({error})") from error
+
+
+def _end_of(log: ReplicaDigestResponse) -> tuple[int, int]:
+    """The epoch of a log's last record, and its end offset; the lowest pair for a missing log."""
+    end = log.log_end_offset
+    written = (each.leader_epoch for each in log.epochs if each.start_offset < end)
+    return max(written, default=NO_EPOCH), end

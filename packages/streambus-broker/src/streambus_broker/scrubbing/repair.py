@@ -1,0 +1,320 @@
+"""Damaged records are copied back from other replicas, in place, a piece at a time.
+
+Each piece is one write: it deletes the damaged range and puts the batches that were there. So a
+reader meets the damage or the records, never a gap. Batches keep their offsets, epochs and bytes.
+The marks beside the logs are rewritten from memory.
+
+A compacted log may differ between replicas until each of them has cleaned it, and damage keeps this
+one from that. An old value must not come back without the deletion that followed it. So all that is
+cleaned is then copied, from its beginning, and from a replica that has nothing left to clean.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.log.keys import (
+    KEY,
+    STAMP_KEY,
+    TOTALS,
+    TOTALS_BYTES,
+    StartMark,
+    batch_key,
+    compaction_key,
+    deleted_key,
+    encode_start_mark,
+    epochs_key,
+    partition_prefix,
+    repaired_key,
+    start_mark_key,
+)
+from streambus_broker.log.partition import NO_TIMESTAMP
+from streambus_broker.network.peers import PeerError
+from streambus_broker.partitions.digest import comparable_from
+from streambus_broker.quorum.identity import mark_of
+from streambus_protocol import (
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    NamedTuple,
+    ReplicaDigestRequest,
+    ReplicaDigestResponse,
+    check_batch,
+    iterate_batches,
+    read_batch_header,
+)
+from streambus_protocol.errors import ProtocolError
+from streambus_storage import WriteBatch
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_broker.network.peers import PeerConnection
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
+    from streambus_protocol import BatchHeader
+    from streambus_storage import Damage
+
+PIECE_BYTES = 1 << 20
+_ANSWER_S = 10.0
+
+
+class Span(NamedTuple):
+    """Keys of one partition that cannot be read, and the offsets that they stand for.
+
+    Attributes:
+        first: The least base offset that may be there.
+        end: Above the greatest one.
+        start_key: Where the unreadable keys begin.
+        stop_key: Where they end, exclusive.
+    """
+
+    first: int
+    end: int
+    start_key: bytes
+    stop_key: bytes
+
+
+class NotMendedError(Exception):
+    """Records could not be copied back; says of which partition, and why."""
+
+
+def span_of(damage: Damage, partition_id: int) -> Span | None:
+    """The part of a damaged range that belongs to one partition's log; None for none. Pure."""
+    lower, upper = partition_prefix(partition_id), partition_prefix(partition_id + 1)
+    start, stop = max(damage.start, lower), min(damage.stop, upper)
+    if start >= stop:
+        return None
+    first = 0 if start == lower else _offset_at(start)
+    end = 2**63 - 1 if stop == upper else _offset_at(stop)
+    return Span(first, end, start, stop)
+
+
+def _with_cleaned(replica: Replica, span: Span) -> Span:
+    """Widen a span to all that replicas may hold differently, if it touches that; else as it is."""
+    log, number = replica.stored.log, replica.partition_id
+    alike_from = comparable_from(log)
+    if max(span.first, log.log_start_offset) >= alike_from:
+        return span
+    stop_key = max(span.stop_key, batch_key(number, alike_from))
+    return Span(0, max(span.end, alike_from), partition_prefix(number), stop_key)
+
+
+def _offset_at(key: bytes) -> int:
+    """The least base offset whose key is not less; a key that is longer stands behind its own."""
+    offset: int = KEY.unpack(key[: KEY.size].ljust(KEY.size, b"\0"))[1]
+    return offset + (len(key) > KEY.size)
+
+
+def peers_of(replica: Replica, me: int) -> list[int]:
+    """Who else may have the same records: the leader first, then the in-sync followers."""
+    record = replica.record
+    return [
+        each for each in dict.fromkeys((record.leader, *record.in_sync)) if each not in (me, -1)
+    ]
+
+
+class Mender:
+    """Repairs damaged data with copies from other brokers.
+
+    Args:
+        node: Whose replicas.
+        link: Gives the connection to another broker, None where there is none.
+    """
+
+    def __init__(self, node: Node, link: Callable[[int], PeerConnection | None]) -> None:
+        self._node = node
+        self._link = link
+
+    async def mend(self, damage: Damage, source: int | None = None) -> None:
+        """Make a damaged range of the data tree readable again.
+
+        Args:
+            damage: The range.
+            source: The broker to copy from while it holds a replica; None for any in-sync one.
+
+        Raises:
+            NotMendedError: Some data is still missing; the repaired batches stay.
+            StorageError: The tree cannot be written, or not be read elsewhere.
+        """
+        node = self._node
+        if not node.knows_latest:
+            raise NotMendedError("this broker does not know yet what it holds")
+        self._write_marks(damage)
+        known = sorted(node.replicas)
+        self._drop_unknown(damage, known)  # now: more replicas may arrive during the copying
+        for partition_id in known:
+            span = span_of(damage, partition_id)
+            replica = node.replicas.get(partition_id)
+            if span is not None and replica is not None:
+                await self.mend_span(replica, span, source)
+
+    def _write_marks(self, damage: Damage) -> None:
+        """Rewrite the marks beside the logs from memory."""
+        start, stop = damage.start, min(damage.stop, partition_prefix(1))
+        if start >= stop:
+            return
+        node, batch = self._node, WriteBatch()
+        batch.delete_range(start, stop)
+        found = []
+        marks = dict([mark_of(node.state.brokers[node.config.node_id].storage_id)])
+        marks[STAMP_KEY] = node.stamps.stored.to_bytes(8)
+        marks |= dict.fromkeys(map(repaired_key, node.repaired.ids), b"")
+        for replica in node.replicas.values():
+            stored, number = replica.stored, replica.partition_id
+            log = stored.log
+            mark = StartMark(
+                log.log_start_offset, log.next_offset, log.end_position, log.max_timestamp_ms
+            )
+            marks[start_mark_key(number)] = encode_start_mark(mark)
+            marks[epochs_key(number)] = stored.epochs.encode()
+            marks[compaction_key(number)] = log.compaction.encode()
+            marks[deleted_key(number)] = log.deleted_to.to_bytes(8)
+            found.append(stored)
+        for key, value in marks.items():
+            if start <= key < stop:
+                batch.put(key, value)
+        node.store.tree.write(batch)
+        for stored in found:  # without it the producers are found in the log, which takes its time
+            if stored.knows_producers:
+                stored.checkpoint()
+
+    def _drop_unknown(self, damage: Damage, known: list[int]) -> None:
+        """Delete the remains of partitions that this broker no longer holds."""
+        batch = WriteBatch()
+        start = max(damage.start, partition_prefix(1))
+        for partition_id in known:
+            lower, upper = partition_prefix(partition_id), partition_prefix(partition_id + 1)
+            if upper <= start or lower >= damage.stop:
+                continue
+            if start < lower:
+                batch.delete_range(start, lower)
+            start = upper
+        if start < damage.stop:
+            batch.delete_range(start, damage.stop)
+        self._node.store.tree.write(batch)
+
+    async def mend_span(self, replica: Replica, span: Span, source: int | None) -> None:
+        """Copy the records of one partition back; see `mend`."""
+        node, log = self._node, replica.stored.log
+        span = _with_cleaned(replica, span)
+        position, start_key = max(span.first, log.log_start_offset), span.start_key
+        while start_key < span.stop_key:
+            before = replica.stored.written().cuts, log.log_start_offset
+            end = min(span.end, log.next_offset)
+            batches: list[tuple[BatchHeader, bytes]] = []
+            if position < end:
+                batches = await self._copied(replica, max(position, log.earliest_offset), source)
+            if node.replicas.get(replica.partition_id) is not replica:
+                return  # it has left this broker meanwhile, records and all
+            if before != (replica.stored.written().cuts, log.log_start_offset):
+                position = max(position, log.log_start_offset)
+                continue
+            wanted = [each for each in batches if span.first <= each[0].base_offset < end]
+            reached = batches[-1][0].next_offset if batches else end
+            stop_key = span.stop_key
+            if reached < end:
+                stop_key = min(stop_key, batch_key(replica.partition_id, reached))
+            self._replace(replica, span, start_key, stop_key, wanted)
+            position, start_key = reached, stop_key
+
+    def _replace(
+        self,
+        replica: Replica,
+        span: Span,
+        start_key: bytes,
+        stop_key: bytes,
+        batches: list[tuple[BatchHeader, bytes]],
+    ) -> None:
+        """Put batches in the place of a range of keys, in one write."""
+        write = WriteBatch()
+        write.delete_range(start_key, stop_key)
+        if batches:
+            position, timestamp_ms = self._totals_before(replica, start_key)
+            timestamp_ms_max = self._timestamp_behind(replica, span.stop_key)
+            for header, batch in batches:
+                newest_ms = max(timestamp_ms, header.max_timestamp_ms)
+                if header.max_timestamp_ms == NO_TIMESTAMP:  # its time of arrival is lost
+                    newest_ms = timestamp_ms_max
+                timestamp_ms = min(newest_ms, timestamp_ms_max)
+                key = batch_key(replica.partition_id, header.base_offset)
+                write.put(key, TOTALS.pack(position, timestamp_ms) + batch)
+                position += header.length
+        self._node.store.tree.write(write)
+
+    def _totals_before(self, replica: Replica, key: bytes) -> tuple[int, int]:
+        """Position and running timestamp at the end of the last batch that can be read.
+
+        Nothing from the key on is looked at: it is damaged.
+        """
+        prefix = partition_prefix(replica.partition_id)
+        found = self._node.store.tree.scan(prefix, key, reverse=True)
+        try:
+            for _, value in found:
+                position, timestamp_ms = TOTALS.unpack_from(value)
+                return position + read_batch_header(value, TOTALS_BYTES).length, timestamp_ms
+        finally:
+            found.close()
+        return replica.stored.log.start_position, -1
+
+    def _timestamp_behind(self, replica: Replica, key: bytes) -> int:
+        """The running timestamp of the next batch that can be read: it may never fall."""
+        stop = partition_prefix(replica.partition_id + 1)
+        if key < stop:
+            found = self._node.store.tree.scan(key, stop)
+            try:
+                for _, value in found:
+                    timestamp_ms: int = TOTALS.unpack_from(value)[1]
+                    return timestamp_ms
+            finally:
+                found.close()
+        return replica.stored.log.max_timestamp_ms
+
+    # --- the other replicas --------------------------------------------------------------------
+
+    async def _copied(
+        self, replica: Replica, offset: int, source: int | None
+    ) -> list[tuple[BatchHeader, bytes]]:
+        """Fetch intact batches from a peer, starting with the batch that holds an offset.
+
+        Raises:
+            NotMendedError: No peer has the batches.
+        """
+        reasons, peers = [], peers_of(replica, self._node.config.node_id)
+        if source is not None and source in replica.record.replicas:
+            peers = [source]
+        for broker_id in peers:
+            try:
+                return await self._ask(replica, broker_id, offset)
+            except (NotMendedError, PeerError, ProtocolError) as error:
+                reasons.append(f"broker {broker_id}: {error}")
+        why = "; ".join(reasons) or "no other broker has a replica that is in sync"
+        where = f"{replica.topic}[{replica.partition}]"
+        raise NotMendedError(f"{where} from offset {offset} on is on no other broker ({why})")
+
+    async def _ask(
+        self, replica: Replica, broker_id: int, offset: int
+    ) -> list[tuple[BatchHeader, bytes]]:
+        link = self._link(broker_id)
+        if link is None:
+            raise NotMendedError("is not connected")
+        topic, partition = replica.topic, replica.partition
+        ends = ReplicaDigestRequest(topic, partition, offset, offset, 1)
+        known = await link.request(ends, ReplicaDigestResponse, _ANSWER_S)
+        if known.error:
+            raise NotMendedError(known.detail or "cannot tell what it holds")
+        rack = self._node.state.brokers[broker_id].rack or ""  # a follower serves its own rack
+        wanted = FetchPartition(topic, partition, offset, -1, PIECE_BYTES)
+        request = FetchRequest(0, 0, PIECE_BYTES, (wanted,), rack)
+        (found,) = (await link.request(request, FetchResponse, _ANSWER_S)).partitions
+        if found.error or not found.batches:  # an empty answer must not erase records
+            raise NotMendedError(found.detail or "has nothing there yet")
+        log = replica.stored.log
+        lacks_mark = known.high_watermark <= log.compaction.mark(log.high_watermark).offset
+        if lacks_mark or known.log_start_offset > max(found.log_start_offset, offset):
+            raise NotMendedError("has to clean its log there first")
+        batches = []
+        for header, view in iterate_batches(found.batches):
+            check_batch(view)
+            batches.append((header, bytes(view)))
+        return batches

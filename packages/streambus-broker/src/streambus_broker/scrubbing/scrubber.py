@@ -1,0 +1,444 @@
+"""Each broker reads all that it stores, slowly, compares it with its peers, and repairs it.
+
+A round has two parts. First every table is read from the disk and checked: that finds bit rot in
+data that nobody reads. Then each log is read through, and compared with another replica, batch for
+batch. Where they differ, all replicas are asked (`voting`), and the wrong one copies the batches
+back in place (`mending`). Damage that a reader meets meanwhile is repaired at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import copy
+import os
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.log.keys import batch_key
+from streambus_broker.network.peers import PeerError
+from streambus_broker.partitions.digest import (
+    PIECE_BYTES,
+    cleaned_alike,
+    comparable_from,
+    digest_of,
+)
+from streambus_broker.quorum.identity import last_scrub_ms, note_scrub, read_own
+from streambus_broker.scrubbing.repair import Mender, NotMendedError, peers_of, span_of
+from streambus_broker.scrubbing.voting import UNDECIDED, source_of
+from streambus_protocol import ErrorCode, ReplicaDigestRequest, ReplicaDigestResponse
+from streambus_raft.errors import RaftError
+from streambus_storage import ClosedError, CorruptionError, Damage, StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterator
+
+    from streambus_broker.jobs import Jobs
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
+    from streambus_broker.quorum.metadata import MetadataQuorum
+    from streambus_broker.telemetry.logs import Logger
+    from streambus_storage import LSMTree, Scrubbed
+
+LOOK_S = 1.0
+NEVER = -1
+_SLICE_BYTES = 256 * 1024
+_ANSWER_S = 30.0
+_AGAIN_S = 10.0
+"""The pause after a failed repair: other replicas may be offline, or still compacting."""
+_NO_MAJORITY = (
+    "bring missing replicas back. Of two replicas, make the sound one the leader; if it leads"
+    " already, add a third: `streambus topic alter`"
+)
+
+
+@dataclass(slots=True, eq=False, repr=False)
+class Wound:
+    """Damage that is not repaired yet.
+
+    Attributes:
+        damage: The damaged file and key range.
+        source: The broker whose batches are right; None for any in-sync replica.
+        dispute: The piece on which replicas vote again, while their votes do not tell the source.
+        reason: Why it is still there; None before the first try.
+        due_s: When to try again.
+    """
+
+    damage: Damage
+    source: int | None = None
+    dispute: tuple[Replica, ReplicaDigestRequest] | None = None
+    reason: str | None = None
+    due_s: float = 0.0
+
+
+class Scrubber:
+    """Finds corrupt data on this broker, and repairs it.
+
+    Args:
+        node: This broker.
+        quorum: The metadata quorum, which has the connections to other brokers.
+        meta: The metadata tree.
+        aside: Runs a blocking function; in a thread, except under simulation.
+        logger: Logs damage and repairs.
+
+    Attributes:
+        wounds: Damage that is not repaired yet, by file and offset.
+        read_bytes: Bytes read from the disk and checked since the start.
+        found: Damaged places that were found since the start.
+        mended: Damaged places that were repaired since the start.
+        done_ms: When the last round ended; before the first one, when this broker began to count.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        quorum: MetadataQuorum,
+        meta: LSMTree,
+        aside: Callable[..., Awaitable[Any]],
+        logger: Logger,
+    ) -> None:
+        self.wounds: dict[tuple[str, int], Wound] = {}
+        self.read_bytes = self.found = self.mended = 0
+        self._node = node
+        self._meta = meta
+        self._rested_s = 0.0
+        self._quorum = quorum
+        self._link = link = quorum.transport.link
+        self._aside = aside
+        self._logger = logger
+        self._mender = Mender(node, link)
+        self._met: dict[str, CorruptionError] = {}
+        self._repaired: set[tuple[str, int]] = set()
+        """Places repaired during this round. The round may have read them before the repair."""
+        self._own = read_own(meta)
+        self._due = asyncio.Event()
+        self.done_ms = last_scrub_ms(meta) or node.clock_ms()
+        if last_scrub_ms(meta) is None:
+            with contextlib.suppress(StorageError):
+                note_scrub(meta, self.done_ms)
+
+    @property
+    def problem(self) -> str | None:
+        """Describe the damage that could not be repaired, and the remedy; None for none."""
+        reasons = [
+            f"{each.damage.path} is damaged at byte {each.damage.offset}: {each.reason}"
+            for each in self.wounds.values()
+            if each.reason is not None
+        ]
+        return "; ".join(reasons) or None
+
+    def takes(self, error: BaseException) -> bool:
+        """Take over damage that a reader or a merge has met, if it lies in a table of records."""
+        tree = self._node.store.tree.path
+        if not isinstance(error, CorruptionError) or os.path.dirname(error.path) != tree:
+            return False
+        if not error.path.endswith(".sst"):
+            return False
+        if error.path not in self._met and all(path != error.path for path, _ in self.wounds):
+            # A copy has no traceback: the reader's frames would keep merged tables on the disk.
+            self._met[error.path] = copy.copy(error)
+            self._due.set()
+        return True
+
+    # --- mending -------------------------------------------------------------------------------
+
+    async def tend(self) -> None:
+        """Repair damage as it is found, for ever."""
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(LOOK_S):
+                    await self._due.wait()
+            self._due.clear()
+            met, self._met = self._met, {}
+            for error in met.values():
+                damage = await self._aside(self._node.store.tree.locate_damage, error)
+                if damage is not None:
+                    self._note(damage)
+            for place, wound in list(self.wounds.items()):
+                if self._node.steady_s() >= wound.due_s:
+                    await self._try(place, wound)
+
+    def _note(
+        self,
+        damage: Damage,
+        source: int | None = None,
+        dispute: tuple[Replica, ReplicaDigestRequest] | None = None,
+    ) -> None:
+        place = damage.path, damage.offset
+        if place not in self.wounds and place not in self._repaired:
+            self.found += 1
+            self.wounds[place] = Wound(damage, source, dispute)
+            self._logger.warning(
+                "scrub", "damage found", category="storage", path=damage.path,
+                offset=damage.offset, reason=damage.reason,
+            )  # fmt: skip
+            self._due.set()
+
+    async def _try(self, place: tuple[str, int], wound: Wound) -> None:
+        """Repair one damaged place, or record why that failed."""
+        damage = wound.damage
+        try:
+            if os.path.dirname(damage.path) == self._meta.path:
+                await self._renew_metadata()
+            elif wound.dispute is None:
+                await self._let_go(await self._mend_records(damage, wound.source))
+            elif (source := await self._settle(*wound.dispute)) is not None:
+                await self._let_go(await self._mend_records(damage, source))
+        except (NotMendedError, StorageError, RaftError) as error:
+            if isinstance(error, ClosedError):
+                return
+            if wound.reason is None:
+                self._logger.error(
+                    "scrub", "damage cannot be mended yet", category="storage", path=damage.path,
+                    offset=damage.offset, error=str(error),
+                )  # fmt: skip
+            wound.reason = f"{error}; {_NO_MAJORITY if wound.dispute else self._way_out(damage)}"
+            wound.due_s = self._node.steady_s() + _AGAIN_S
+            return
+        del self.wounds[place]
+        self._repaired.add(place)
+        self.mended += 1
+        self._logger.info(
+            "scrub", "damage mended", path=damage.path, offset=damage.offset, reason=damage.reason
+        )
+
+    async def _mend_records(self, damage: Damage, source: int | None) -> Damage:
+        """Repair a range together with any damage next to it; give the range that was repaired.
+
+        A repair reads the batches on both sides. So two adjacent places would block each other.
+
+        Raises:
+            NotMendedError, StorageError: As for `Mender.mend`.
+        """
+        while True:
+            try:
+                await self._mender.mend(damage, source)
+            except CorruptionError as error:
+                beside = await self._aside(self._node.store.tree.locate_damage, error)
+                if beside is None or (damage.start <= beside.start and beside.stop <= damage.stop):
+                    raise
+                start, stop = min(damage.start, beside.start), max(damage.stop, beside.stop)
+                damage = damage._replace(start=start, stop=stop)
+            else:
+                return damage
+
+    async def _let_go(self, damage: Damage) -> None:
+        """Merge the damaged table, so that its file is deleted and other merges can resume."""
+        with contextlib.suppress(StorageError):  # further damage in it is repaired separately
+            await self._aside(self._node.store.tree.compact, damage.start, damage.stop)
+
+    async def _renew_metadata(self) -> None:
+        """Rewrite the metadata from memory, and compact the damaged tables away.
+
+        Raises:
+            StorageError, RaftError: The damage is still there.
+        """
+        self._quorum.rewrite_log(self._own)
+        note_scrub(self._meta, self.done_ms)
+        await self._aside(self._meta.compact)
+
+    def _way_out(self, damage: Damage) -> str:
+        """Advice for the operator when no other broker can help."""
+        if os.path.dirname(damage.path) == self._meta.path:
+            return "empty this broker's directory and start it with --join: it is rebuilt"
+        names = self._named(damage)
+        return (
+            f"lost are {names}: bring back a broker that has them, or restore them from a backup;"
+            " to give them up, stop this broker and run `streambus storage repair"
+            f" {self._node.store.tree.path}`"
+        )
+
+    def _named(self, damage: Damage) -> str:
+        """Topics, partitions and offsets of a damaged range."""
+        named = []
+        for replica in self._node.replicas.values():
+            span, log = span_of(damage, replica.partition_id), replica.stored.log
+            if span is not None and span.first < log.next_offset:
+                first, last = max(span.first, log.log_start_offset), min(span.end, log.next_offset)
+                where = f"{replica.topic}[{replica.partition}]"
+                named.append(f"{where} offsets {first} to {max(first, last - 1)}")
+        return ", ".join(named) or "marks beside the logs"
+
+    # --- rounds --------------------------------------------------------------------------------
+
+    async def look(self) -> None:
+        """Begin a round, if one is due, and see it through.
+
+        A round waits while records cannot be written. Its flush would fail, and health would report
+        that failure for up to a minute after space is free again.
+
+        Raises:
+            StorageError: A file cannot be read.
+        """
+        node, config = self._node, self._node.config
+        due_ms = self.done_ms + config.scrub_interval_ms
+        if config.scrub_interval_ms == NEVER or node.clock_ms() < due_ms or not node.knows_latest:
+            return
+        if node.storage.error is not None:
+            return
+        self._repaired.clear()
+        for tree in (node.store.tree, self._meta):
+            await self._aside(tree.flush)  # so that the memtable's data is checked too
+            await self._read(tree)
+        for replica in list(node.replicas.values()):
+            if node.replicas.get(replica.partition_id) is replica:
+                await self._read_through(replica)
+        self.done_ms = node.clock_ms()
+        note_scrub(self._meta, self.done_ms)
+        self._logger.info("scrub", "everything was read and compared", damaged=len(self.wounds))
+
+    async def _read(self, tree: LSMTree) -> None:
+        """Read a tree's tables from the disk."""
+        steps = tree.scrub()
+        while read := await self._aside(_some_of, steps):
+            for step in read:
+                if step.damage is not None:
+                    self._note(step.damage)
+            await self._pace(sum(step.size_bytes for step in read))
+
+    async def _pace(self, size_bytes: int) -> None:
+        """Rest for as long as these bytes may take, less the time that reading them took."""
+        node = self._node
+        self.read_bytes += size_bytes
+        due_s = self._rested_s + size_bytes / node.config.scrub_bytes_per_s
+        await asyncio.sleep(max(0, due_s - node.loop.time()))
+        self._rested_s = node.loop.time()
+
+    async def _read_through(self, replica: Replica) -> None:
+        """Check each batch of a log, and compare it with another replica: the leader, if any."""
+        node, log = self._node, replica.stored.log
+        position = comparable_from(log)
+        while position < log.high_watermark:
+            if node.replicas.get(replica.partition_id) is not replica:
+                return  # it has left this broker meanwhile
+            clean_to = log.compaction.mark(log.high_watermark).clean_to
+            stop = clean_to if position < clean_to else log.high_watermark  # votes differ there
+            request = ReplicaDigestRequest(
+                replica.topic, replica.partition, position, stop, PIECE_BYTES
+            )
+            peers = peers_of(replica, node.config.node_id)
+            theirs = await self._digest_at(peers[0], request) if peers else None
+            if theirs is not None:
+                request = request._replace(stop_offset=theirs.next_offset, bytes_max=2**32 - 1)
+            try:
+                mine = await digest_of(node, request)
+            except CorruptionError as error:  # it may never be repaired; the round must go on
+                position = max(await self._behind(replica, error), position + 1)
+                continue
+            end = request.stop_offset if mine.error else mine.next_offset
+            if mine.error == ErrorCode.CORRUPT_BATCH:
+                self._note(self._damage(replica, position, end, str(mine.detail)))
+            elif mine.error:
+                return  # its head was deleted meanwhile: the next round begins after it
+            elif theirs is not None and mine.digest != theirs.digest:
+                await self._vote(replica, request)
+            await self._pace(mine.size_bytes)
+            position = max(end, position + 1)
+
+    async def _behind(self, replica: Replica, error: CorruptionError) -> int:
+        """The offset behind the damage that a read of a log has met.
+
+        Raises:
+            CorruptionError: The damage is in no table.
+        """
+        damage = await self._aside(self._node.store.tree.locate_damage, error)
+        if damage is None:
+            raise error
+        self.takes(error)
+        span = span_of(damage, replica.partition_id)
+        return replica.stored.log.next_offset if span is None else span.end
+
+    async def _digest_at(
+        self, broker_id: int, request: ReplicaDigestRequest
+    ) -> ReplicaDigestResponse | None:
+        """Ask another replica; None if it lacks the piece, or may clean it yet."""
+        link = self._link(broker_id)
+        if link is not None:
+            with contextlib.suppress(PeerError):
+                found = await link.request(request, ReplicaDigestResponse, _ANSWER_S)
+                start = request.start_offset
+                if not found.error and found.log_start_offset <= start < found.next_offset:
+                    return found
+        return None
+
+    async def _vote(self, replica: Replica, request: ReplicaDigestRequest) -> None:
+        """Ask all replicas about a piece in which two differ; note it as damage if it is here."""
+        source, _ = await self._count_votes(replica, request)
+        start, stop = request.start_offset, request.stop_offset
+        if source == UNDECIDED:
+            damage = self._damage(replica, start, stop, "another broker holds other records")
+            self._note(damage, dispute=(replica, request))
+        elif source is not None:
+            why = f"broker {source} holds other records"
+            self._note(self._damage(replica, start, stop, why), source)
+
+    async def _settle(self, replica: Replica, request: ReplicaDigestRequest) -> int | None:
+        """Vote again on an undecided piece; give the broker to copy from, None for no need.
+
+        Raises:
+            NotMendedError: The votes still do not tell.
+        """
+        start = max(request.start_offset, replica.stored.log.log_start_offset)
+        is_here = self._node.replicas.get(replica.partition_id) is replica
+        if not is_here or start >= request.stop_offset:
+            return None
+        source, voters = await self._count_votes(replica, request._replace(start_offset=start))
+        if source == UNDECIDED or (source is None and voters < len(replica.record.replicas)):
+            offsets = f"offsets {start} to {request.stop_offset - 1}"
+            raise NotMendedError(f"its replicas differ in {offsets}, and there is no majority")
+        return source
+
+    async def _count_votes(
+        self, replica: Replica, request: ReplicaDigestRequest
+    ) -> tuple[int | None, int]:
+        """Give the answer of `source_of` for a piece, and the number of replicas that voted."""
+        node, log, me = self._node, replica.stored.log, self._node.config.node_id
+        digests = {me: await digest_of(node, request)}
+        for broker_id in peers_of(replica, me):
+            found = await self._digest_at(broker_id, request)
+            if found is not None and found.next_offset >= request.stop_offset:
+                digests[broker_id] = found
+        start, record = request.start_offset, replica.record
+        digests = {key: each for key, each in digests.items() if cleaned_alike(log, each, start)}
+        if me not in digests:
+            return None, 0
+        cleaned = start < log.compaction.mark(log.high_watermark).clean_to
+        replicas = len(record.replicas)
+        source = source_of(digests, me, record.leader, cleaned=cleaned, replicas=replicas)
+        return source, len(digests)
+
+    def _damage(self, replica: Replica, start: int, stop: int, why: str) -> Damage:
+        """Describe batches that are readable, but corrupt or different from the right ones."""
+        where = f"{replica.topic}[{replica.partition}]"
+        return Damage(
+            f"{self._node.store.tree.path}, {where}", start,
+            batch_key(replica.partition_id, start), batch_key(replica.partition_id, stop), why,
+        )  # fmt: skip
+
+
+def _some_of(steps: Iterator[Scrubbed]) -> list[Scrubbed]:
+    """Take scrub steps until `_SLICE_BYTES` are read; return none at the end.
+
+    To change threads costs more than to read a block. The event loop has its turn at each read.
+    """
+    taken: list[Scrubbed] = []
+    size_bytes = 0
+    while size_bytes < _SLICE_BYTES and (step := next(steps, None)) is not None:
+        taken.append(step)
+        size_bytes += step.size_bytes
+    return taken
+
+
+def scrub(
+    jobs: Jobs,
+    node: Node,
+    quorum: MetadataQuorum,
+    meta: LSMTree,
+    aside: Callable[..., Awaitable[Any]],
+    logger: Callable[[str], Logger],
+) -> Scrubber:
+    """Run the scrubbing rounds and repairs in the background; see `Scrubber`."""
+    scrubber = Scrubber(node, quorum, meta, aside, logger("storage"))
+    jobs.every(LOOK_S, "scrub", scrubber.look)
+    jobs.keep("mend", scrubber.tend)
+    return scrubber

@@ -1,0 +1,93 @@
+"""Reading and checking the audit logs of all brokers. Generators, as elsewhere."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from streambus_client._network.operations import Call, Pause, refresh
+from streambus_client.errors import ClientError, error_for
+from streambus_protocol import AuditReader, ReadAuditRequest
+
+if TYPE_CHECKING:
+    from streambus_client._addresses import Address
+    from streambus_client._network.operations import Operation, Session
+    from streambus_protocol import AuditHead, ReadAuditResponse
+
+_PIECE_BYTES = 4 * 1024 * 1024
+
+
+class AuditCheck(NamedTuple):
+    """The result of verifying one broker's audit log.
+
+    Attributes:
+        broker_id: The broker.
+        entries: How many it has.
+        problems: Sentences about entries that are missing, changed or out of order; empty where it
+            is whole.
+    """
+
+    broker_id: int
+    entries: int
+    problems: tuple[str, ...]
+
+
+def read_audit(session: Session, last: int, deadline: float) -> Operation[list[dict[str, Any]]]:
+    """The newest entries of each live broker, in the order of time."""
+    found: list[dict[str, Any]] = []
+    yield from refresh(session, (), deadline)
+    for _, address in sorted(session.cluster.brokers.items()):
+        start, reader = -last, AuditReader()
+        while True:
+            answer = yield from _piece(session, address, start, deadline)
+            found += reader.read(answer.lines)
+            if not answer.lines:
+                break
+            start = answer.next
+    return sorted(found, key=lambda entry: str(entry.get("time")))[-last:]
+
+
+def verify_audit(session: Session, deadline: float) -> Operation[tuple[AuditCheck, ...]]:
+    """Read every entry of every broker, and verify that none was changed."""
+    checks: list[AuditCheck] = []
+    heads: dict[int, AuditHead] = {}
+    yield from refresh(session, (), deadline)
+    brokers = dict(sorted(session.cluster.brokers.items()))
+    for address in brokers.values():  # ask for the remembered entries first: logs only grow
+        answer = yield from _piece(session, address, 1, deadline)
+        for head in answer.heads:
+            heads[head.broker_id] = max(head, heads.get(head.broker_id, head))
+    for broker_id, address in brokers.items():
+        reader, start, count = AuditReader(), 1, 0
+        if broker_id in heads:
+            reader.expect(heads.pop(broker_id))
+        while True:
+            answer = yield from _piece(session, address, start, deadline)
+            count += sum(1 for _ in reader.read(answer.lines))
+            if not answer.lines:
+                break
+            start = answer.next
+        checks.append(AuditCheck(broker_id, count, tuple(reader.finish())))
+    away = "it is away, and its log with it: check the files when it is back"
+    checks += [AuditCheck(broker_id, 0, (away,)) for broker_id in heads]
+    return tuple(checks)
+
+
+def _piece(
+    session: Session, address: Address, start: int, deadline: float
+) -> Operation[ReadAuditResponse]:
+    """Ask one broker until it answers, or the time is over."""
+    backoff = session.backoff()
+    while True:
+        try:
+            request = ReadAuditRequest(start, _PIECE_BYTES)
+            answer: ReadAuditResponse = yield Call(
+                address, request, session.options.request_timeout_s
+            )
+            if answer.error:
+                raise error_for(answer.error, str(address), answer.detail or "")
+        except ClientError as error:
+            if not error.retriable or session.clock() >= deadline:
+                raise
+            yield Pause(backoff.next_wait_s())
+        else:
+            return answer

@@ -1,0 +1,102 @@
+"""Backup and restore of a cluster. Operations, as elsewhere."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._admin.topics import at_controller
+from streambus_client._arguments import INT_64_MAX, check_bytes, text_of, whole_number
+from streambus_protocol import BackupRequest, RestoreRequest
+
+if TYPE_CHECKING:
+    from streambus_client._network.operations import Operation, Session
+
+_UNLIMITED = -1
+_UNTOLD = -2
+
+
+@dataclass(frozen=True, slots=True)
+class BackupStatus:
+    """The backup of a cluster.
+
+    Attributes:
+        url: the backup's folder or bucket; empty if there is no backup.
+        keep_ms: how far back one can restore; None for to the beginning.
+        first_ms: the oldest moment that can be restored, milliseconds since 1970-01-01 UTC; None
+            before there is one.
+        last_ms: the newest moment that can be restored.
+        verified_ms: the newest moment of which the brokers have read a part back, and compared it;
+            None before they have.
+        problem: why the backup is blocked; None while it runs.
+        behind: committed records that are not saved yet, by topic; None while that is unknown.
+        restored_ms: the newest moment that the controller has restored as a rehearsal; None before
+            it has.
+        exact_ms: the newest moment that holds no part of a transaction; None if there is none.
+        is_exact: whether the newest moment is exact. It is not while a partition is offline or
+            stuck. None without a moment, or if the controller's release does not tell.
+    """
+
+    url: str
+    keep_ms: int | None
+    first_ms: int | None
+    last_ms: int | None
+    verified_ms: int | None
+    problem: str | None
+    behind: dict[str, int | None]
+    restored_ms: int | None = None
+    exact_ms: int | None = None
+    is_exact: bool | None = None
+
+
+def alter_backup(
+    session: Session,
+    action: str,
+    url: str,
+    keep_ms: int | None,
+    throttle_bytes_per_s: int | None,
+    deadline: float,
+) -> Operation[BackupStatus]:
+    """Begin, end or look at the backup."""
+    request = BackupRequest(
+        action,
+        text_of("url", url),
+        _limit("keep_ms", keep_ms),
+        _limit("throttle_bytes_per_s", throttle_bytes_per_s),
+    )
+    answer = yield from at_controller(session, request, "the backup", _code, deadline)
+    is_told = answer.last_ms >= 0 and answer.exact_ms != _UNTOLD
+    return BackupStatus(
+        answer.url,
+        _known(answer.keep_ms),
+        _known(answer.first_ms),
+        _known(answer.last_ms),
+        _known(answer.verified_ms),
+        answer.problem,
+        {each.topic: _known(each.behind_records) for each in answer.topics},
+        _known(answer.restored_ms),
+        _known(answer.exact_ms),
+        answer.exact_ms == answer.last_ms if is_told else None,
+    )
+
+
+def restore_metadata(
+    session: Session, action: str, metadata: bytes, deadline: float
+) -> Operation[None]:
+    """Begin or end the restore of a whole cluster."""
+    check_bytes("metadata", metadata)
+    request = RestoreRequest(action, metadata or b"")
+    yield from at_controller(session, request, "the restore", _code, deadline)
+    session.cluster.topics.clear()
+
+
+def _limit(argument: str, value: Any) -> int:
+    return _UNLIMITED if value is None else whole_number(argument, value, 0, INT_64_MAX)
+
+
+def _known(number: int) -> int | None:
+    return None if number < 0 else number
+
+
+def _code(answer: Any) -> tuple[int, str | None]:
+    return answer.error, answer.detail

@@ -1,0 +1,209 @@
+"""The operations on a cluster's members and replicas. Generators, as in ``_operations``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Literal, get_args
+
+from streambus_client._admin.topics import at_controller
+from streambus_client._arguments import (
+    INT_16_MAX,
+    check_topic,
+    flag_of,
+    node_of,
+    nodes_of,
+    partitions_of,
+    whole_number,
+)
+from streambus_client.errors import InvalidArgumentError
+from streambus_protocol import (
+    AlterMemberRequest,
+    DescribeClusterRequest,
+    ElectLeadersRequest,
+    PartitionMove,
+    ReassignRequest,
+    SetReplicationFactorRequest,
+)
+from streambus_protocol import TopicPartition as NamedPartition
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from streambus_client._network.operations import Operation, Session
+    from streambus_client._types import TopicPartition
+
+MemberAction = Literal[
+    "promote", "demote", "remove", "transfer", "maintenance_on", "maintenance_off", "restart"
+]
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterMember:
+    """A broker of a cluster.
+
+    Attributes:
+        state: ``alive``, ``fenced``, ``leaving``, ``maintenance`` or ``read_only`` (its storage
+            takes no writes: it leads only where nobody else can).
+        role: in the metadata quorum: ``voter``, ``learner`` or ``none``.
+        epoch: the epoch of its current or last registration.
+        leaders: partitions that it leads.
+        replicas: partitions that it holds.
+        metadata_lag: entries of the metadata that it lacks; -1 if unknown.
+        pending: a pending change of its role, and what that change waits for.
+        replaced_by: the broker that replaces it; -1 for none.
+        level_min: the oldest level of metadata that its release takes part in; -1 where the
+            controller does not say.
+        level_max: the newest level of metadata that its release supports.
+    """
+
+    node_id: int
+    host: str
+    port: int
+    rack: str | None
+    epoch: int
+    state: str
+    role: str
+    leaders: int
+    replicas: int
+    metadata_lag: int = -1
+    pending: str | None = None
+    replaced_by: int = -1
+    level_min: int = -1
+    level_max: int = -1
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionTrouble:
+    """A partition that needs attention.
+
+    Attributes:
+        problem: ``offline``, ``under_min_in_sync``, ``under_replicated`` or ``reassigning``;
+            the first one that applies. Replicas that a move adds are not missed yet.
+        adding: replicas that a reassignment adds.
+        removing: replicas that leave when those are in sync.
+    """
+
+    topic: str
+    partition: int
+    problem: str
+    leader: int
+    replicas: tuple[int, ...]
+    in_sync: tuple[int, ...]
+    adding: tuple[int, ...]
+    removing: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterDescription:
+    """A cluster with its members, as its controller sees it.
+
+    Attributes:
+        term: the Raft term of the metadata quorum.
+        applied: position in the metadata log up to which the controller has applied.
+        partition_count: the number of partitions in all topics.
+        troubles: partitions that need attention, a thousand at most.
+        level: which commands and formats the brokers may use; -1 where the controller does not say.
+    """
+
+    cluster_id: str
+    controller: int
+    term: int
+    applied: int
+    members: tuple[ClusterMember, ...]
+    partition_count: int
+    troubles: tuple[PartitionTrouble, ...]
+    level: int = -1
+
+
+@dataclass(frozen=True, slots=True)
+class Election:
+    """The result of an election.
+
+    Attributes:
+        elected: how many partitions have another leader now.
+        warnings: warnings for the operator.
+    """
+
+    elected: int
+    warnings: tuple[str, ...]
+
+
+def _code(answer: Any) -> tuple[int, str | None]:
+    return answer.error, answer.detail
+
+
+def describe_cluster(session: Session, deadline: float) -> Operation[ClusterDescription]:
+    """Members, and partitions that need attention."""
+    request = DescribeClusterRequest()
+    answer = yield from at_controller(
+        session, request, "the cluster", _code, deadline, repeatable=True
+    )
+    return ClusterDescription(
+        answer.cluster_id,
+        answer.controller,
+        answer.term,
+        answer.applied,
+        tuple(ClusterMember(*member) for member in answer.members),
+        answer.partitions,
+        tuple(PartitionTrouble(*trouble) for trouble in answer.trouble),
+        answer.level,
+    )
+
+
+def alter_member(
+    session: Session, node_id: int, action: MemberAction, deadline: float
+) -> Operation[None]:
+    """Change one member."""
+    if action not in get_args(MemberAction):
+        raise InvalidArgumentError(
+            "action", f"is {action!r}; use {', '.join(get_args(MemberAction))}"
+        )
+    node_id = node_of(node_id)
+    request = AlterMemberRequest(action, node_id, "", 0)
+    yield from at_controller(session, request, f"broker {node_id}", _code, deadline)
+
+
+def reassign(
+    session: Session,
+    moves: Mapping[TopicPartition, Sequence[int] | None],
+    deadline: float,
+) -> Operation[None]:
+    """Begin or cancel moves of partitions."""
+    if not isinstance(moves, Mapping):
+        raise InvalidArgumentError("moves", f"is {moves!r}; use a dict of partitions to node ids")
+    named = partitions_of(moves)
+    replicas = [None if to is None else nodes_of(to) for to in moves.values()]
+    request = ReassignRequest(
+        tuple(PartitionMove(*where, to) for where, to in zip(named, replicas, strict=True))
+    )
+    subject = ", ".join(map(str, named[:3]))
+    yield from at_controller(session, request, subject, _code, deadline)
+    for where in named:
+        session.cluster.mark_stale(where.topic)
+
+
+def set_replication_factor(
+    session: Session, topic: str, factor: int, deadline: float
+) -> Operation[None]:
+    """Begin to give every partition of a topic so many replicas."""
+    check_topic(topic)
+    factor = whole_number("factor", factor, 1, INT_16_MAX)
+    request = SetReplicationFactorRequest(topic, factor)
+    yield from at_controller(session, request, f"topic {topic!r}", _code, deadline)
+    session.cluster.mark_stale(topic)
+
+
+def elect_leaders(
+    session: Session,
+    partitions: Iterable[TopicPartition] | None,
+    unclean: bool,
+    deadline: float,
+) -> Operation[Election]:
+    """Run a leader election."""
+    chosen = None
+    if partitions is not None:
+        chosen = tuple(NamedPartition(*where) for where in partitions_of(partitions))
+    request = ElectLeadersRequest(chosen, flag_of("unclean", unclean))
+    answer = yield from at_controller(session, request, "the election", _code, deadline)
+    return Election(answer.elected, tuple(answer.warnings))

@@ -1,0 +1,48 @@
+"""Grants and quotas: the administrator's operations. Generators, as elsewhere."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._admin.settings import alteration_text
+from streambus_client._admin.topics import at_controller
+from streambus_client._arguments import text_of, texts_of
+from streambus_client.errors import InvalidArgumentError
+from streambus_protocol import AlterGrantsRequest, AlterQuotaRequest, RevokeCertificatesRequest
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from streambus_client._network.operations import Operation, Session
+
+
+def alter_grants(
+    session: Session, user: str, add: Sequence[str], remove: Sequence[str], deadline: float
+) -> Operation[dict[str, tuple[str, ...]]]:
+    """Change a user's grants, and return the grants of all users."""
+    request = AlterGrantsRequest(
+        text_of("user", user), texts_of("add", add), texts_of("remove", remove)
+    )
+    answer = yield from at_controller(session, request, "grants", _code, deadline)
+    return dict(answer.grants)
+
+
+def alter_quota(
+    session: Session, holder: str, limits: Mapping[str, object | None] | None, deadline: float
+) -> Operation[dict[str, dict[str, int]]]:
+    """Change limits of a user, a role or everybody, and give all that there are."""
+    request = AlterQuotaRequest(text_of("holder", holder), alteration_text(limits, "limits"))
+    answer = yield from at_controller(session, request, "quotas", _code, deadline)
+    return {name: dict(each) for name, each in answer.quotas.items()}
+
+
+def revoke_certificates(session: Session, name: str, kind: str, deadline: float) -> Operation[None]:
+    """Revoke all of an owner's current certificates."""
+    if kind not in ("user", "broker"):
+        raise InvalidArgumentError("kind", f'is {kind!r}; use "user" or "broker"')
+    request = RevokeCertificatesRequest(kind, text_of("name", name))
+    yield from at_controller(session, request, "certificates", _code, deadline)
+
+
+def _code(answer: Any) -> tuple[int, str | None]:
+    return answer.error, answer.detail

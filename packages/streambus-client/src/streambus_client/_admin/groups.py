@@ -1,0 +1,416 @@
+"""Groups as operators see them: lists, descriptions with lag, resets. Operations, as elsewhere."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._arguments import (
+    INT_64_MAX,
+    flag_of,
+    partitions_of,
+    text_of,
+    whole_number,
+)
+from streambus_client._consumer.offsets import list_offsets
+from streambus_client._group.requests import at_coordinator
+from streambus_client._network.operations import (
+    Call,
+    Operation,
+    Pause,
+    Session,
+    ask_one,
+    at_leader,
+    leader,
+    refresh,
+)
+from streambus_client._types import TopicPartition
+from streambus_client.errors import (
+    BrokerError,
+    ClientError,
+    GroupNotFoundError,
+    InvalidArgumentError,
+    OffsetOutOfRangeError,
+    error_for,
+)
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    LATEST,
+    NO_OFFSET,
+    OFFSET_EXPIRED,
+    AlterGroupRequest,
+    BatchFlags,
+    CountMarkersRequest,
+    DescribeGroupsRequest,
+    ErrorCode,
+    FetchPartition,
+    FetchRequest,
+    GroupDescription,
+    GroupOffset,
+    MarkerQuery,
+    decode_columns,
+    iterate_batches,
+)
+from streambus_protocol.errors import BatchError
+
+if TYPE_CHECKING:
+    from streambus_client._addresses import Address
+    from streambus_protocol import FetchResponse
+
+STALLED_MS = 60_000
+_SKIPPED_MARKERS_MAX = 32
+
+
+@dataclass(frozen=True, slots=True)
+class GroupListing:
+    """One line of a list of groups.
+
+    Attributes:
+        name: its name.
+        kind: the group's protocol type, such as ``consumer``.
+        state: ``active``, or ``empty`` without members.
+        member_count: how many members it has.
+        partition_count: the number of partitions with an owner or an offset.
+    """
+
+    name: str
+    kind: str
+    state: str
+    member_count: int
+    partition_count: int
+
+
+@dataclass(frozen=True, slots=True)
+class MemberInfo:
+    """One member of a group.
+
+    Attributes:
+        member_id: drawn when it joined.
+        name: its fixed name, or None.
+        client_id: how its client calls itself.
+        host: where it connects from.
+        rack: its rack, or None.
+        topics: names and patterns that it reads.
+        state: ``reading``, or ``stalled``: at one record for longer than a minute.
+        busy_ms: how long its program has been at one record.
+        silent_ms: the time since its last heartbeat; -1 in Kafka's classic groups.
+    """
+
+    member_id: str
+    name: str | None
+    client_id: str
+    host: str
+    rack: str | None
+    topics: tuple[str, ...]
+    state: str
+    busy_ms: int
+    silent_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class GroupPartitionInfo:
+    """How far a group is in one partition.
+
+    Attributes:
+        topic: the partition's topic.
+        partition: its number.
+        member_id: the member that reads it; empty for none.
+        offset: the next offset to read; None if there is none, or it has expired.
+        expired: whether the offset was deleted because nobody used it.
+        latest: offset that the next record will get; None where it could not be had.
+        finished_beyond: records beyond ``offset`` that are done already.
+        committed_ms: when the offset was stored last; None for never.
+        moving: whether its member was asked to give it back.
+        lag_ms: the age of the first record that is not done; 0 for none, None for unknown.
+        markers: unfinished offsets that hold transaction markers instead of records.
+    """
+
+    topic: str
+    partition: int
+    member_id: str
+    offset: int | None
+    expired: bool
+    latest: int | None
+    finished_beyond: int
+    committed_ms: int | None
+    moving: bool
+    lag_ms: int | None
+    markers: int = 0
+
+    @property
+    def lag(self) -> int | None:
+        """How many records are left to be done; None where that is not known."""
+        if self.offset is None or self.latest is None:
+            return None
+        return max(self.latest - self.offset - self.finished_beyond - self.markers, 0)
+
+
+@dataclass(frozen=True, slots=True)
+class GroupInfo:
+    """One group in full.
+
+    Attributes:
+        name: its name.
+        kind: ``consumer``.
+        state: ``active``, or ``empty`` without members.
+        empty_since_ms: when the last member left; None while there are some.
+        members: its members, ordered by id.
+        partitions: its partitions that the caller may see, ordered by topic and number.
+        partition_count: the number of its partitions, with those that the caller may not see.
+    """
+
+    name: str
+    kind: str
+    state: str
+    empty_since_ms: int | None
+    members: tuple[MemberInfo, ...]
+    partitions: tuple[GroupPartitionInfo, ...]
+    partition_count: int
+
+    @property
+    def lag(self) -> int:
+        """Records left to be done, of all partitions whose lag is known."""
+        return sum(each.lag or 0 for each in self.partitions)
+
+
+def list_groups(session: Session, deadline: float) -> Operation[list[GroupListing]]:
+    """All groups, by name: every coordinator is asked for its own.
+
+    Raises:
+        ClientError: a coordinator could not be reached before the deadline.
+    """
+    request = DescribeGroupsRequest(None, details=False)
+    answers = yield from ask_coordinators(session, request, deadline)
+    found = {
+        group.group: GroupListing(
+            group.group, group.kind, _state(group), group.member_count, group.partition_count
+        )
+        for answer in answers
+        for group in answer.groups
+    }
+    return [found[name] for name in sorted(found)]
+
+
+def ask_coordinators(
+    session: Session, request: tuple[Any, ...], deadline: float
+) -> Operation[list[Any]]:
+    """Put a request to every coordinator; give their answers.
+
+    Raises:
+        ClientError: one could not be reached before the deadline.
+    """
+    answers = []
+    yield from refresh(session, None, deadline)  # naming the topic would create it
+    asked: set[Address] = set()
+    for number in range(session.cluster.partition_count(COORDINATION_TOPIC) or 0):
+        where = TopicPartition(COORDINATION_TOPIC, number)
+        address = yield from leader(session, where, deadline)
+        if address in asked:
+            continue
+        asked.add(address)
+        backoff = session.backoff()
+        while True:
+            try:
+                answer = yield Call(address, request, session.options.request_timeout_s)
+                if answer.error:
+                    raise error_for(answer.error, str(address), answer.detail or "")
+                break
+            except ClientError as error:
+                if not error.retriable or session.clock() >= deadline:
+                    raise
+                yield Pause(backoff.next_wait_s())
+        answers.append(answer)
+    return answers
+
+
+def describe_group(
+    session: Session, name: str, now_ms: int, deadline: float
+) -> Operation[GroupInfo]:
+    """One group, with its lag in records and in time; ``now_ms`` is the time of day.
+
+    Raises:
+        GroupNotFoundError: there is none of this name.
+        ClientError: its coordinator could not be reached before the deadline.
+    """
+    group = yield from _described(session, name, deadline)
+    queries = {TopicPartition(each.topic, each.partition): LATEST for each in group.partitions}
+    try:
+        ends = yield from list_offsets(session, queries, deadline)
+    except BrokerError:  # a topic was deleted meanwhile: its offsets go, too
+        ends = {}
+    markers = yield from _count_markers(session, group, ends, deadline)
+    ages_ms: dict[TopicPartition, int | None] = {}
+    for each in group.partitions:
+        where = TopicPartition(each.topic, each.partition)
+        if where in ends and each.offset >= 0:
+            ages_ms[where] = 0
+            if each.offset + each.finished_count + markers.get(where, 0) < ends[where]:
+                first_ms = yield from _timestamp_at(session, where, each.offset, deadline)
+                ages_ms[where] = None if first_ms is None else max(now_ms - first_ms, 0)
+    return GroupInfo(
+        name=group.group,
+        kind=group.kind,
+        state=_state(group),
+        empty_since_ms=None if group.empty_since_ms < 0 else group.empty_since_ms,
+        members=tuple(
+            MemberInfo(
+                each.member_id, each.member_name, each.client_id, each.host, each.rack, each.topics,
+                "stalled" if each.busy_ms >= STALLED_MS else "reading", each.busy_ms,
+                each.silent_ms,
+            )
+            for each in group.members
+        ),
+        partitions=tuple(
+            GroupPartitionInfo(
+                topic=each.topic,
+                partition=each.partition,
+                member_id=each.member_id,
+                offset=None if each.offset < 0 else each.offset,
+                expired=each.offset == OFFSET_EXPIRED,
+                latest=ends.get(TopicPartition(each.topic, each.partition)),
+                finished_beyond=each.finished_count,
+                committed_ms=None if each.committed_ms < 0 else each.committed_ms,
+                moving=each.moving,
+                markers=markers.get(TopicPartition(each.topic, each.partition), 0),
+                lag_ms=ages_ms.get(TopicPartition(each.topic, each.partition)),
+            )
+            for each in group.partitions
+        ),
+        partition_count=group.partition_count,
+    )  # fmt: skip
+
+
+def committed_offsets(
+    session: Session, name: str, deadline: float
+) -> Operation[dict[TopicPartition, int]]:
+    """The committed offsets of a group; empty where it has none, or does not exist yet."""
+    try:
+        group = yield from _described(session, name, deadline)
+    except GroupNotFoundError:
+        return {}
+    return {
+        TopicPartition(each.topic, each.partition): each.offset
+        for each in group.partitions
+        if each.offset >= 0
+    }
+
+
+def reset_offsets(
+    session: Session,
+    name: str,
+    offsets: Mapping[TopicPartition, int | None],
+    deadline: float,
+    *,
+    dry_run: bool,
+) -> Operation[None]:
+    """Set the offsets of a group without members; None deletes an offset.
+
+    Raises:
+        GroupNotEmptyError: it has members.
+        OffsetOutOfRangeError: an offset lies beyond the end of its partition.
+        ClientError: as for ``at_coordinator``.
+    """
+    name, dry_run = text_of("name", name), flag_of("validate_only", dry_run)
+    if not isinstance(offsets, Mapping):
+        raise InvalidArgumentError(
+            "offsets", f"is {offsets!r}; use a dict of partitions to offsets"
+        )
+    wanted = {
+        where: None if offset is None else whole_number("offsets", offset, 0, INT_64_MAX)
+        for where, offset in zip(partitions_of(offsets), offsets.values(), strict=True)
+    }
+    chosen = {where: offset for where, offset in wanted.items() if offset is not None}
+    ends = yield from list_offsets(session, dict.fromkeys(chosen, LATEST), deadline)
+    for where, offset in chosen.items():
+        if offset > ends[where]:
+            raise OffsetOutOfRangeError(
+                ErrorCode.OFFSET_OUT_OF_RANGE,
+                str(where),
+                f"offset {offset} is not within 0 to {ends[where]}, where the log ends",
+            )
+    entries = tuple(
+        GroupOffset(*where, NO_OFFSET if offset is None else offset)
+        for where, offset in wanted.items()
+    )
+    request = AlterGroupRequest(name, entries, delete=False, validate_only=dry_run)
+    yield from at_coordinator(session, name, request, deadline)
+
+
+def delete_group(session: Session, name: str, deadline: float, *, dry_run: bool) -> Operation[None]:
+    """Forget a group without members, and its offsets.
+
+    Raises:
+        GroupNotFoundError: there is none of this name.
+        GroupNotEmptyError: it has members.
+        ClientError: as for ``at_coordinator``.
+    """
+    name, dry_run = text_of("name", name), flag_of("validate_only", dry_run)
+    request = AlterGroupRequest(name, (), delete=True, validate_only=dry_run)
+    yield from at_coordinator(session, name, request, deadline)
+
+
+def _count_markers(
+    session: Session, group: GroupDescription, ends: Mapping[TopicPartition, int], deadline: float
+) -> Operation[dict[TopicPartition, int]]:
+    """Have the leaders count the markers ahead of a group; brokers of earlier releases cannot."""
+    by_leader: dict[Address, dict[TopicPartition, MarkerQuery]] = {}
+    for each in group.partitions:
+        where = TopicPartition(each.topic, each.partition)
+        if 0 <= each.offset < ends.get(where, 0) and (each.finished or not each.finished_count):
+            address = yield from leader(session, where, deadline)
+            query = MarkerQuery(*where, each.offset, ends[where], each.finished)
+            by_leader.setdefault(address, {})[where] = query
+    counts: dict[TopicPartition, int] = {}
+    for address, queries in by_leader.items():
+        with suppress(ClientError):  # the lag is then an upper bound
+            request = CountMarkersRequest(tuple(queries.values()))
+            left_s = max(deadline - session.clock(), 0.001)
+            response = yield from ask_one(session, address, request, left_s)
+            counts.update(zip(queries, response.counts, strict=False))
+    return counts
+
+
+def _timestamp_at(
+    session: Session, where: TopicPartition, offset: int, deadline: float
+) -> Operation[int | None]:
+    """The time of the first record from an offset on; None if it cannot be had."""
+    try:
+        for _ in range(_SKIPPED_MARKERS_MAX):
+            request = FetchRequest(0, 1, 1, (FetchPartition(*where, offset, -1, 1),))
+            answer = yield from at_leader(
+                session, where, request, _fetched_code, deadline, repeatable=True
+            )
+            if not answer.partitions[0].batches:
+                break
+            for header, view in iterate_batches(answer.partitions[0].batches):
+                if not header.flags & BatchFlags.CONTROL:
+                    columns = decode_columns(view)
+                    for place, time_ms in zip(columns.offsets, columns.timestamps_ms, strict=True):
+                        if place >= offset:
+                            return time_ms
+                offset = header.next_offset
+    except (ClientError, BatchError):  # it was deleted meanwhile, say
+        pass
+    return None
+
+
+def _fetched_code(answer: FetchResponse) -> tuple[int, str | None]:
+    partition = answer.partitions[0]
+    return partition.error, partition.detail
+
+
+def _described(session: Session, name: str, deadline: float) -> Operation[GroupDescription]:
+    name = text_of("name", name)
+    request = DescribeGroupsRequest((name,), details=True)
+    answer = yield from at_coordinator(session, name, request, deadline)
+    (group,) = answer.groups
+    if group.error:
+        raise error_for(group.error, f"group {name!r}", group.detail or "")
+    described: GroupDescription = group
+    return described
+
+
+def _state(group: GroupDescription) -> str:
+    return "active" if group.member_count else "empty"

@@ -1,0 +1,179 @@
+"""Importing records of another cluster with their offsets. Generators, as in ``_operations``."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._arguments import INT_32_MAX, INT_64_MAX, flag_of, partitions_of, whole_number
+from streambus_client._network.operations import at_leader
+from streambus_client.errors import InvalidArgumentError
+from streambus_protocol import (
+    FetchPartition,
+    FetchRequest,
+    ImportRequest,
+    check_batch,
+    iterate_batches,
+)
+from streambus_protocol.errors import BatchError
+
+if TYPE_CHECKING:
+    from streambus_client._network.operations import Operation, Session
+    from streambus_client._types import TopicPartition
+
+_ASKS = -1
+
+
+@dataclass(frozen=True, slots=True)
+class ImportPosition:
+    """How far the import of a partition is; the log itself says so.
+
+    Attributes:
+        topic_id: the topic's id, 16 bytes. A re-created topic has a different one.
+        log_start_offset: the first offset that is kept.
+        next_offset: the offset at which the import continues.
+        source_epoch: the leader epoch that the last record had in its source; -1 for none.
+    """
+
+    topic_id: bytes
+    log_start_offset: int
+    next_offset: int
+    source_epoch: int
+
+
+@dataclass(frozen=True, slots=True)
+class LogSlice:
+    """Batches of a partition as they lie in its log.
+
+    Attributes:
+        batches: concatenated batches; the first may begin before the offset asked for.
+        next_offset: where to read on.
+        end_offset: where the committed records end.
+    """
+
+    batches: bytes
+    next_offset: int
+    end_offset: int
+
+
+def read_slice(
+    session: Session, partition: TopicPartition, offset: int, bytes_max: int, deadline: float
+) -> Operation[LogSlice]:
+    """Read whole batches, as they are."""
+    [partition] = partitions_of([partition])
+    offset = whole_number("offset", offset, 0, INT_64_MAX)
+    bytes_max = whole_number("bytes_max", bytes_max, 0, INT_32_MAX)
+    place = FetchPartition(*partition, offset, -1, bytes_max)
+    request = FetchRequest(0, 0, bytes_max, (place,), None, committed=True)
+    answer = yield from at_leader(
+        session, partition, request, _code_of_fetched, deadline, repeatable=True
+    )
+    [found] = answer.partitions
+    next_offset = found.next_offset
+    if next_offset < 0:
+        next_offset = offset
+        for header, _ in iterate_batches(found.batches):
+            next_offset = header.next_offset
+    return LogSlice(found.batches, next_offset, found.high_watermark)
+
+
+def import_position(
+    session: Session, partition: TopicPartition, deadline: float
+) -> Operation[ImportPosition]:
+    """Ask a partition's leader how far the import is."""
+    return (yield from _ask(session, partition, b"", _ASKS, _ASKS, b"", -1, -1, deadline))
+
+
+def import_batches(
+    session: Session,
+    partition: TopicPartition,
+    batches: bytes,
+    start: int,
+    end: int,
+    log_start: int,
+    source_epoch: int,
+    topic_id: bytes,
+    verbatim: bool,
+    sync: bool,
+    deadline: float,
+) -> Operation[ImportPosition]:
+    """Append batches at their own offsets; skip batches that the log already has."""
+    start = whole_number("start", start, 0, INT_64_MAX)
+    end = whole_number("end", end, start, INT_64_MAX)
+    return (
+        yield from _ask(
+            session,
+            partition,
+            _bytes_of("topic_id", topic_id),
+            start,
+            end,
+            _bytes_of("batches", batches),
+            whole_number("log_start", log_start, -1, INT_64_MAX),
+            whole_number("source_epoch", source_epoch, -1, INT_32_MAX),
+            deadline,
+            verbatim=flag_of("verbatim", verbatim),
+            sync=flag_of("sync", sync),
+        )
+    )
+
+
+def _bytes_of(argument: str, value: Any) -> bytes:
+    """Take bytes over; a buffer is copied, because a retry sends it again."""
+    if not isinstance(value, bytes | bytearray | memoryview):
+        raise InvalidArgumentError(argument, f"is {type(value).__name__}, not bytes")
+    return bytes(value)
+
+
+def _ask(
+    session: Session,
+    partition: TopicPartition,
+    topic_id: bytes,
+    start: int,
+    end: int,
+    batches: bytes,
+    log_start: int,
+    source_epoch: int,
+    deadline: float,
+    *,
+    verbatim: bool = False,
+    sync: bool = True,
+) -> Operation[ImportPosition]:
+    [partition] = partitions_of([partition])
+    timeout_ms = int(session.options.request_timeout_s * 1000)
+    request = ImportRequest(
+        partition.topic,
+        topic_id,
+        partition.partition,
+        start,
+        end,
+        log_start,
+        source_epoch,
+        batches,
+        timeout_ms,
+        verbatim,
+        sync,
+    )
+    check = partial(_check_batches, batches)
+    answer = yield from at_leader(session, partition, request, _code, deadline, on_failure=check)
+    return ImportPosition(
+        answer.topic_id, answer.log_start_offset, answer.next_offset, answer.source_epoch
+    )
+
+
+def _check_batches(batches: bytes) -> None:
+    """Refuse damaged batches before a retry: a retry heals only damage from the network."""
+    try:
+        for _, batch in iterate_batches(batches):
+            check_batch(batch)
+    except BatchError as error:
+        raise InvalidArgumentError("batches", f"cannot be imported: {error}") from error
+
+
+def _code_of_fetched(answer: Any) -> tuple[int, str | None]:
+    [found] = answer.partitions
+    return found.error, found.detail
+
+
+def _code(answer: Any) -> tuple[int, str | None]:
+    return answer.error, answer.detail

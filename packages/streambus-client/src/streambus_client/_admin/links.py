@@ -1,0 +1,207 @@
+"""Links between clusters, as operators see and change them. Operations, as elsewhere."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._addresses import parse_addresses
+from streambus_client._admin.topics import at_controller
+from streambus_client._arguments import flag_of, text_of, texts_of, timeout_of
+from streambus_client._network.operations import Pause, ask_any
+from streambus_client.errors import RequestTimedOutError, error_for
+from streambus_protocol import AlterLinkRequest, DescribeLinksRequest, ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from streambus_client._network.operations import Operation, Session
+    from streambus_protocol import LinkDescription
+
+_POLL_S = 0.1
+
+
+@dataclass(frozen=True, slots=True)
+class LinkTopic:
+    """One topic of a link. A lag is None while it is unknown, or the topic does not follow.
+
+    Attributes:
+        topic: its name in both clusters.
+        state: ``following``, ``rewinding``, ``stopped``, ``promoted``, ``conflict`` or ``local``.
+            In a ``conflict``, another topic of this cluster has the name. A ``local`` topic was
+            left alone by a reversal, because the new source lacks it.
+        partition_count: how many partitions the copy has.
+        lag_records: offsets that the copy lacked at the source's last answer.
+        lag_bytes: bytes that the source had not sent at its last answer.
+        lag_ms: the copy holds everything that the source had committed so long ago.
+        measured: False while ``lag_ms`` is an estimate, until a new leader has caught up once.
+        problem: why the topic is not being copied; None while it is.
+        cut_records: how many records a reversal has moved from the log into files.
+        cut_files: these files, each as ``broker ID: PATH``.
+    """
+
+    topic: str
+    state: str
+    partition_count: int
+    lag_records: int | None
+    lag_bytes: int | None
+    lag_ms: int | None
+    measured: bool
+    problem: str | None
+    cut_records: int
+    cut_files: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class LinkStatus:
+    """A link by which a cluster copies topics of another.
+
+    Attributes:
+        name: its name.
+        state: ``following``; ``draining`` and ``sealed`` during a promotion; then ``promoted``.
+        source: addresses of the other cluster, comma-separated.
+        topic_patterns: which topics are copied.
+        group_patterns: which groups' offsets follow.
+        profile: the name of the brokers' credentials for the source; empty for none.
+        problem: a problem of the whole link, or None.
+        group_count: how many groups of the source have offsets to follow; None while unknown.
+        topics: sorted by name.
+    """
+
+    name: str
+    state: str
+    source: str
+    topic_patterns: tuple[str, ...]
+    group_patterns: tuple[str, ...]
+    profile: str
+    problem: str | None
+    group_count: int | None
+    topics: tuple[LinkTopic, ...]
+
+    @property
+    def problems(self) -> list[str]:
+        """The problems of the link and of its topics; empty for a healthy link."""
+        own = [self.problem] if self.problem else []
+        return own + [f"topic {one.topic!r}: {one.problem}" for one in self.topics if one.problem]
+
+
+def list_links(session: Session, deadline: float) -> Operation[list[LinkStatus]]:
+    """All links, sorted by name."""
+    answer, _ = yield from ask_any(session, DescribeLinksRequest(), deadline)
+    return [_status(each) for each in answer.links]
+
+
+def link_status(session: Session, name: str, deadline: float) -> Operation[LinkStatus]:
+    """One link."""
+    name = text_of("name", name)
+    for link in (yield from list_links(session, deadline)):
+        if link.name == name:
+            return link
+    raise error_for(ErrorCode.UNKNOWN_LINK, f"link {name!r}")
+
+
+def alter_link(
+    session: Session,
+    deadline: float,
+    action: str,
+    name: str,
+    source: str | Sequence[str] | None = None,
+    topics: str | Sequence[str] | None = None,
+    groups: str | Sequence[str] | None = None,
+    profile: str | None = None,
+) -> Operation[None]:
+    """Put one request about a link to the controller."""
+    request = AlterLinkRequest(
+        action,
+        text_of("name", name),
+        None if source is None else ",".join(map(str, parse_addresses(source))),
+        _patterns("topics", topics),
+        _patterns("groups", groups),
+        None if profile is None else text_of("profile", profile),
+    )
+    done_code = ErrorCode.UNKNOWN_LINK if action == "delete" else None
+    yield from at_controller(
+        session, request, f"link {name!r}", _code, deadline, done_code, repeatable=True
+    )
+
+
+def promote_link(
+    session: Session, name: str, timeout: float | None, *, now: bool
+) -> Operation[LinkStatus]:
+    """Begin a promotion, and wait for its end."""
+    action = "promote_now" if flag_of("now", now) else "promote"
+    timeout = timeout_of(timeout)
+    yield from alter_link(
+        session, session.clock() + session.options.request_timeout_s, action, name
+    )
+
+    def promoted(link: LinkStatus, _: float) -> bool:
+        return link.state == "promoted"
+
+    return (yield from _wait(session, name, "the promotion", promoted, timeout))
+
+
+def wait_for_link(session: Session, name: str, timeout: float | None) -> Operation[LinkStatus]:
+    """Wait until the recovery point has passed this call, or waiting cannot help."""
+
+    def settled(link: LinkStatus, waited_s: float) -> bool:
+        if any(each.state in ("stopped", "conflict", "promoted") for each in link.topics):
+            return True
+        return not link.problems and all(
+            each.measured and (each.lag_ms or 0) < waited_s * 1000
+            for each in link.topics
+            if each.state != "local"
+        )
+
+    return (yield from _wait(session, name, "the copies", settled, timeout_of(timeout)))
+
+
+def _wait(
+    session: Session,
+    name: str,
+    subject: str,
+    holds: Callable[[LinkStatus, float], bool],
+    timeout: float | None,
+) -> Operation[LinkStatus]:
+    """Ask for a link until a condition holds; that also gets the seconds waited before asking."""
+    what, began = f"{subject} of link {name!r}", session.clock()
+    try:
+        while True:
+            asked = session.clock()
+            link = yield from link_status(session, name, asked + session.options.request_timeout_s)
+            if holds(link, asked - began):
+                return link
+            behind = sum(each.lag_records or 0 for each in link.topics)
+            why = next(iter(link.problems), f"it is {link.state}, and {behind} record(s) behind")
+            if timeout is not None and session.clock() >= began + timeout:
+                raise RequestTimedOutError(f"waited {timeout:g} s for {what}: {why}")
+            session.waits.note(what, why, began)
+            yield Pause(_POLL_S)
+    finally:
+        session.waits.over(what)
+
+
+def _patterns(argument: str, given: str | Sequence[str] | None) -> tuple[str, ...] | None:
+    if given is None:
+        return None
+    return texts_of(argument, [given] if isinstance(given, str) else given)
+
+
+def _status(link: LinkDescription) -> LinkStatus:
+    topics = tuple(
+        LinkTopic(
+            each.topic, each.state, each.partition_count, _known(each.lag_records),
+            _known(each.lag_bytes), _known(each.lag_ms), each.measured, each.problem,
+            each.cut_records, each.cut_files,
+        )
+        for each in link.copies
+    )  # fmt: skip
+    return LinkStatus(*link[:-2], _known(link.group_count), topics)
+
+
+def _known(number: int) -> int | None:
+    return None if number < 0 else number
+
+
+def _code(answer: Any) -> tuple[int, str | None]:
+    return answer.error, answer.detail

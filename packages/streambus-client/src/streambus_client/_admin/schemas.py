@@ -1,0 +1,45 @@
+"""Requests to the cluster's schema registry: an operation of the administrator."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._arguments import text_of
+from streambus_client._network.operations import ask_any
+from streambus_client.errors import (
+    IncompatibleSchemaError,
+    InvalidArgumentError,
+    SchemaNotFoundError,
+    SchemaRegistryError,
+    error_for,
+)
+from streambus_protocol import SchemasRequest
+
+if TYPE_CHECKING:
+    from streambus_client._network.operations import Operation, Session
+
+METHODS = ("GET", "POST", "PUT", "DELETE")
+_OK, _NOT_FOUND, _CONFLICT = 200, 404, 409
+
+
+def ask_schemas(
+    session: Session, method: str, path: str, body: Any, deadline: float
+) -> Operation[Any]:
+    """Put one call of the registry's REST API to any broker; give the JSON of its answer."""
+    if method not in METHODS:
+        raise InvalidArgumentError("method", f"is {method!r:.60}; use {', '.join(METHODS)}")
+    try:
+        sent = b"" if body is None else json.dumps(body).encode()
+    except (TypeError, ValueError) as error:
+        raise InvalidArgumentError("body", f"cannot be written as JSON: {error}") from error
+    request = SchemasRequest(method, text_of("path", path), sent)
+    answer, _ = yield from ask_any(session, request, deadline)
+    if answer.error:
+        raise error_for(answer.error, "schemas", answer.detail or "")
+    told = json.loads(answer.body)
+    if answer.status == _OK:
+        return told
+    code, detail = told["error_code"], told["message"]
+    kinds = {_NOT_FOUND: SchemaNotFoundError, _CONFLICT: IncompatibleSchemaError}
+    raise kinds.get(answer.status, SchemaRegistryError)(code, detail)

@@ -1,0 +1,106 @@
+"""Transactions as operators see them. Operations, as elsewhere."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from streambus_client._admin.groups import ask_coordinators
+from streambus_client._network.operations import Operation, Session, at_leader
+from streambus_client._types import TopicPartition
+from streambus_client.errors import TransactionNotFoundError
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    AbortTransactionRequest,
+    DescribeTransactionsRequest,
+    ErrorCode,
+    transaction_coordinator,
+)
+
+if TYPE_CHECKING:
+    from streambus_protocol import DescribeTransactionsResponse, TransactionDescription
+
+
+@dataclass(frozen=True, slots=True)
+class TransactionInfo:
+    """One transaction.
+
+    Attributes:
+        transaction_id: its number; never used again.
+        state: ``open``, ``committed`` or ``aborted``.
+        client: the address that its first records came from.
+        began_ms: when it wrote first, milliseconds since 1970-01-01 UTC.
+        expires_ms: how long until it is aborted, in ms; None once it has ended.
+        partitions: the partitions that it has written to; after its end, the partitions that still
+            lack the marker.
+    """
+
+    transaction_id: int
+    state: str
+    client: str
+    began_ms: int
+    expires_ms: int | None
+    partitions: tuple[TopicPartition, ...]
+
+
+def list_transactions(session: Session, deadline: float) -> Operation[list[TransactionInfo]]:
+    """All transactions that are open, or have ended and are not known to all their partitions.
+
+    Raises:
+        ClientError: a coordinator could not be reached before the deadline.
+    """
+    answers = yield from ask_coordinators(session, DescribeTransactionsRequest(None), deadline)
+    found = [_info(each) for answer in answers for each in answer.transactions]
+    return sorted(found, key=lambda each: each.began_ms)
+
+
+def describe_transaction(
+    session: Session, number: int, deadline: float
+) -> Operation[TransactionInfo]:
+    """Describe a transaction that is open, or that ended within the last hour.
+
+    Raises:
+        TransactionNotFoundError: its coordinator knows of none with this number.
+        ClientError: the coordinator could not be reached before the deadline.
+    """
+    answer: DescribeTransactionsResponse = yield from at_leader(
+        session, _home(number), DescribeTransactionsRequest((number,)),
+        lambda got: (got.error, got.detail), deadline, repeatable=True,
+    )  # fmt: skip
+    if not answer.transactions:
+        raise TransactionNotFoundError(
+            ErrorCode.TRANSACTION_ENDED,
+            f"transaction {number}",
+            "is not known: it never wrote, or ended long ago",
+        )
+    return _info(answer.transactions[0])
+
+
+def abort_transaction(session: Session, number: int, deadline: float) -> Operation[None]:
+    """Abort a transaction whose program does not end it.
+
+    Raises:
+        TransactionNotFoundError: there is none with this number.
+        TransactionAbortedError: it was committed before.
+        ClientError: the coordinator could not be reached before the deadline.
+    """
+    yield from describe_transaction(session, number, deadline)
+    yield from at_leader(
+        session, _home(number), AbortTransactionRequest(number),
+        lambda got: (got.error, got.detail), deadline, repeatable=True,
+    )  # fmt: skip
+
+
+def _home(number: int) -> TopicPartition:
+    return TopicPartition(COORDINATION_TOPIC, transaction_coordinator(number))
+
+
+def _info(each: TransactionDescription) -> TransactionInfo:
+    return TransactionInfo(
+        each.transaction_id,
+        each.state,
+        each.client,
+        each.began_ms,
+        None if each.expires_ms < 0 else each.expires_ms,
+        tuple(TopicPartition(*where) for where in each.partitions),
+    )

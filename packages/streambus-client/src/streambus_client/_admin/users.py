@@ -1,0 +1,79 @@
+"""Users and their passwords: operations of the administrator, as in `_operations`."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from streambus_client._admin.topics import at_controller
+from streambus_client._arguments import INT_64_MAX, duration, node_of, text_of
+from streambus_client.errors import InvalidArgumentError
+from streambus_protocol import AlterUserRequest, NewTokenRequest, PasswordKeys
+
+if TYPE_CHECKING:
+    from streambus_client._network.operations import Operation, Session
+
+PASSWORD_BYTES = 16
+_SALT_BYTES = 16
+
+
+class User(NamedTuple):
+    """A user who has a password or grants.
+
+    Attributes:
+        name: The name.
+        has_password: Whether there is a password; else the user shows a certificate.
+        grants: The user's grants, such as ``write orders.*``.
+    """
+
+    name: str
+    has_password: bool
+    grants: tuple[str, ...]
+
+
+def new_password() -> str:
+    """Make a password of 128 random bits."""
+    return secrets.token_urlsafe(PASSWORD_BYTES)
+
+
+def alter_user(
+    session: Session, action: str, user: str, password: str | None, deadline: float
+) -> Operation[list[User]]:
+    """Change a user, and give all of them.
+
+    The password stays here: brokers get its SCRAM keys. Deriving them takes some milliseconds.
+    """
+    user = text_of("user", user)
+    keys = () if password is None else _keys_of(password)
+    request = AlterUserRequest(action, user, keys)
+    answer = yield from at_controller(session, request, "users", _code, deadline)
+    return [User(each.name, bool(each.mechanisms), each.grants) for each in answer.users]
+
+
+def new_join_token(
+    session: Session, brokers: Iterable[int], lasts_s: float, deadline: float
+) -> Operation[str]:
+    """Make a token for new brokers."""
+    if not isinstance(brokers, Iterable):
+        raise InvalidArgumentError("brokers", f"is {brokers!r}; use a list of node ids")
+    numbers = tuple(map(node_of, brokers))
+    lasts_ms = min(duration("lasts_s", lasts_s) * 1000, INT_64_MAX)
+    request = NewTokenRequest(numbers, int(lasts_ms))
+    answer = yield from at_controller(session, request, "token", _code, deadline)
+    return str(answer.token)
+
+
+def _keys_of(password: str) -> tuple[PasswordKeys, ...]:
+    from streambus_protocol.sasl import SCRAM_SHA_256, SCRAM_SHA_512, make_keys
+
+    if type(password) is not str or not password:
+        raise InvalidArgumentError("password", "is empty, or no text")
+    return tuple(
+        PasswordKeys(mechanism, *make_keys(mechanism, password, secrets.token_bytes(_SALT_BYTES)))
+        for mechanism in (SCRAM_SHA_256, SCRAM_SHA_512)
+    )
+
+
+def _code(answer: Any) -> tuple[int, str | None]:
+    return answer.error, answer.detail

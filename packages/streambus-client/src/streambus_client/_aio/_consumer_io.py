@@ -1,0 +1,372 @@
+"""The implementation of the async consumer's public methods (``_consumer``)."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Self
+
+import anyio
+
+from streambus_client._aio._driver import AsyncClient
+from streambus_client._aio._pool import AsyncConnectionPool
+from streambus_client._aio._signal import Signal
+from streambus_client._arguments import partitions_of
+from streambus_client._consumer.core import ConsumerCore, all_offsets
+from streambus_client._network.arrival import Arrival
+from streambus_client._network.operations import Looks
+from streambus_client._types import TopicPartition
+from streambus_client.errors import (
+    BrokerUnreachableError,
+    ClientError,
+    ConnectionLostError,
+    RequestTimedOutError,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterable, Sequence
+
+    from streambus_client._aio._connection import AsyncConnection, Reply
+    from streambus_client._aio._tasks import Work
+    from streambus_client._consumer.fetcher import FetchCall
+    from streambus_client._options import ClientOptions, ConsumerOptions, Start
+    from streambus_client._types import Record, RecordColumns
+    from streambus_protocol import FetchResponse
+
+
+class Flight:
+    """A fetch in flight, as in the blocking shell."""
+
+    __slots__ = ("arrival", "call", "connection", "looks", "reply")
+
+    def __init__(
+        self,
+        call: FetchCall,
+        connection: AsyncConnection,
+        reply: Reply,
+        overdue_at: float,
+        arrival: Arrival,
+    ) -> None:
+        self.call = call
+        self.connection = connection
+        self.reply = reply
+        self.looks = Looks(overdue_at)
+        self.arrival = arrival
+
+
+class AsyncFetchingClient(AsyncClient):
+    """Sends fetches within the caller's calls; answers come in beside them.
+
+    Args:
+        client_options: the options that all clients have.
+        options: the consumer's options.
+        topics: the initial subscription, if any.
+    """
+
+    def __init__(
+        self,
+        client_options: ClientOptions,
+        options: ConsumerOptions,
+        topics: str | Sequence[str] | None,
+    ) -> None:
+        self._options = options
+        super().__init__(client_options)
+        self._unreachable: BrokerUnreachableError | None = None
+        self._core = ConsumerCore(self._session, options)
+        self._fetch_pool = AsyncConnectionPool(self._session, self._tasks)
+        self._flights: dict[int, Flight] = {}
+        self._connecting: dict[int, Work] = {}  # for a first request, by broker
+        self._arrived = Signal()
+        if topics is not None:
+            self._core.subscribe(topics)
+
+    async def _shut(self) -> None:
+        await super()._shut()
+        await self._fetch_pool.close()
+        self._arrived.notify()
+
+    # --- What to read -----------------------------------------------------------------------------
+
+    async def _seek(self, topic: str, partition: int, to: Start) -> None:
+        await self._settled_for(topic, partition)
+        self._core.seek(topic, partition, to)
+
+    async def _positions(self) -> dict[TopicPartition, int]:
+        await self._settle(self._deadline())
+        self._core.fetcher.raise_failure()
+        self._raise_unreachable()
+        return self._core.fetcher.positions()
+
+    async def _set_paused(
+        self, partitions: Sequence[TopicPartition | tuple[str, int]], *, paused: bool
+    ) -> None:
+        taken = partitions_of(partitions)
+        for where in taken:
+            await self._settled_for(*where)
+        self._core.set_paused(taken, paused=paused)
+
+    async def _offsets(self, query: int) -> dict[TopicPartition, int]:
+        deadline = self._deadline()
+        assigned = list(self._core.fetcher.readers)
+        operation = all_offsets(self._session, self._core.topics, assigned, query, deadline)
+        return await self._run(operation)
+
+    # --- Records ----------------------------------------------------------------------------------
+
+    async def _poll(self, records_max: int, timeout: float) -> list[Record]:
+        self._check_open()
+        fetcher = self._core.fetcher
+        if fetcher.has_records() or await self._wait(timeout):
+            await self._ask_ahead()
+            fetcher.undo.clear()
+            try:
+                return fetcher.take_records(records_max)  # no await behind it: it may be cancelled
+            except BaseException as error:
+                self._taking_failed(error)
+                raise
+        return []
+
+    def _take_in(self, call: FetchCall, answer: FetchResponse, now: float) -> None:
+        fetcher = self._core.fetcher
+        try:
+            fetcher.answered(call, answer, now)
+        except BaseException as error:
+            fetcher.undo.clear()  # records handed out earlier have reached the caller
+            self._taking_failed(error)
+            raise
+
+    def _taking_failed(self, error: BaseException) -> None:
+        """Begin again where the caller is, if a signal handler's exception came amid taking."""
+        if not isinstance(error, ClientError):
+            self._flights.clear()
+            self._core.fetcher.recover()
+
+    def _batches(self, timeout: float | None) -> AsyncIterator[RecordColumns]:
+        return _Batches(self, timeout)
+
+    def __aiter__(self) -> Self:
+        """Go through the records, for ever. After ``break``, poll or iterate on: none is lost."""
+        return self
+
+    async def __anext__(self) -> Record:
+        fetcher = self._core.fetcher
+        while True:
+            self._check_open()
+            try:
+                record = fetcher.take_one()
+            except BaseException as error:
+                self._taking_failed(error)
+                raise
+            if record is not None:
+                return record
+            await self._wait(self._session.options.request_timeout_s)
+            await self._ask_ahead()
+
+    async def _next_columns(self, timeout: float | None) -> RecordColumns | None:
+        """The next batch; None when nothing came for ``timeout`` seconds."""
+        fetcher = self._core.fetcher
+        patience_s = self._session.options.request_timeout_s if timeout is None else timeout
+        while True:
+            self._check_open()
+            if not fetcher.has_records() and not await self._wait(patience_s):
+                if timeout is None:
+                    continue
+                return None
+            await self._ask_ahead()
+            fetcher.undo.clear()
+            try:
+                columns = fetcher.take_columns()
+            except BaseException as error:
+                self._taking_failed(error)
+                raise
+            if columns is not None:
+                return columns
+
+    # --- Waiting ----------------------------------------------------------------------------------
+
+    async def _ask_ahead(self) -> None:
+        """Prefetch the next records while the caller processes these."""
+        if self._options.prefetch_bytes_max:
+            await self._send_due()
+
+    async def _wait(self, timeout_s: float) -> bool:
+        """Ask and receive until there is a record or the time is over."""
+        fetcher = self._core.fetcher
+        deadline = self._session.clock() + timeout_s
+        while True:
+            self._check_open()
+            fetcher.raise_failure()
+            await self._settle(deadline)
+            fetcher.raise_failure()
+            # A fetch that is answered or abandoned frees its broker for the next one.
+            await self._look_after_overdue()
+            self._collect()
+            await self._send_due()
+            left_s = deadline - self._session.clock()
+            if not fetcher.has_records() and left_s > 0:
+                if not any(flight.reply.done for flight in self._flights.values()):
+                    await self._arrived.wait(self._patience_s(left_s))
+                self._collect()
+            elif left_s <= 0:
+                await anyio.lowlevel.checkpoint()
+                self._collect()
+            if fetcher.has_records():
+                return True
+            if deadline <= self._session.clock():
+                fetcher.raise_failure()
+                self._raise_unreachable()
+                return False
+
+    def _raise_unreachable(self) -> None:
+        """Raise if no broker was ever reached; a loss after that is waited out."""
+        if self._unreachable is not None:
+            raise self._unreachable
+
+    def _patience_s(self, left_s: float) -> float:
+        """How long one wait may be: something else may become due earlier."""
+        now = self._session.clock()
+        due = self._core.fetcher.next_due(now)
+        wait_s = left_s if due is None else max(min(left_s, due - now), 0.001)
+        if not self._flights:
+            return min(wait_s, self._session.options.backoff.max_s)
+        first = min(min(each.arrival.deadline, each.looks.at) for each in self._flights.values())
+        return max(min(wait_s, first - now), 0.001)
+
+    async def _settle(self, deadline: float) -> None:
+        now = self._session.clock()
+        if not self._core.needs_settling(now):
+            return
+        bounded = min(max(deadline, now + 0.2), now + self._session.options.request_timeout_s)
+        await self._share("what is read", partial(self._settle_until, bounded))
+
+    async def _settle_until(self, deadline: float) -> None:
+        try:
+            await self._run(self._core.settle(deadline))
+        except BrokerUnreachableError as error:
+            self._unreachable = error
+        else:
+            self._unreachable = None
+
+    async def _settled_for(self, topic: str, partition: int) -> None:
+        """A seek right after ``subscribe`` needs the assignment, which needs metadata."""
+        if TopicPartition(topic, partition) not in self._core.fetcher.readers:
+            await self._settle(self._deadline())
+
+    async def _send_due(self) -> None:
+        """Send every request that should be in flight."""
+        known = self._flights.keys() | {
+            node for node, work in self._connecting.items() if self._tasks.runs(work)
+        }
+        self._interrupted(self._core.fetcher.lost(known))
+        calls: list[FetchCall] = []
+        try:
+            self._core.fetcher.plan(self._session.clock(), calls)
+            while calls:
+                address = self._session.cluster.brokers.get(calls[-1].node_id)
+                connection = None if address is None else self._fetch_pool.ready(address)
+                if connection is None:
+                    work = self._tasks.start(self._connect_and_send, calls[-1])
+                    self._connecting[calls[-1].node_id] = work
+                else:
+                    await self._fetch(calls[-1], connection)
+                calls.pop()
+        except BaseException:
+            self._interrupted(calls)
+            raise
+
+    def _interrupted(self, calls: Iterable[FetchCall]) -> None:
+        """Reschedule fetches that were planned but never sent."""
+        for call in calls:
+            error = ConnectionLostError(f"broker {call.node_id}", "interrupted")
+            self._core.fetcher.failed(call, error, self._session.clock())
+
+    async def _connect_and_send(self, call: FetchCall) -> None:
+        """Connect first: the caller need not stay for it."""
+        try:
+            fetcher, session = self._core.fetcher, self._session
+            address = session.cluster.brokers.get(call.node_id)
+            if address is None:
+                raise ConnectionLostError(f"broker {call.node_id}", "it left the cluster")
+            timeout_s = fetcher.connect_timeout_s(call.node_id)
+            connection = await self._fetch_pool.connect(
+                address, min(timeout_s, session.options.request_timeout_s)
+            )
+            await self._fetch(call, connection)
+        except ClientError as error:
+            fetcher.failed(call, error, session.clock())
+        except BaseException:
+            self._interrupted((call,))
+            raise
+        finally:
+            self._arrived.notify()
+
+    async def _fetch(self, call: FetchCall, connection: AsyncConnection) -> None:
+        fetcher, session = self._core.fetcher, self._session
+        try:
+            reply = await connection.begin(call.request, on_done=self._arrived.notify)
+        except ClientError as error:
+            fetcher.failed(call, error, session.clock())
+            return
+        now = session.clock()
+        arrival = Arrival(connection.core, now, fetcher.patience_s(call.node_id))
+        self._flights[call.node_id] = Flight(
+            call, connection, reply, now + fetcher.overdue_s, arrival
+        )
+
+    async def _look_after_overdue(self) -> None:
+        """Abandon overdue fetches whose partitions have moved to another broker."""
+        now = self._session.clock()
+        overdue = [
+            each for each in self._flights.values()
+            if not each.reply.done and each.looks.at <= now
+        ]  # fmt: skip
+        if overdue:
+            await self._share("who leads", partial(self._look_around, overdue))
+
+    async def _look_around(self, overdue: list[Flight]) -> None:
+        await self._run(self._core.look_around([flight.call for flight in overdue]))
+        now, fetcher = self._session.clock(), self._core.fetcher
+        for flight in overdue:
+            flight.looks.done(now)
+            if not flight.reply.done and fetcher.has_moved(flight.call, now):
+                await flight.connection.close("it does not answer")
+
+    def _collect(self) -> None:
+        """Take in every answer that has come."""
+        now = self._session.clock()
+        for node, flight in list(self._flights.items()):
+            if not flight.reply.done:
+                if not flight.arrival.is_late(now):
+                    continue
+                late = RequestTimedOutError(f"{flight.connection.name} did not answer a fetch")
+                flight.reply.end(None, late)
+                flight.connection.closed = True
+                self._tasks.start(flight.connection.close, str(late))
+            del self._flights[node]
+            try:
+                answer = flight.reply.message()
+            except ClientError as error:
+                self._core.fetcher.failed(flight.call, error, now)
+            except BaseException:  # out of a signal handler
+                self._interrupted((flight.call,))
+                raise
+            else:
+                self._take_in(flight.call, answer, now)
+
+
+class _Batches:
+    """The iterator behind ``batches``: it needs no clean-up when it is left."""
+
+    __slots__ = ("_consumer", "_timeout")
+
+    def __init__(self, consumer: AsyncFetchingClient, timeout: float | None) -> None:
+        self._consumer = consumer
+        self._timeout = timeout
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> RecordColumns:
+        columns = await self._consumer._next_columns(self._timeout)
+        if columns is None:
+            raise StopAsyncIteration
+        return columns

@@ -1,0 +1,387 @@
+"""The implementation of the async producer's public methods (``_producer``)."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from contextlib import nullcontext
+from functools import partial
+from typing import TYPE_CHECKING
+
+import anyio
+
+from streambus_client._aio._background import AsyncBackground
+from streambus_client._aio._driver import AsyncClient
+from streambus_client._aio._futures import AsyncSendFuture, AsyncSendManyFuture, wait_for
+from streambus_client._aio._pool import AsyncConnectionPool
+from streambus_client._arguments import check_topic, partition_of, timestamp_of
+from streambus_client._callbacks import call_back
+from streambus_client._network.operations import OVERDUE_S, partition_count, refresh
+from streambus_client._options import EXIT_S, time_of_record
+from streambus_client._producer.core import (
+    GIVE_WAY_S,
+    RECORD_BYTES_MAX,
+    OneRecord,
+    ProducerCore,
+    count_for,
+    new_sequencer,
+    send_numbered,
+    send_one,
+    take_columns,
+    take_record,
+    too_large,
+)
+from streambus_client._producer.encoding import encode_record
+from streambus_client._producer.plain_sends import PlainSends
+from streambus_client._tracing import Tracing
+from streambus_client._types import RecordMetadata, TopicPartition, joined_health
+from streambus_client.errors import (
+    BrokerUnreachableError,
+    ClientClosedError,
+    ClientError,
+    PartitionNotFoundError,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from streambus_client._aio._member import AsyncMemberClient
+    from streambus_client._aio._transactions import AsyncTransactingClient, AsyncTransaction
+    from streambus_client._arguments import FlatHeaders
+    from streambus_client._group.consumption import Consumption
+    from streambus_client._group.core import GroupCore
+    from streambus_client._options import ClientOptions, ProducerOptions
+    from streambus_client._producer.idempotence import Sequencer
+    from streambus_client._producer.outcome import Outcome
+    from streambus_client._types import ClientHealth, Headers
+    from streambus_protocol import ProducerStamp
+
+_SENDS_AT_ONCE_MAX = 64
+"""The most concurrent sends of an idempotent producer: each needs its own producer id."""
+
+_ALONE_S_MAX = 0.005
+"""How long a program may submit before the event loop must run, to send and to see Ctrl-C."""
+
+
+class AsyncSendingClient(AsyncClient):
+    """Sends single records in the caller's task, and hands the others to the background.
+
+    Args:
+        client_options: the options that all clients have.
+        options: the producer's options.
+    """
+
+    def __init__(self, client_options: ClientOptions, options: ProducerOptions) -> None:
+        self._options = options
+        self._now_ms = options.now_ms
+        self._tracing = Tracing() if options.tracing else None
+        self._plain_sends = PlainSends()
+        super().__init__(client_options)
+        self._core = ProducerCore(self._session, options)
+        self._sends = anyio.Semaphore(_SENDS_AT_ONCE_MAX)
+        self._sequencers: list[Sequencer] = []  # idle sequencers
+        self._pause_at = 0.0  # from then on ``submit`` lets the event loop run
+        self._closing = False  # from then on records are refused: the last flush would miss them
+        self._send_pool = AsyncConnectionPool(self._session, self._tasks)
+        self._batch_pool = AsyncConnectionPool(self._session, self._tasks)
+        self._background = AsyncBackground(self._core, self._batch_pool, self._tasks, self._run)
+
+        self._transacting: AsyncTransactingClient | None = None
+
+    # --- Transactions -----------------------------------------------------------------------------
+
+    def _transaction(
+        self, consumer: AsyncMemberClient | None, *consume: Callable[[GroupCore], Consumption]
+    ) -> AsyncTransaction:
+        from streambus_client._aio._transactions import AsyncTransactingClient, AsyncTransaction
+
+        if self._transacting is None:
+            self._transacting = AsyncTransactingClient(self)
+        return AsyncTransaction(self, self._transacting, consumer, *consume)
+
+    # --- One record -------------------------------------------------------------------------------
+
+    async def _send(
+        self,
+        topic: str,
+        value: bytes | None,
+        key: bytes | None,
+        partition: int | None,
+        headers: Headers | None,
+        timestamp_ms: int | None,
+    ) -> RecordMetadata:
+        if self._tracing is None:
+            return await self._send_record(topic, value, key, partition, headers, timestamp_ms)
+        with self._tracing.sending(topic, headers) as carried:
+            return await self._send_record(topic, value, key, partition, carried, timestamp_ms)
+
+    async def _send_record(
+        self,
+        topic: str,
+        value: bytes | None,
+        key: bytes | None,
+        partition: int | None,
+        headers: Headers | None,
+        timestamp_ms: int | None,
+    ) -> RecordMetadata:
+        timestamp_ms = self._now_ms() if timestamp_ms is None else timestamp_of(timestamp_ms)
+        if partition is not None:
+            partition = partition_of(partition)
+        size_bytes, flat = take_record(topic, value, key, headers)
+        self._check_open()
+        count = self._known_count(topic, partition) or await self._fresh_count(topic, partition)
+        where = self._core.place(topic, key, partition, count)
+        self._core.partitioner.batch_closed(topic, where.partition)
+        if self._core.accumulator.holds(where):
+            future = await self._take_over(
+                where, value, key, flat, timestamp_ms, size_bytes, pinned=partition is not None
+            )
+            return await future
+        options = self._options
+
+        def encode(number: ProducerStamp) -> bytes:
+            batch = encode_record(value, key, flat, timestamp_ms, options.codec, number)
+            if len(batch) > RECORD_BYTES_MAX:
+                raise too_large(topic, len(batch))
+            return batch
+
+        record = OneRecord(
+            where,
+            encode,
+            options.acks,
+            self._core.ack_timeout_ms,
+            self._deadline(options.delivery_timeout_s),
+            options.retries_max,
+            self._session.cluster.topic_id(topic),
+        )
+        try:
+            if options.idempotent:
+                async with self._sends:
+                    offset = await self._send_numbered(record)
+            else:
+                offset = await self._run(send_one(self._session, record), self._send_pool)
+        except PartitionNotFoundError:
+            now_count = self._session.cluster.partition_count(topic)
+            if partition is not None or now_count is None or where.partition < now_count:
+                raise
+            # The topic was re-created with fewer partitions: choose among those.
+            return await self._send_record(topic, value, key, None, headers, timestamp_ms)
+        return RecordMetadata(topic, where.partition, offset, timestamp_ms)
+
+    async def _send_numbered(self, record: OneRecord) -> int:
+        """Send with a sequencer that no other task uses meanwhile."""
+        while not self._sequencers:
+            # If this caller is cancelled, the next one gets the sequencer.
+            await self._share(object(), partial(self._get_sequencer, record.deadline))
+        sequencer = self._sequencers.pop()
+        try:
+            operation = send_numbered(self._session, record, sequencer, None)
+            return await self._run(operation, self._send_pool)
+        except BaseException:
+            sequencer.restart(record.where)
+            raise
+        finally:
+            if not sequencer.exhausted:
+                self._sequencers.append(sequencer)
+
+    async def _get_sequencer(self, deadline: float) -> None:
+        self._sequencers.append(await self._run(new_sequencer(self._session, deadline)))
+
+    # --- Many records -----------------------------------------------------------------------------
+
+    async def _submit(
+        self,
+        topic: str,
+        value: bytes | None,
+        key: bytes | None,
+        partition: int | None,
+        headers: Headers | None,
+        timestamp_ms: int | None,
+        check: Callable[[], None] | None = None,
+    ) -> AsyncSendFuture:
+        if self._tracing is not None:
+            headers = self._tracing.carrying(headers)
+        until = 0.0
+        if timestamp_ms is None:
+            timestamp_ms, until = time_of_record(self._now_ms)
+        else:
+            timestamp_ms = timestamp_of(timestamp_ms)
+        if partition is not None:
+            partition = partition_of(partition)
+        size_bytes, flat = take_record(topic, value, key, headers)
+        self._check_open()
+        count = self._known_count(topic, partition) or await self._batch_count(topic, partition)
+        where = self._core.place(topic, key, partition, count)
+        if partition is not None or self._tracing is not None:
+            until = 0.0
+        pinned = partition is not None
+        return await self._take_over(
+            where, value, key, flat, timestamp_ms, size_bytes, check, pinned=pinned, until=until
+        )
+
+    async def _take_over(
+        self,
+        where: TopicPartition,
+        value: bytes | None,
+        key: bytes | None,
+        headers: FlatHeaders | None,
+        timestamp_ms: int,
+        size_bytes: int,
+        check: Callable[[], None] | None = None,
+        *,
+        pinned: bool,
+        until: float = 0.0,
+    ) -> AsyncSendFuture:
+        """Put a checked record into its batch; waits while there is no room.
+
+        Records that come before ``until`` may follow it the short way. ``check`` is called after
+        the last wait, and refuses the record by raising.
+        """
+        background = self._background
+        if self._core.gives_way(where):
+            await background.done.wait(GIVE_WAY_S)
+        if (
+            self._closing
+            or not self._core.accumulator.has_room(size_bytes)
+            or self._session.clock() >= self._pause_at
+        ):
+            await self._wait_for_room(size_bytes)
+        if check is not None:
+            check()
+        try:
+            batch, index = self._core.append(
+                where, key, value, headers, timestamp_ms, size_bytes, pinned=pinned
+            )
+            if index == 0 or batch.closed:
+                background.rouse()
+        except BaseException:  # from a signal handler: accepted records are still sent
+            background.rouse()
+            raise
+        future = AsyncSendFuture._at(index, (batch.outcome, where, timestamp_ms, background.done))
+        if until:
+            self._core.open_burst(batch, future, key, until, time.monotonic, nullcontext())
+        return future
+
+    async def _submit_many(
+        self,
+        topic: str,
+        values: Sequence[bytes | None],
+        keys: Sequence[bytes | None] | None,
+        partition: int | None,
+        timestamp_ms: int | None,
+    ) -> AsyncSendManyFuture:
+        timestamp_ms = self._now_ms() if timestamp_ms is None else timestamp_of(timestamp_ms)
+        if partition is not None:
+            partition = partition_of(partition)
+        values, keys = take_columns(topic, values, keys)
+        self._check_open()
+        count = self._known_count(topic, partition) or await self._batch_count(topic, partition)
+        parts: list[tuple[Outcome, int, TopicPartition, int]] = []
+        for part in self._core.runs(topic, values, keys, partition, count):
+            await self._wait_for_room(part.size_bytes)
+            try:
+                batch, index = self._core.extend(part, timestamp_ms)
+                if index == 0 or batch.closed:
+                    self._background.rouse()
+            except BaseException:  # as above
+                self._background.rouse()
+                raise
+            parts.append((batch.outcome, index, part.where, len(part.values)))
+        return AsyncSendManyFuture(parts, self._background.done)
+
+    async def _wait_for_room(self, size_bytes: int) -> None:
+        """Wait while the buffer is full; a program that only submits lets others run, too."""
+        if self._session.clock() >= self._pause_at:
+            await anyio.lowlevel.checkpoint()
+            self._pause_at = self._session.clock() + _ALONE_S_MAX
+        while not (self._closing or self._core.accumulator.has_room(size_bytes)):
+            self._background.rouse()
+            await self._background.room.wait()
+        if self._closing:
+            raise ClientClosedError(f"this {type(self).__name__} is closed")
+
+    async def _flush(self, timeout: float | None) -> None:
+        self._core.accumulator.close_all()
+        outcomes = [batch.outcome for batch in self._core.accumulator.pending()]
+        if outcomes:
+            self._background.rouse()
+        with anyio.fail_after(timeout):
+            for outcome in outcomes:
+                await wait_for(outcome, self._background.done)
+        self._core.raise_unseen()
+
+    # --- What is known of topics ------------------------------------------------------------------
+
+    async def _partition_count(self, topic: str) -> int:
+        check_topic(topic)
+        self._check_open()
+        return self._known_count(topic, None) or await self._fresh_count(topic)
+
+    def _known_count(self, topic: str, partition: int | None) -> int | None:
+        """The partition count, if it need not be asked for: a named partition may be new."""
+        route = self._session.cluster.topics.get(topic)
+        if route is None or self._session.clock() > self._core.fresh_until(topic):
+            return None
+        count = len(route.partitions)
+        return count if (partition or 0) < count else None
+
+    async def _fresh_count(self, topic: str, partition: int | None = None) -> int:
+        """The partition count, from metadata that is not older than it may be."""
+        count = await self._share((topic, "metadata"), partial(self._learn_count, topic))
+        if (partition or 0) < count:
+            return count
+        deadline = self._deadline(self._options.delivery_timeout_s)
+        return await self._run(count_for(self._session, topic, partition, deadline))
+
+    async def _batch_count(self, topic: str, partition: int | None) -> int:
+        """As `_fresh_count`, but an old count serves during an outage: records are buffered."""
+        cluster = self._session.cluster
+        route = cluster.topics.get(topic)
+        if route is None or (partition or 0) >= len(route.partitions):
+            return await self._fresh_count(topic, partition)
+        if not route.stale:
+            with anyio.move_on_after(OVERDUE_S), contextlib.suppress(BrokerUnreachableError):
+                return await self._fresh_count(topic)
+            cluster.mark_stale(topic)  # the background asks before it sends
+        return len(route.partitions)
+
+    async def _learn_count(self, topic: str) -> int:
+        deadline = self._deadline(self._options.delivery_timeout_s)
+        if topic in self._session.cluster.topics:
+            await self._run(refresh(self._session, [topic], deadline))
+        return await self._run(partition_count(self._session, topic, deadline))
+
+    def _health(self) -> ClientHealth:
+        own = self._session.health(self._core.accumulator.buffered_bytes)
+        transacting = self._transacting
+        return own if transacting is None else joined_health(own, transacting._health())
+
+    # --- The end ----------------------------------------------------------------------------------
+
+    async def _close(self, timeout: float | None) -> None:
+        self._closing = True
+        try:
+            if not self._closed:
+                with contextlib.suppress(TimeoutError):
+                    await self._flush(timeout)
+        finally:
+            await self._end()
+
+    async def _leave(self, exc_type: type[BaseException] | None) -> None:
+        if exc_type is None:
+            await self._close(None)
+        elif issubclass(exc_type, Exception | SystemExit):
+            with contextlib.suppress(ClientError):  # the block's own error is the one to be seen
+                await self._close(EXIT_S if issubclass(exc_type, SystemExit) else None)
+
+    async def _shut(self) -> None:
+        self._closing = True
+        if self._transacting is not None:
+            await self._transacting._end()
+        await super()._shut()
+        await self._send_pool.close()
+        await self._batch_pool.close()
+        callbacks = self._core.close()
+        self._background.done.notify()
+        self._background.room.notify()
+        call_back(callbacks)

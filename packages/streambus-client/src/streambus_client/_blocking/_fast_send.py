@@ -1,0 +1,199 @@
+"""The prepared state for single sends to one partition, reused until it becomes stale."""
+
+from __future__ import annotations
+
+import math
+import time
+from functools import partial
+from typing import TYPE_CHECKING
+
+from streambus_client._network.operations import (
+    OVERDUE_S,
+    connect_patience_s,
+    leader,
+    look_for,
+    refresh,
+)
+from streambus_client._producer.core import count_for
+from streambus_client._producer.encoding import ProduceTemplate
+from streambus_client.errors import ConnectionLostError, RequestTimedOutError
+from streambus_protocol import ApiKey
+
+if TYPE_CHECKING:
+    from streambus_client._addresses import Address
+    from streambus_client._blocking._connection import BlockingConnection
+    from streambus_client._blocking._driver import Runner
+    from streambus_client._network.connection import Answer
+    from streambus_client._producer.core import ProducerCore
+    from streambus_client._types import TopicPartition
+
+
+class Lane:
+    """The prepared state for a ``send`` to one partition.
+
+    Attributes:
+        where: The partition.
+        address: The address of its leader.
+        idle: The pool's idle connections there.
+        template: The frame, all but the record.
+        topic_id: The topic's id, as last known.
+    """
+
+    __slots__ = ("address", "idle", "template", "topic_id", "where")
+
+    def __init__(
+        self,
+        where: TopicPartition,
+        address: Address,
+        idle: list[BlockingConnection],
+        template: ProduceTemplate,
+        topic_id: bytes,
+    ) -> None:
+        self.where = where
+        self.address = address
+        self.idle = idle
+        self.template = template
+        self.topic_id = topic_id
+
+
+class Lanes:
+    """All lanes of one producer.
+
+    Args:
+        runner: The producer's runner.
+        core: The producer's pure core.
+
+    Attributes:
+        pool: The connections that carry the records.
+        single: The lanes of topics with one partition, by topic: there is nothing to choose.
+        expire_at: When the metadata behind all lanes is too old; monotonic, seconds.
+    """
+
+    def __init__(self, runner: Runner, core: ProducerCore) -> None:
+        self._runner = runner
+        self._session = runner.session
+        self._core = core
+        self.pool = runner.pool.for_requests(answered=core.options.acks != 0)
+        self._lanes: dict[TopicPartition, Lane] = {}
+        self.single: dict[str, Lane] = {}
+        self.expire_at = 0.0
+
+    def clear(self) -> None:
+        """Drop all lanes; each is prepared again when needed. Call under the client's lock."""
+        self._lanes.clear()
+        self.single.clear()
+
+    def find(self, topic: str, key: bytes | None, partition: int | None) -> Lane:
+        """Choose the partition of a record and find or prepare its lane.
+
+        Raises:
+            ClientError: there is no such topic or partition, or no broker was reached in time.
+        """
+        core, runner = self._core, self._runner
+        now = time.monotonic()
+        if (self._lanes and now >= self.expire_at) or now > core.fresh_until(topic):
+            self._renew(topic)
+        count = runner.run(count_for(self._session, topic, partition, self._deadline()))
+        with runner.lock:
+            where = core.place(topic, key, partition, count)
+            core.partitioner.batch_closed(topic, where.partition)
+            lane = self._lanes.get(where)
+        if lane is None:
+            lane = self._prepare(where)
+            self._lanes[where] = lane
+            if count == 1 and not callable(core.options.partitioner):
+                self.single[topic] = lane
+        return lane
+
+    def connection(self, lane: Lane) -> BlockingConnection | None:
+        """Take a connection to the leader, or None where the general path has to find one."""
+        try:
+            connection = lane.idle.pop()
+            if connection.is_usable():
+                return connection
+        except IndexError:  # other threads use them
+            pass
+        try:
+            return self.pool.take(lane.address, connect_patience_s(0))
+        except (ConnectionLostError, RequestTimedOutError):
+            if self._core.options.retries_max == 0:
+                self._doubt(lane.where, lane.address)
+                raise
+            return None
+
+    def wait_longer(
+        self, lane: Lane, connection: BlockingConnection, correlation_id: int, timeout_s: float
+    ) -> Answer:
+        """Wait for an answer that is overdue, and see who leads by now, where it may be given up.
+
+        The connection goes back to the pool.
+
+        Args:
+            lane: the lane of the request.
+            connection: where it was sent.
+            correlation_id: the request's correlation id.
+            timeout_s: how long the answer may take in all; seconds.
+
+        Raises:
+            ClientError: no answer came.
+        """
+        gives_up, left_s = None, 0.0
+        options = self._core.options
+        if options.retries_max != 0:
+            repeatable = options.repeatable
+            look = look_for(self._session, lane.address, (lane.where,), 0, repeatable=repeatable)
+            gives_up, left_s = partial(self._runner.look, look), timeout_s - OVERDUE_S
+        return self.pool.finish(connection, correlation_id, left_s, gives_up, overdue_s=0.0)
+
+    def _prepare(self, where: TopicPartition) -> Lane:
+        options, pool = self._core.options, self.pool
+        address = self._runner.run(leader(self._session, where, self._deadline()))
+        backoff = self._session.backoff()
+        deadline = self._deadline()
+        # Another broker may lead by the time that a silent leader is given up.
+        failures = 0
+        while True:
+            hurry_s = math.inf if options.retries_max == 0 else connect_patience_s(failures)
+            try:
+                connection = pool.take(
+                    address, min(hurry_s, max(deadline - time.monotonic(), 0.05))
+                )
+                break
+            except (ConnectionLostError, RequestTimedOutError):
+                self._doubt(where, address)
+                if time.monotonic() >= deadline or options.retries_max == 0:
+                    raise
+                failures += 1
+                time.sleep(backoff.next_wait_s())
+                address = self._runner.run(leader(self._session, where, deadline))
+        template = ProduceTemplate(
+            where.topic,
+            where.partition,
+            options.acks,
+            self._core.ack_timeout_ms,
+            connection.core.version(ApiKey.PRODUCE),
+        )
+        pool.give_back(connection)
+        if self.expire_at == 0.0:
+            self.expire_at = time.monotonic() + self._session.options.metadata_age_s_max
+        fresh_until = self._core.fresh_until(where.topic)
+        self.expire_at = min(self.expire_at, connection.renew_at, fresh_until)
+        topic_id = self._session.cluster.topic_id(where.topic)
+        return Lane(where, address, pool.idle(address), template, topic_id)
+
+    def _doubt(self, where: TopicPartition, address: Address) -> None:
+        """A leader could not be reached: the next attempt first asks other brokers who leads."""
+        with self._runner.lock:
+            self.clear()
+            self._session.cluster.mark_stale(where.topic)
+            self._session.cluster.note_answer(address, came=False)
+
+    def _renew(self, topic: str) -> None:
+        """Refresh the metadata, and drop all lanes."""
+        self._runner.run(refresh(self._session, [topic], self._deadline()))
+        with self._runner.lock:
+            self.clear()
+            self.expire_at = time.monotonic() + self._session.options.metadata_age_s_max
+
+    def _deadline(self) -> float:
+        return self._runner.deadline(self._core.options.delivery_timeout_s)

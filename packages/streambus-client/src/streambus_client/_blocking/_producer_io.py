@@ -1,0 +1,546 @@
+"""The implementation of the blocking producer's public methods (``_producer``)."""
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import math
+import time
+from typing import TYPE_CHECKING
+
+from streambus_client._arguments import (
+    check_topic,
+    header_bytes,
+    headers_of,
+    partition_of,
+    timestamp_of,
+)
+from streambus_client._blocking._background import Background
+from streambus_client._blocking._driver import Client
+from streambus_client._blocking._fast_send import Lane, Lanes
+from streambus_client._blocking._futures import SendFuture, SendManyFuture
+from streambus_client._blocking._signal import owned
+from streambus_client._callbacks import call_back
+from streambus_client._network.metadata import OUTDATED_CODES
+from streambus_client._network.operations import (
+    OVERDUE_S,
+    answer_timeout_s,
+    partition_count,
+    refresh,
+)
+from streambus_client._options import EXIT_S, time_of_record
+from streambus_client._producer.core import (
+    RECORD_BYTES_MAX,
+    OneRecord,
+    ProducerCore,
+    count_for,
+    new_sequencer,
+    produced_code,
+    send_numbered,
+    send_one,
+    take_columns,
+    take_record,
+    too_large,
+)
+from streambus_client._producer.encoding import encode_record
+from streambus_client._producer.idempotence import SEQUENCE_CODES
+from streambus_client._producer.plain_sends import PlainSends
+from streambus_client._tracing import Tracing, frame_context
+from streambus_client._types import RecordMetadata, TopicPartition, joined_health
+from streambus_client.errors import (
+    BrokerError,
+    ClientError,
+    ConnectionLostError,
+    PartitionNotFoundError,
+    RequestTimedOutError,
+    error_for,
+)
+from streambus_protocol import FRAME_BYTES_MAX, NO_PRODUCER, ApiKey
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from types import TracebackType
+
+    from streambus_client._arguments import FlatHeaders
+    from streambus_client._blocking._connection import BlockingConnection
+    from streambus_client._blocking._finalizers import Threads
+    from streambus_client._blocking._member import MemberClient
+    from streambus_client._blocking._transactions import TransactingClient, Transaction
+    from streambus_client._group.consumption import Consumption
+    from streambus_client._group.core import GroupCore
+    from streambus_client._options import ClientOptions, ProducerOptions
+    from streambus_client._producer.idempotence import Sequencer
+    from streambus_client._producer.outcome import Outcome
+    from streambus_client._types import ClientHealth, Headers
+    from streambus_protocol import ProducerStamp
+
+_new_tuple = tuple.__new__
+
+
+class SendingClient(Client):
+    """Sends single records in the caller's thread, and hands the others to the background.
+
+    Args:
+        client_options: the options that all clients have.
+        options: the producer's options.
+    """
+
+    def __init__(self, client_options: ClientOptions, options: ProducerOptions) -> None:
+        self._options = options
+        self._now_ms = options.now_ms
+        self._tracing = Tracing() if options.tracing else None
+        self._plain_sends = PlainSends()
+        super().__init__(client_options)
+
+    def _begin(self) -> None:
+        super()._begin()
+        repeatable = self._options.repeatable
+        self._answer_timeout_s = answer_timeout_s(self._session.options, 0, repeatable=repeatable)
+        looks = self._options.retries_max != 0
+        self._overdue_s = min(OVERDUE_S if looks else math.inf, self._answer_timeout_s)
+        self._core = ProducerCore(self._session, self._options)
+        self._background = Background(self._core, self._runner)
+        self._lanes = Lanes(self._runner, self._core)
+        self._sequencers: list[Sequencer] = []  # idle sequencers
+        self._submitted = False  # since the background was last empty; then send goes behind it
+
+        self._transacting: TransactingClient | None = None
+
+    def _threads(self) -> Threads:
+        return self._background
+
+    # --- Transactions -----------------------------------------------------------------------------
+
+    def _transaction(
+        self, consumer: MemberClient | None, *consume: Callable[[GroupCore], Consumption]
+    ) -> Transaction:
+        from streambus_client._blocking._transactions import TransactingClient, Transaction
+
+        with self._lock:
+            self._check_open()
+            if self._transacting is None:
+                self._transacting = TransactingClient(self)
+        return Transaction(self._transacting, consumer, *consume)
+
+    def _begin_in_child(self) -> None:
+        """After a fork: the parent alone sends the records submitted before it."""
+        core = self._core
+        super()._begin_in_child()
+        core.leave_to_parent()
+
+    # --- One record -------------------------------------------------------------------------------
+
+    def _send(
+        self,
+        topic: str,
+        value: bytes | None,
+        key: bytes | None,
+        partition: int | None,
+        headers: Headers | None,
+        timestamp_ms: int | None,
+    ) -> RecordMetadata:
+        if self._tracing is None:
+            return self._send_record(topic, value, key, partition, headers, timestamp_ms)
+        with self._tracing.sending(topic, headers) as carried:
+            return self._send_record(topic, value, key, partition, carried, timestamp_ms)
+
+    def _send_record(
+        self,
+        topic: str,
+        value: bytes | None,
+        key: bytes | None,
+        partition: int | None,
+        headers: Headers | None,
+        timestamp_ms: int | None,
+    ) -> RecordMetadata:
+        timestamp_ms = self._now_ms() if timestamp_ms is None else timestamp_of(timestamp_ms)
+        flat = headers_of(headers) if headers else None
+        lanes = self._lanes
+        lane = None
+        if partition is not None:
+            partition = partition_of(partition)
+        elif type(topic) is str:
+            lane = lanes.single.get(topic)
+        if lane is None or time.monotonic() >= lanes.expire_at:
+            take_record(topic, value, key, headers)
+            self._check_open()
+            lane = lanes.find(topic, key, partition)
+        try:
+            if self._options.idempotent:
+                offset = self._send_numbered(lane, value, key, flat, timestamp_ms)
+            else:
+                offset = self._send_on(lane, value, key, flat, timestamp_ms, None)
+        except PartitionNotFoundError:
+            count = self._session.cluster.partition_count(topic)
+            if partition is not None or count is None or lane.where.partition < count:
+                raise
+            # The topic was re-created with fewer partitions: choose among those.
+            return self._send_record(topic, value, key, None, headers, timestamp_ms)
+        sent: RecordMetadata = _new_tuple(
+            RecordMetadata, (topic, lane.where.partition, offset, timestamp_ms)
+        )
+        return sent
+
+    def _send_numbered(
+        self,
+        lane: Lane,
+        value: bytes | None,
+        key: bytes | None,
+        headers: FlatHeaders | None,
+        timestamp_ms: int,
+    ) -> int:
+        """Send with a sequencer that no other thread uses meanwhile."""
+        try:
+            sequencer = self._sequencers.pop()
+        except IndexError:
+            deadline = self._deadline(self._options.delivery_timeout_s)
+            sequencer = self._run(new_sequencer(self._session, deadline))
+        try:
+            offset = self._send_on(lane, value, key, headers, timestamp_ms, sequencer)
+        except BaseException:
+            sequencer.restart(lane.where)
+            self._free(sequencer)
+            raise
+        self._free(sequencer)
+        return offset
+
+    def _free(self, sequencer: Sequencer) -> None:
+        if not sequencer.exhausted:
+            self._sequencers.append(sequencer)
+
+    def _send_on(
+        self,
+        lane: Lane,
+        value: bytes | None,
+        key: bytes | None,
+        headers: FlatHeaders | None,
+        timestamp_ms: int,
+        sequencer: Sequencer | None,
+    ) -> int:
+        """Send on the lane; take the general path if that does not succeed at once."""
+        codec = self._options.codec
+        stamp: ProducerStamp | None = None
+        connection = None if self._submitted else self._lanes.connection(lane)
+        if connection is not None:
+            try:
+                if sequencer is not None:
+                    stamp = sequencer.stamp(lane.where, 1)
+                number, template = stamp or NO_PRODUCER, lane.template
+                correlation_id = connection.core.next_id()
+                if headers or codec:
+                    batch = encode_record(value, key, headers, timestamp_ms, codec, number)
+                    frame = template.frame(correlation_id, batch, frame_context.get())
+                else:
+                    frame = template.record_frame(correlation_id, value, key, timestamp_ms, number)
+                if len(frame) > FRAME_BYTES_MAX:
+                    raise too_large(lane.where.topic, len(frame))
+                if len(frame) > connection.core.frame_bytes_max:
+                    raise connection.core.too_large(frame)
+            except BaseException:  # a program may keep the traceback, and the connection with it
+                lane.idle.append(connection)
+                raise
+            try:
+                offset = self._exchange(lane, connection, frame, correlation_id)
+            except BrokerError as error:
+                if sequencer is None or error.code not in SEQUENCE_CODES:
+                    raise
+                # A first attempt: so it is not in the log.
+                sequencer.refused(lane.where, error.code)
+                offset = stamp = None
+            if offset is not None:
+                return offset
+        return self._send_slowly(lane, value, key, headers, timestamp_ms, sequencer, stamp)
+
+    def _exchange(
+        self, lane: Lane, connection: BlockingConnection, frame: bytes, correlation_id: int
+    ) -> int | None:
+        """Send a batch on its lane; None if it has to be retried on the general path.
+
+        Raises:
+            ClientError: a final refusal, or a failure while no retries are allowed.
+        """
+        pool = self._lanes.pool
+        try:
+            if self._options.acks == 0:
+                connection.send_bytes(frame)
+                pool.give_back(connection)
+                return -1
+            data = connection.exchange(frame, self._overdue_s)
+            if data is not None:
+                offset = lane.template.read_offset(data, correlation_id)
+                if offset is not None:
+                    pool.give_back(connection)
+                    return offset
+            connection.core.expect(correlation_id, ApiKey.PRODUCE)
+            if data is not None:
+                answer = connection.finish_with(data, correlation_id, self._answer_timeout_s)
+                pool.give_back(connection)
+        except ClientError as error:
+            if isinstance(error, ConnectionLostError | RequestTimedOutError):
+                pool.lost(lane.address, error)
+            self._failed(error, lane)
+            return None
+        if data is None:
+            try:
+                answer = self._lanes.wait_longer(
+                    lane, connection, correlation_id, self._answer_timeout_s
+                )
+            except ClientError as error:
+                self._failed(error, lane)
+                return None
+        if answer.error is not None:
+            self._failed(answer.error, lane)
+            return None
+        code, detail = produced_code(answer.message)
+        if not code:
+            time.sleep(answer.message.throttle_ms / 1000)  # over the user's quota: it has to wait
+            found: int = answer.message.partitions[0].base_offset
+            return found
+        self._failed(error_for(code, str(lane.where), detail or ""), lane)
+        return None
+
+    def _failed(self, error: ClientError, lane: Lane) -> None:
+        with self._lock:
+            self._lanes.clear()
+            if error.code in OUTDATED_CODES:
+                self._session.cluster.forget(lane.where.topic)
+                return  # the general path shows whether it is so
+            self._session.cluster.mark_stale(lane.where.topic)
+        if not error.retriable or self._options.retries_max == 0:
+            raise error
+
+    def _send_slowly(
+        self,
+        lane: Lane,
+        value: bytes | None,
+        key: bytes | None,
+        headers: FlatHeaders | None,
+        timestamp_ms: int,
+        sequencer: Sequencer | None,
+        stamp: ProducerStamp | None,
+    ) -> int:
+        """Send with retries, or behind the records submitted to the same partition before.
+
+        A record that already has a sequence number is retried with the same number.
+        """
+        where = lane.where
+        if stamp is None:  # the fast path has not measured it
+            size_bytes, _ = take_record(where.topic, value, key, None)
+            size_bytes += header_bytes(headers) if headers else 0
+            if size_bytes > RECORD_BYTES_MAX:
+                raise too_large(where.topic, size_bytes)
+        with self._lock:
+            behind = self._core.accumulator.holds(where)
+            self._submitted = not self._core.accumulator.empty
+        if behind and stamp is None:
+            future = self._take_over(
+                where.topic, value, key, where.partition, headers, timestamp_ms, size_bytes
+            )
+            return future.result().offset
+        self._check_open()
+        options = self._options
+
+        def encode(number: ProducerStamp) -> bytes:
+            return encode_record(value, key, headers, timestamp_ms, options.codec, number)
+
+        record = OneRecord(
+            where,
+            encode,
+            options.acks,
+            self._core.ack_timeout_ms,
+            self._deadline(options.delivery_timeout_s),
+            options.retries_max,
+            lane.topic_id,
+        )
+        if sequencer is None:
+            operation = send_one(self._session, record)
+        else:
+            operation = send_numbered(self._session, record, sequencer, stamp)
+        return self._run(operation)
+
+    # --- Many records -----------------------------------------------------------------------------
+
+    def _submit(
+        self,
+        topic: str,
+        value: bytes | None,
+        key: bytes | None,
+        partition: int | None,
+        headers: Headers | None,
+        timestamp_ms: int | None,
+    ) -> SendFuture:
+        if self._tracing is not None:
+            headers = self._tracing.carrying(headers)
+        until = 0.0
+        if timestamp_ms is None:
+            timestamp_ms, until = time_of_record(self._now_ms)
+        else:
+            timestamp_ms = timestamp_of(timestamp_ms)
+        if partition is not None:
+            partition = partition_of(partition)
+        size_bytes, flat = take_record(topic, value, key, headers)
+        return self._take_over(topic, value, key, partition, flat, timestamp_ms, size_bytes, until)
+
+    def _take_over(
+        self,
+        topic: str,
+        value: bytes | None,
+        key: bytes | None,
+        partition: int | None,
+        headers: FlatHeaders | None,
+        timestamp_ms: int,
+        size_bytes: int,
+        until: float = 0.0,
+    ) -> SendFuture:
+        """Put a checked record into its batch; waits while there is no room.
+
+        Records that come before ``until`` may follow it the short way.
+        """
+        core, background, pinned = self._core, self._background, partition is not None
+        count = self._count_for_batches(topic, partition)
+        try:
+            while True:
+                with self._lock:
+                    self._check_open()
+                    if core.accumulator.has_room(size_bytes):
+                        where = core.place(topic, key, partition, count)
+                        self._submitted = True
+                        batch, index = core.append(
+                            where, key, value, headers, timestamp_ms, size_bytes, pinned=pinned
+                        )
+                        origin = batch.outcome, where, timestamp_ms, background.ended
+                        future = SendFuture._at(index, origin)
+                        if until and partition is None and self._tracing is None:
+                            core.open_burst(batch, future, key, until, time.monotonic, self._lock)
+                        break
+                self._wait_for_room(size_bytes)
+            if index == 0 or batch.closed:
+                background.batch_changed()
+            if core.gives_way(where):
+                background.give_way(where)
+        except BaseException:
+            self._rouse_after_interruption()
+            raise
+        return future
+
+    def _submit_many(
+        self,
+        topic: str,
+        values: Sequence[bytes | None],
+        keys: Sequence[bytes | None] | None,
+        partition: int | None,
+        timestamp_ms: int | None,
+    ) -> SendManyFuture:
+        timestamp_ms = self._now_ms() if timestamp_ms is None else timestamp_of(timestamp_ms)
+        if partition is not None:
+            partition = partition_of(partition)
+        values, keys = take_columns(topic, values, keys)
+        core, background = self._core, self._background
+        count = self._count_for_batches(topic, partition)
+        parts: list[tuple[Outcome, int, TopicPartition, int]] = []
+        with self._lock:
+            runs = core.runs(topic, values, keys, partition, count)
+        try:
+            for part in runs:
+                while True:
+                    with self._lock:
+                        self._check_open()
+                        if core.accumulator.has_room(part.size_bytes):
+                            self._submitted = True
+                            batch, index = core.extend(part, timestamp_ms)
+                            break
+                    self._wait_for_room(part.size_bytes)
+                parts.append((batch.outcome, index, part.where, len(part.values)))
+                if index == 0 or batch.closed:
+                    background.batch_changed()
+        except BaseException:
+            self._rouse_after_interruption()
+            raise
+        return SendManyFuture(parts, background.ended)
+
+    def _wait_for_room(self, size_bytes: int) -> None:
+        """Wait until ``size_bytes`` may fit the buffer."""
+        self._background.rouse()
+        accumulator = self._core.accumulator
+        self._background.ended.wait_for(
+            lambda: self._closed or accumulator.has_room(size_bytes), None
+        )
+
+    def _rouse_after_interruption(self) -> None:
+        """Wake the background, so that records accepted before an exception are still sent."""
+        if self._submitted and not self._closed:
+            self._background.rouse()
+
+    def _flush(self, timeout: float | None) -> None:
+        if not self._background.flush(timeout):
+            raise TimeoutError("not all submitted records are acknowledged yet")
+        with self._lock:
+            self._core.raise_unseen()
+
+    def _count_for_batches(self, topic: str, partition: int | None) -> int:
+        """The partition count. The background renews old metadata, so that no outage blocks."""
+        cluster = self._session.cluster
+        if time.monotonic() > self._core.fresh_until(topic):
+            with self._lock:
+                cluster.mark_stale(topic)
+        count = cluster.partition_count(topic) or 0
+        if (partition or 0) < count:
+            return count
+        deadline = self._deadline(self._options.delivery_timeout_s)
+        return self._run(count_for(self._session, topic, partition, deadline))
+
+    def _partition_count(self, topic: str) -> int:
+        check_topic(topic)
+        deadline = self._deadline(self._options.delivery_timeout_s)
+        if time.monotonic() > self._core.fresh_until(topic):
+            self._run(refresh(self._session, [topic], deadline))
+        return self._run(partition_count(self._session, topic, deadline))
+
+    def _health(self) -> ClientHealth:
+        own = self._session.health(self._core.accumulator.buffered_bytes)
+        transacting = self._transacting
+        return own if transacting is None else joined_health(own, transacting._health())
+
+    # --- The end ----------------------------------------------------------------------------------
+
+    def _close(self, timeout: float | None) -> None:
+        amid_transaction = self._transacting is not None and owned(self._transacting._lock)
+        if amid_transaction or owned(self._lock) or self._background.runs_here():
+            # The interrupted call, or the batch that calls back, has to continue before all can
+            # end.
+            _thread.start_new_thread(self._close_beside, (timeout,))
+            return
+        self._closed = True  # whatever comes from now on is refused, and not abandoned
+        try:
+            with contextlib.suppress(TimeoutError):
+                self._flush(timeout)
+        finally:
+            self._abandon()
+
+    def _close_beside(self, timeout: float | None) -> None:
+        with contextlib.suppress(ClientError):  # futures and the log tell of failures
+            self._close(timeout)
+
+    def __exit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if exc_type is None:
+            self._close(None)
+        elif issubclass(exc_type, Exception | SystemExit):
+            with contextlib.suppress(ClientError):  # the block's own error is the one to be seen
+                self._close(EXIT_S if issubclass(exc_type, SystemExit) else None)
+        else:
+            self._abandon()
+
+    def _abandon(self) -> None:
+        if self._transacting is not None:
+            self._transacting._abandon()
+        super().close()
+        self._background.stop()
+        with self._lock:
+            callbacks = self._core.close()
+        self._background.ended.notify()
+        call_back(callbacks)

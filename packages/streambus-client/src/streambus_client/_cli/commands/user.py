@@ -1,0 +1,153 @@
+"""``streambus user``: who may log in with a password."""
+
+import getpass
+import os
+import sys
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from streambus_client import Security
+from streambus_client._admin.users import new_password
+from streambus_client._cli._admin import admin_of
+from streambus_client._cli._options import (
+    DEFAULT_BROKERS,
+    Brokers,
+    Output,
+    OutputOption,
+    Yes,
+    confirm,
+)
+from streambus_client._cli._output import write_rows
+from streambus_client._cli._profile import profile
+from streambus_client._security import AUTHORITY, PASSWORD, USER
+from streambus_client.inputs import options
+from streambus_client.inputs.pem import read_pem
+from streambus_client.inputs.text import read_secret
+
+_TIMEOUT_S = 30.0
+
+app = typer.Typer(no_args_is_help=True, help="Manage users and their passwords.")
+
+Name = Annotated[str, typer.Argument(metavar="USER", help="Of a-z A-Z 0-9 . _ -")]
+PasswordFile = Annotated[
+    str,
+    typer.Option(metavar="FILE", help="Read the password there; - is standard input."),
+]
+Ask = Annotated[bool, typer.Option("--ask", help="Ask for the password.")]
+Folder = Annotated[
+    str,
+    typer.Option(
+        "--profile", metavar="NAME|FOLDER", help="Write a client profile, and show no password."
+    ),
+]
+
+
+@app.command()
+def add(
+    user: Name,
+    password_file: PasswordFile = "",
+    ask: Ask = False,
+    to: Folder = "",
+    brokers: Brokers = DEFAULT_BROKERS,
+) -> None:
+    """Add a user; by default a password is generated, and printed once.
+
+    A new user may do nothing yet: see `streambus grant`.
+    """
+    password = _password(user, password_file, ask)
+    folder = _folder(user, to)
+    with admin_of(brokers, _TIMEOUT_S) as admin:
+        admin.add_user(user, password)
+    _hand_over(user, password, folder, made=not (password_file or ask))
+
+
+@app.command()
+def password(
+    user: Name,
+    password_file: PasswordFile = "",
+    ask: Ask = False,
+    to: Folder = "",
+    brokers: Brokers = DEFAULT_BROKERS,
+) -> None:
+    """Change a user's password; sessions that used the old one end at once."""
+    secret = _password(user, password_file, ask)
+    folder = _folder(user, to)
+    with admin_of(brokers, _TIMEOUT_S) as admin:
+        admin.change_password(user, secret)
+    _hand_over(user, secret, folder, made=not (password_file or ask))
+
+
+@app.command(name="list")
+def list_(output: OutputOption = Output.table, brokers: Brokers = DEFAULT_BROKERS) -> None:
+    """List all users who have a password or a grant."""
+    with admin_of(brokers, _TIMEOUT_S) as admin:
+        rows = [
+            {
+                "user": each.name,
+                "logs_in_by": "password" if each.has_password else "certificate",
+                "grants": ", ".join(each.grants),
+            }
+            for each in admin.list_users()
+        ]
+    write_rows(rows, output)
+
+
+@app.command()
+def remove(user: Name, yes: Yes = False, brokers: Brokers = DEFAULT_BROKERS) -> None:
+    """Remove a user with password and grants; all connections of the user end at once."""
+    confirm(f"Remove {user}, and end everything that runs under this name?", yes=yes)
+    with admin_of(brokers, _TIMEOUT_S) as admin:
+        admin.remove_user(user)
+
+
+def _password(user: str, file: str, ask: bool) -> str:
+    """Find the password where the user says it is, or make one."""
+    if file and ask:
+        raise typer.BadParameter("does not go together with --ask", param_hint="--password-file")
+    if ask:
+        if not sys.stdin.isatty():
+            raise typer.BadParameter("nobody is here to be asked", param_hint="--ask")
+        found = getpass.getpass(f"Password of {user}: ")
+        if found != getpass.getpass("Repeat the password: "):
+            raise typer.BadParameter("the two are not the same", param_hint="--ask")
+    elif file:
+        with options.usage_errors("--password-file"):
+            return read_secret(file)
+    else:
+        return new_password()
+    if not found:
+        raise typer.BadParameter("the password is empty", param_hint="--ask")
+    return found
+
+
+def _folder(user: str, name: str) -> Path | None:
+    """Find the folder of a profile; another user's is not written over."""
+    if not name:
+        return None
+    folder = Security.folder_of(name)
+    if folder.exists() and (not (folder / USER).exists() or read_secret(folder / USER) != user):
+        raise typer.BadParameter(f"{folder} exists, and is not {user}'s", param_hint="--profile")
+    return folder
+
+
+def _hand_over(user: str, password: str, folder: Path | None, *, made: bool) -> None:
+    """Give the user what a client needs."""
+    if folder is None:
+        if made:
+            typer.echo(f"password of {user}, shown this once:", err=True)
+            typer.echo(password)
+        return
+    own = profile()
+    files = {USER: user.encode(), PASSWORD: password.encode()}
+    if own is not None and own.authority is not None:
+        files[AUTHORITY] = read_pem(own.authority)
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    for name, content in files.items():
+        new = folder / f"{name}.new"
+        new.unlink(missing_ok=True)
+        with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            file.write(content)
+        new.replace(folder / name)
+    typer.echo(str(folder))

@@ -1,0 +1,354 @@
+"""The decisions that both consumers share: subscription, start positions, seeks and fetches.
+
+Pure apart from the operations, which are generators as in ``_operations``.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import math
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._arguments import check_topic, partitions_of
+from streambus_client._consumer.fetcher import Fetcher
+from streambus_client._consumer.offsets import list_offsets
+from streambus_client._network.operations import (
+    Operation,
+    Session,
+    confirm_missing,
+    look_around,
+    partition_count,
+    refresh,
+)
+from streambus_client._options import ConsumerOptions, Start, check_start
+from streambus_client._types import Timestamp, TopicPartition
+from streambus_client.errors import ClientError, InvalidArgumentError, error_for, no_partition
+from streambus_protocol import EARLIEST, LATEST, ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streambus_client._consumer.fetcher import FetchCall
+    from streambus_client._consumer.membership import Membership
+    from streambus_client._consumer.partition_reader import PartitionReader
+
+
+class ConsumerCore:
+    """Assignment and fetcher of one consumer.
+
+    Args:
+        session: the client's session.
+        options: the consumer's options.
+
+    Attributes:
+        membership: the consumer's membership in its group; None without a group.
+    """
+
+    def __init__(self, session: Session, options: ConsumerOptions) -> None:
+        self.session = session
+        self.options = options
+        self.fetcher = Fetcher(session, options)
+        session.committed = options.committed
+        session.creates = True
+        self.topics: tuple[str, ...] = ()
+        self.membership: Membership | None = None
+        self._known_counts: dict[str, int] = {}
+        self._settled_at = (-1, -1)
+        self._settled_until = 0.0
+
+    def subscribe(self, topics: str | Sequence[str]) -> None:
+        """Read all partitions of these topics, and of no others; new partitions are noticed."""
+        self.topics = names_of(topics)
+        counts = self._known_counts
+        self._known_counts = {topic: counts[topic] for topic in self.topics if topic in counts}
+        kept = [where for where in self.fetcher.readers if where.topic in self.topics]
+        self.fetcher.assign(kept, self.options.start)
+
+    def assign(self, partitions: Iterable[TopicPartition | tuple[str, int]]) -> None:
+        """Read exactly these partitions; ends a subscription."""
+        taken = partitions_of(partitions)
+        self.topics = ()
+        self._known_counts = {}
+        self.fetcher.assign(taken, self.options.start)
+
+    def reader(self, topic: str, partition: int) -> PartitionReader:
+        """The reader of an assigned partition.
+
+        Raises:
+            InvalidArgumentError: it is not assigned (a subscription is, after the first poll).
+        """
+        reader = self.fetcher.readers.get(TopicPartition(topic, partition))
+        if reader is None:
+            raise InvalidArgumentError(
+                "partition", f"{topic}[{partition}] is not assigned to this consumer"
+            )
+        return reader
+
+    def seek(self, topic: str, partition: int, to: Start) -> None:
+        """Continue reading a partition elsewhere."""
+        check_start(to)
+        reader = self.reader(topic, partition)
+        if isinstance(to, int) and not isinstance(to, Timestamp):
+            reader.begin(to)
+        else:
+            reader.begin_at(to)
+        self.fetcher.changes += 1
+
+    def set_paused(
+        self, partitions: Sequence[TopicPartition | tuple[str, int]], *, paused: bool
+    ) -> None:
+        """Pause or resume partitions, all or none of them; without any, all that are assigned."""
+        readers = [self.reader(*where) for where in partitions]
+        for reader in readers or self.fetcher.readers.values():
+            reader.paused = paused
+
+    def go_on_from(self, other: ConsumerCore) -> None:
+        """Read what another core reads, from the positions that its callers have reached."""
+        self.topics = other.topics
+        self._known_counts = dict(other._known_counts)
+        self.fetcher.go_on_from(other.fetcher)
+
+    def needs_settling(self, now: float) -> bool:
+        """Whether ``settle`` has something to do before requests can go out."""
+        cluster, fetcher = self.session.cluster, self.fetcher
+        state = (cluster.changes, fetcher.changes)
+        if state == self._settled_at and now < self._settled_until:
+            return False
+        if self._outdated(now) or self._replaced() or self._counts_differ():
+            return True
+        if not fetcher.unresolved(math.inf) and not fetcher.topics_without_leader(math.inf):
+            self._settled_at = state
+            known = [cluster.topics[topic] for topic in self.topics if topic in cluster.topics]
+            age_s_max = cluster.age_s_max(self.session.options.metadata_age_s_max)
+            self._settled_until = min((each.fetched_at for each in known), default=now) + age_s_max
+            if len(known) < len(self.topics):  # a missing one is looked for again
+                self._settled_until = min(self._settled_until, fetcher.next_due(now) or now)
+            return False
+        return bool(fetcher.unresolved(now) or fetcher.topics_without_leader(now))
+
+    def settle(self, deadline: float) -> Operation[None]:
+        """Bring metadata up to date, take over new partitions, and resolve starts to offsets.
+
+        Failures are kept in the fetcher: retriable ones as a pause, others for the caller.
+
+        Raises:
+            BrokerUnreachableError: no broker was ever reached.
+        """
+        session, fetcher = self.session, self.fetcher
+        now = session.clock()
+        wanted = {*fetcher.topics_without_leader(now), *self._outdated(now)}
+        if wanted:
+            topics = sorted(wanted)
+            try:  # a broker far away needs more time than a short poll has
+                yield from refresh(session, topics, deadline, session.attempt_s)
+                yield from confirm_missing(session, fetcher.readers, deadline, session.attempt_s)
+            except ClientError as error:
+                if session.cluster.cluster_id is None:
+                    raise
+                fetcher.metadata_failed(topics, error, session.clock())
+                return
+            self._judge(topics)
+        for topic, reader in self._replaced().items():
+            self._begin_anew(topic, reader)
+        if self._counts_differ():
+            self._take_over()
+        yield from self._resolve(deadline)
+
+    def _outdated(self, now: float) -> list[str]:
+        """Subscribed topics whose metadata needs a refresh now."""
+        age_s_max = self.session.options.metadata_age_s_max
+        wanted = self.session.cluster.needs_refresh(self.topics, now, age_s_max)
+        return [topic for topic in wanted if not self.fetcher.rests(topic, now)]
+
+    def _replaced(self) -> dict[str, PartitionReader]:
+        """The topics that were re-created since their readers got their positions."""
+        cluster = self.session.cluster
+        found = {}
+        for reader in self.fetcher.readers.values():
+            topic_id = cluster.topic_id(reader.where.topic)
+            if topic_id and topic_id != reader.topic_id:
+                found[reader.where.topic] = reader
+        return found
+
+    def _begin_anew(self, topic: str, known: PartitionReader) -> None:
+        """Record the topic's id; if the topic was re-created, restart at its first record.
+
+        Everything in it was written after this consumer had begun to read.
+        """
+        topic_id = self.session.cluster.topic_id(topic)
+        if known.topic_id:
+            self.session.warn(
+                f"topic {topic!r} was deleted and made again: it is read from its first record"
+            )
+            if self.membership is not None:
+                self.membership.topic_recreated(topic)
+        for reader in self.fetcher.readers.values():
+            if reader.where.topic == topic and reader.topic_id != topic_id:
+                if reader.topic_id:
+                    reader.begin_at("earliest")
+                reader.topic_id = topic_id
+        self.fetcher.changes += 1
+
+    def look_around(self, calls: Sequence[FetchCall]) -> Operation[None]:
+        """Ask other brokers than the overdue ones for the leaders of these calls' partitions."""
+        session = self.session
+        addresses = [session.cluster.brokers.get(call.node_id) for call in calls]
+        topics = sorted({reader.where.topic for call in calls for reader, _ in call.readers})
+        silent = [address for address in addresses if address is not None]
+        yield from look_around(session, silent, topics)
+
+    def _judge(self, topics: Iterable[str]) -> None:
+        """Tell pauses from failures after metadata was asked for."""
+        for topic in topics:
+            failure = self._failure_of(topic)
+            if failure is None:
+                self.fetcher.topic_is_well(topic)
+            else:
+                self.fetcher.note_offline(topic)
+                self.fetcher.metadata_failed([topic], failure, self.session.clock())
+
+    def _failure_of(self, topic: str) -> ClientError | None:
+        cluster = self.session.cluster
+        code = cluster.missing.get(topic)
+        if code:
+            return error_for(code, f"topic {topic!r}")
+        count = cluster.partition_count(topic) or 0
+        for where in self.fetcher.readers:
+            if where.topic != topic:
+                continue
+            if where.partition < count:
+                if cluster.leader(where) is None:
+                    return error_for(ErrorCode.LEADER_NOT_AVAILABLE, str(where))
+            elif topic not in self.topics:  # a subscription just drops such a partition
+                return no_partition(where, count)
+        return None
+
+    def _counts_differ(self) -> bool:
+        """Whether a subscribed topic has other partitions than are read."""
+        counts = {topic: self.session.cluster.partition_count(topic) for topic in self.topics}
+        return any(
+            count is not None and count != self._known_counts.get(topic)
+            for topic, count in counts.items()
+        )
+
+    def _take_over(self) -> None:
+        """Assign all partitions of the subscribed topics; read new ones from their start.
+
+        Records written to a new partition before it is noticed must not be missed.
+        """
+        for topic in self.topics:
+            count = self.session.cluster.partition_count(topic)
+            before = self._known_counts.get(topic)
+            if count is None or count == before:
+                continue
+            others = [where for where in self.fetcher.readers if where.topic != topic]
+            mine = [TopicPartition(topic, number) for number in range(count)]
+            self.fetcher.assign(
+                [*others, *mine], self.options.start if before is None else "earliest"
+            )
+            self._known_counts[topic] = count
+
+    def _resolve(self, deadline: float) -> Operation[None]:
+        session, fetcher = self.session, self.fetcher
+        queries: dict[TopicPartition, int] = {}
+        waiting: dict[TopicPartition, tuple[PartitionReader, int]] = {}
+        for reader in fetcher.unresolved(session.clock()):
+            query = query_for(reader.start)
+            if query is None:
+                assert isinstance(reader.start, int)
+                reader.begin(reader.start)
+            else:
+                queries[reader.where] = query
+                waiting[reader.where] = (reader, reader.generation)
+        if not queries:
+            return
+        found: dict[TopicPartition, int] = {}
+        topics = sorted({where.topic for where in queries})
+        try:
+            found = yield from offsets_for(session, queries, deadline)
+        except ClientError as error:
+            if error.retriable or len(topics) == 1:
+                fetcher.metadata_failed(topics, error, session.clock())
+                return
+            # One of them is refused for good: the others are not to suffer for it.
+            for topic in topics:
+                some = {where: query for where, query in queries.items() if where.topic == topic}
+                try:
+                    found |= yield from offsets_for(session, some, deadline)
+                except ClientError as refusal:
+                    fetcher.metadata_failed([topic], refusal, session.clock())
+        for where, (reader, generation) in waiting.items():
+            if reader.generation == generation and where in found:
+                reader.begin(found[where])
+
+
+def names_of(topics: str | Sequence[str]) -> tuple[str, ...]:
+    """The topics that a program has named, each once.
+
+    Raises:
+        InvalidArgumentError: there are none.
+    """
+    given: Any = topics  # whatever a caller without a type checker wrote
+    single = isinstance(given, str) or not isinstance(given, Iterable)
+    names = (given,) if single else tuple(given)
+    if not names or not all(type(name) is str and name for name in names):
+        raise InvalidArgumentError("topics", f"is {topics!r}; name at least one topic")
+    for name in names:
+        check_topic(name)
+    return tuple(dict.fromkeys(names))
+
+
+def query_for(start: Start | None) -> int | None:
+    """The ListOffsets time for a start; None where the start is an offset already."""
+    if start == "earliest":
+        return EARLIEST
+    if start == "latest":
+        return LATEST
+    if isinstance(start, dt.datetime):
+        return max(int(start.timestamp() * 1000), 0)
+    if isinstance(start, Timestamp):
+        return int(start.ms)
+    return None
+
+
+def time_query(time: Start) -> int:
+    """The ListOffsets time for a time or an end.
+
+    Raises:
+        InvalidArgumentError: it is neither.
+    """
+    check_start(time)
+    query = query_for(time)
+    if query is None:
+        raise InvalidArgumentError("time", f"is {time!r}; use a Timestamp or an aware datetime")
+    return query
+
+
+def offsets_for(
+    session: Session, queries: dict[TopicPartition, int], deadline: float
+) -> Operation[dict[TopicPartition, int]]:
+    """As ``list_offsets``; where no record is as late as asked, the end of the log."""
+    found = yield from list_offsets(session, queries, deadline)
+    late = [where for where, offset in found.items() if offset < 0]
+    if late:
+        ends = yield from list_offsets(session, dict.fromkeys(late, LATEST), deadline)
+        # Ask again: a record that is late enough may have been written before that end.
+        again = yield from list_offsets(session, {each: queries[each] for each in late}, deadline)
+        found |= {where: ends[where] if offset < 0 else offset for where, offset in again.items()}
+    return found
+
+
+def all_offsets(
+    session: Session,
+    topics: Sequence[str],
+    assigned: Sequence[TopicPartition],
+    query: int,
+    deadline: float,
+) -> Operation[dict[TopicPartition, int]]:
+    """Offsets of every partition of ``topics`` and of ``assigned``."""
+    wanted = dict.fromkeys(assigned)
+    for topic in topics:
+        count = yield from partition_count(session, topic, deadline)
+        wanted.update(dict.fromkeys(TopicPartition(topic, number) for number in range(count)))
+    return (yield from offsets_for(session, dict.fromkeys(wanted, query), deadline))

@@ -1,0 +1,226 @@
+"""Hands out fetched records: a batch, some records, or one, the partitions in turns. Pure.
+
+A batch is opened, and its checksum verified, when its records are taken. Control batches hold none:
+the position moves on behind them, so that it reaches the end of the log.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from operator import length_hint
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_client._consumer.open_batch import OpenBatch
+from streambus_client.errors import ClientError, ProtocolViolationError
+from streambus_protocol import BatchFlags, decode_columns, read_batch_header
+from streambus_protocol.errors import BatchError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_client._consumer.partition_reader import PartitionReader
+    from streambus_client._types import Record, RecordColumns, TopicPartition
+
+CONTROL = int(BatchFlags.CONTROL)
+
+
+class _Run(NamedTuple):
+    """Records that a caller goes through without a call for each.
+
+    Attributes:
+        reader: the reader of their partition.
+        batch: where they are from.
+        first: index of the first one there.
+        records: the run's records; records cut off the end are not delivered.
+        iterator: over ``records``: knows how many are left.
+    """
+
+    reader: PartitionReader
+    batch: OpenBatch
+    first: int
+    records: list[Record]
+    iterator: Iterator[Record]
+
+
+class Taking:
+    """Delivers records from one consumer's readers, which `Fetcher` fills.
+
+    Attributes:
+        undo: readers with their positions before the present call. If an exception interrupts the
+            call, its records are taken again.
+        run: records that are being handed out one by one; None for none.
+    """
+
+    def __init__(self) -> None:
+        self._readers: dict[TopicPartition, PartitionReader] = {}
+        self._turn: deque[PartitionReader] = deque()
+        self._open: tuple[PartitionReader, int, OpenBatch] | None = None
+        self._failure: ClientError | None = None
+        self.run: _Run | None = None
+        self.undo: list[tuple[PartitionReader, int]] = []
+
+    @property
+    def readers(self) -> dict[TopicPartition, PartitionReader]:
+        """The assigned partitions."""
+        return self._readers
+
+    def raise_failure(self) -> None:
+        """Raise, once, an error that needs the caller's decision before reading can continue."""
+        failure, self._failure = self._failure, None
+        if failure is not None:
+            raise failure
+
+    def has_records(self) -> bool:
+        """Whether something can be taken now."""
+        if self._open is not None and self._current() is not None:
+            return True
+        return any(reader.batches and not reader.paused for reader in self._turn)
+
+    def take_columns(self) -> RecordColumns | None:
+        """The next batch, or the rest of one; None if nothing is there.
+
+        Raises:
+            ProtocolViolationError: a batch is damaged; its partition stays where it is.
+        """
+        opened = self._next_open()
+        if opened is None:
+            return None
+        reader, batch = opened
+        self.undo.append((reader, reader.position))
+        self._open = None
+        columns = batch.rest(reader.where)
+        reader.passed(batch.next_offset)
+        return columns
+
+    def take_one(self) -> Record | None:
+        """The next record; None if none is there. Its batch is opened once for all of them.
+
+        Raises:
+            ProtocolViolationError: a batch is damaged; its partition stays where it is.
+        """
+        opened = self._next_open()
+        if opened is None:
+            return None
+        reader, batch = opened
+        self.undo = [(reader, reader.position)]
+        record = batch.one(reader.where)
+        self._settle(reader, batch)
+        return record
+
+    def begin_run(self) -> Iterator[Record] | None:
+        """The next records, to be gone through; None if none is there.
+
+        The caller is where the iterator is, which ``end_run`` finds out.
+
+        Raises:
+            ProtocolViolationError: a batch is damaged; its partition stays where it is.
+        """
+        self.end_run()
+        opened = self._next_open()
+        if opened is None:
+            return None
+        reader, batch = opened
+        records = batch.ahead(reader.where)
+        iterator = iter(records)
+        self.run = _Run(reader, batch, batch.index, records, iterator)
+        return iterator
+
+    def end_run(self) -> None:
+        """Stop the current run's deliveries, and record the caller's position.
+
+        Every call of the caller begins with it. It can be repeated where it was cut off.
+        """
+        run = self.run
+        if run is None:
+            return
+        reader, batch, first, records, iterator = run
+        seen = len(records) - length_hint(iterator)
+        del records[seen:]  # the iterator is at its end then, and ``seen`` stays the same
+        if self._open is not None and self._open[2] is batch:
+            batch.index = first + seen
+            self._settle(reader, batch)
+        self.run = None
+
+    def _settle(self, reader: PartitionReader, batch: OpenBatch) -> None:
+        """Note where the caller is after a part of the open batch."""
+        if batch.exhausted:
+            reader.passed(batch.next_offset)
+            self._open = None
+        else:
+            reader.position = batch.position
+
+    def take_records(self, records_max: int) -> list[Record]:
+        """Up to ``records_max`` records; of several partitions if one has not enough.
+
+        Raises:
+            ProtocolViolationError: a batch is damaged; records before it were handed out before.
+        """
+        taken: list[Record] = []
+        while len(taken) < records_max:
+            try:
+                opened = self._next_open()
+            except ClientError as error:
+                if not taken:
+                    raise
+                self._failure = error
+                break
+            if opened is None:
+                break
+            reader, batch = opened
+            self.undo.append((reader, reader.position))
+            taken += batch.records(reader.where, records_max - len(taken))
+            self._settle(reader, batch)
+        return taken
+
+    def _current(self) -> tuple[PartitionReader, OpenBatch] | None:
+        if self._open is not None:
+            reader, generation, batch = self._open
+            if reader.generation == generation and self._readers.get(reader.where) is reader:
+                return None if reader.paused else (reader, batch)
+            self._open = None
+        return None
+
+    def _next_open(self) -> tuple[PartitionReader, OpenBatch] | None:
+        current = self._current()
+        if current is not None:
+            return current
+        if self._open is not None:
+            reader, _, batch = self._open
+            self._put_back(reader, batch)
+        for _ in range(len(self._turn)):
+            reader = self._turn[0]
+            while reader.batches and not reader.paused:
+                opened = self._open_next(reader)
+                if opened is not None:
+                    return reader, opened
+            self._turn.rotate(-1)
+        return None
+
+    def _put_back(self, reader: PartitionReader, batch: OpenBatch) -> None:
+        reader.batches.appendleft(batch.view)
+        reader.buffered_bytes += len(batch.view)
+        self._open = None
+
+    def _open_next(self, reader: PartitionReader) -> OpenBatch | None:
+        view = reader.batches[0]
+        header = read_batch_header(view)
+        if header.flags & CONTROL:
+            reader.batches.popleft()
+            reader.buffered_bytes -= len(view)
+            reader.passed(header.next_offset)
+            return None
+        try:
+            columns = decode_columns(view)
+        except BatchError as error:
+            reader.begin(reader.position)
+            raise ProtocolViolationError(
+                f"{reader.where} at offset {reader.position}: {error}"
+            ) from error
+        reader.batches.popleft()
+        reader.buffered_bytes -= len(view)
+        batch = OpenBatch(columns, view, reader.position)
+        if batch.exhausted:
+            reader.passed(batch.next_offset)
+            return None
+        self._open = (reader, reader.generation, batch)
+        return batch

@@ -1,0 +1,567 @@
+"""A consumer's read state: positions, fetch requests, and the records that wait to be taken.
+
+Rules:
+    1. Pure, and not thread-safe.
+    2. A partition's *position* is the offset of the caller's next record. Its *fetch offset* is
+       where the next request starts. The fetched batches lie between them.
+    3. A seek, a new assignment, or a reset begins a new *generation* of the partition: answers to
+       requests of an older one are dropped.
+    4. A broker answers a fetch within ``fetch_wait_ms``. An overdue broker may be paused or cut
+       off. The consumer asks other brokers for the leader, and abandons the fetch if the leader has
+       changed (``has_moved``). Otherwise it keeps waiting for the answer.
+    5. A partition is read from its leader, or where that sends the consumer on (``_read_place``).
+       One request per broker is in flight at a time. Paused partitions are not fetched. Their
+       buffered records stay, and take no room from other partitions.
+    6. A fetch names the leader epoch in which its offset was read. A later leader refuses it once,
+       and says whether the log has lost records since (KIP-320: consumers detect truncation).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from streambus_client._consumer.fetch_buffer import CONTROL, Taking
+from streambus_client._consumer.partition_reader import PartitionReader
+from streambus_client._consumer.read_place import ReadPlace
+from streambus_client._network.metadata import NO_NODE, OUTDATED_CODES
+from streambus_client._network.operations import OVERDUE_S, answer_timeout_s, connect_patience_s
+from streambus_client._types import Record
+from streambus_client.errors import (
+    BrokerError,
+    ClientError,
+    OffsetOutOfRangeError,
+    PartitionNotFoundError,
+    ProtocolViolationError,
+    TopicNotFoundError,
+    error_for,
+)
+from streambus_protocol import (
+    ErrorCode,
+    FetchedPartition,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    iterate_batches,
+    read_lone_record,
+)
+from streambus_protocol.errors import BatchError
+
+if TYPE_CHECKING:
+    from collections.abc import Container, Iterable
+
+    from streambus_client._backoff import Backoff
+    from streambus_client._network.operations import Session
+    from streambus_client._options import ConsumerOptions, Start
+    from streambus_client._types import TopicPartition
+
+REMINDER_S = 60.0
+"""How often a missing topic is reported to a caller that reads other topics."""
+
+_new_tuple = tuple.__new__
+
+
+@dataclass(frozen=True, slots=True)
+class FetchCall:
+    """One request for one broker, and which partitions of which generation it is for."""
+
+    node_id: int
+    request: FetchRequest
+    readers: tuple[tuple[PartitionReader, int], ...]
+
+
+class TopicTrouble:
+    """A topic whose metadata cannot be had.
+
+    Attributes:
+        backoff: how long to leave it alone, longer each time.
+        until: seconds; not asked for before.
+        told_until: seconds; the caller need not be told before.
+    """
+
+    __slots__ = ("backoff", "told_until", "until")
+
+    def __init__(self, backoff: Backoff) -> None:
+        self.backoff = backoff
+        self.until = self.told_until = 0.0
+
+
+class Fetcher(Taking):
+    """All assigned partitions of one consumer.
+
+    Args:
+        session: for the cluster and the backoff.
+        options: the consumer's options.
+    """
+
+    def __init__(self, session: Session, options: ConsumerOptions) -> None:
+        super().__init__()
+        self._session = session
+        self._options = options
+        self.overdue_s = options.fetch_wait_ms / 1000 + OVERDUE_S  # from asking a broker
+        self._busy: dict[int, FetchCall] = {}  # the latest fetch, by broker
+        self._node_blocked_until: dict[int, float] = {}
+        self._node_backoffs: dict[int, Backoff] = {}
+        self._troubles: dict[str, TopicTrouble] = {}
+        self._place_s = session.options.metadata_age_s_max
+        self._calm = True  # nothing waits for a pause to end
+        self.in_group = False  # then the coordinator reports missing topics and partitions
+        self.set_back: list[TopicPartition] = []  # for the group: were beyond their log's end
+        self.changes = 0  # counts assignments and seeks
+
+    def assign(self, partitions: Iterable[TopicPartition], start: Start) -> None:
+        """Read these partitions and no others; retained partitions keep position and buffer."""
+        self.end_run()
+        self.changes += 1
+        wanted = dict.fromkeys(partitions)
+        for gone in [where for where in self._readers if where not in wanted]:
+            self._readers.pop(gone)._drop()
+        for where in wanted:
+            if where not in self._readers:
+                backoff, place = self._session.backoff(), ReadPlace(self._session.patient_backoff())
+                self._readers[where] = PartitionReader(where, start, backoff, place)
+        self._turn = deque(self._readers.values())
+        if self.in_group:
+            for topic in self._troubles.keys() - {where.topic for where in wanted}:
+                self.topic_is_well(topic)
+
+    def rewind(self, reader: PartitionReader, offset: int) -> None:
+        """Read a partition again from an offset; ``recover`` does not undo that."""
+        self.undo = [each for each in self.undo if each[0] is not reader]
+        reader.go_back(offset)
+        self.changes += 1
+
+    def go_on_from(self, other: Fetcher) -> None:
+        """Read the partitions of another fetcher, from its positions."""
+        self.assign(other.readers, self._options.start)
+        for where, reader in other.readers.items():
+            mine = self._readers[where]
+            mine.paused = reader.paused
+            if reader.start is None:
+                mine.begin(reader.position)
+            else:
+                mine.begin_at(reader.start)
+
+    def recover(self) -> None:
+        """Begin again where callers are, after a call that was cut off at whatever point."""
+        for reader, position in reversed(self.undo):
+            reader.position = position
+        self._open = None
+        self._busy.clear()
+        self._turn = deque(self._readers.values())
+        for reader in self._turn:
+            if reader.start is None:
+                reader.go_back(reader.position)
+            else:
+                reader.begin_at(reader.start)
+        self.changes += 1
+
+    def positions(self) -> dict[TopicPartition, int]:
+        """For each partition whose start is known the offset of the caller's next record."""
+        return {
+            where: reader.position
+            for where, reader in self._readers.items()
+            if reader.start is None
+        }
+
+    def leader_epoch(self, where: TopicPartition) -> int:
+        """The leader epoch of the log that a partition's position refers to; -1 for unknown."""
+        reader, newest = self._readers.get(where), self._session.cluster.leader_epoch(where)
+        return (
+            newest
+            if reader is None or reader.leader_epoch < 0
+            else min(newest, reader.leader_epoch)
+        )
+
+    def unresolved(self, now: float) -> list[PartitionReader]:
+        """Partitions whose start is not an offset yet."""
+        return [
+            reader
+            for reader in self._readers.values()
+            if reader.start is not None and reader.blocked_until <= now
+        ]
+
+    # --- Requests ---------------------------------------------------------------------------------
+
+    def topics_without_leader(self, now: float) -> list[str]:
+        """Topics whose metadata is needed before their partitions can be asked for."""
+        cluster = self._session.cluster
+        return sorted(
+            {
+                reader.where.topic
+                for reader in self._readers.values()
+                if reader.blocked_until <= now and cluster.leader(reader.where) is None
+            }
+        )
+
+    def plan(self, now: float, calls: list[FetchCall] | None = None) -> list[FetchCall]:
+        """The requests that should be in flight and are not.
+
+        Args:
+            now: seconds.
+            calls: takes them as they are made: so a caller that is cut off has them all the same.
+        """
+        calls = [] if calls is None else calls
+        wanted: dict[int, list[PartitionReader]] = {}
+        held = 0
+        for reader in self._turn:
+            if not reader.paused:
+                held += reader.buffered_bytes
+        if held >= max(self._options.prefetch_bytes_max, 1):
+            return calls
+        for reader in self._turn:
+            if not self._askable(reader, now):
+                continue
+            node = self.node_for(reader, now)
+            if node is None or node in self._busy or self._node_blocked_until.get(node, 0.0) > now:
+                continue
+            readers = wanted.setdefault(node, [])
+            if readers and (
+                readers[0].place.keeps_to_leader(now) != reader.place.keeps_to_leader(now)
+            ):
+                continue  # they are asked for with a rack, or without: next time it comes first
+            readers.append(reader)
+        self._turn.rotate(-1)
+        try:
+            for node, readers in wanted.items():
+                calls.append(self._call(node, readers, now))
+        except BaseException:  # out of a signal handler: nobody will send these
+            for node, readers in wanted.items():
+                self._busy.pop(node, None)
+                for reader in readers:
+                    reader.under_way = False
+            raise
+        return calls
+
+    def node_for(self, reader: PartitionReader, now: float) -> int | None:
+        """Whom to ask for this partition; None if its leader is not known."""
+        cluster = self._session.cluster
+        leader = cluster.leader(reader.where)
+        if leader is None or reader.place.replica == NO_NODE:
+            return leader
+        return reader.place.choose(leader, cluster.leader_epoch(reader.where), now)
+
+    def connect_timeout_s(self, node: int) -> float:
+        """How long connecting to a broker may take: others may be asked instead, and then again."""
+        backoff = self._node_backoffs.get(node)
+        patience_s = connect_patience_s(0 if backoff is None else backoff.failures)
+        return min(self._session.options.connect_timeout_s, patience_s)
+
+    def patience_s(self, node: int) -> float:
+        """How long a broker may be silent after a fetch; it costs little to ask again."""
+        backoff = self._node_backoffs.get(node)
+        failures = 0 if backoff is None else backoff.failures
+        timeout_s = answer_timeout_s(self._session.options, failures, repeatable=True)
+        return self._options.fetch_wait_ms / 1000 + timeout_s
+
+    def has_moved(self, call: FetchCall, now: float) -> bool:
+        """Whether any partition of a call must now be fetched from another broker."""
+        if call.node_id not in self._session.cluster.brokers:
+            return True
+        return any(
+            self.node_for(reader, now) not in (call.node_id, None)
+            for reader, generation in call.readers
+            if reader.generation == generation
+        )
+
+    def lone_reader(self) -> PartitionReader | None:
+        """The only assigned partition, if it can be asked for at once; else None."""
+        if len(self._turn) != 1 or not self._calm or self._busy or self._open is not None:
+            return None
+        reader = self._turn[0]
+        if reader.start is not None or reader.paused or reader.under_way or reader.batches:
+            return None
+        return reader
+
+    def is_at_the_end(self) -> bool:
+        """Whether one partition is assigned, and its last answer reached the high watermark."""
+        turn = self._turn
+        return len(turn) == 1 and turn[0].fetch_offset >= turn[0].high_watermark >= 0
+
+    def began(self, reader: PartitionReader, node: int, now: float) -> FetchCall:
+        """A request for this partition alone is in flight to a broker."""
+        return self._call(node, [reader], now)
+
+    def took(self, reader: PartitionReader, high_watermark: int, batches: bytes) -> None:
+        """Process the answer for a lone partition."""
+        if reader.leader_epoch < 0:
+            reader.leader_epoch = self.leader_epoch(reader.where)
+        reader.high_watermark = high_watermark
+        if batches:
+            self._keep(reader, batches)
+
+    def took_one(
+        self, reader: PartitionReader, high_watermark: int, batches: bytes
+    ) -> Record | None:
+        """As ``took``; a single plain record is handed out at once, and not kept."""
+        record = read_lone_record(batches)
+        if record is None or record[0] < reader.fetch_offset:
+            self.took(reader, high_watermark, batches)
+            return None
+        offset, timestamp_ms, key, value = record
+        if reader.leader_epoch < 0:
+            reader.leader_epoch = self.leader_epoch(reader.where)
+        reader.high_watermark = high_watermark
+        self.undo.append((reader, reader.position))
+        reader.position = reader.fetch_offset = offset + 1
+        topic, partition = reader.where
+        taken: Record = _new_tuple(Record, (topic, partition, offset, timestamp_ms, key, value, ()))
+        return taken
+
+    def next_due(self, now: float) -> float | None:
+        """When to retry a failed partition or broker; None if none waits."""
+        if self._calm:
+            return None
+        times = [reader.blocked_until for reader in self._readers.values() if not reader.paused]
+        times += self._node_blocked_until.values()
+        times += [trouble.until for trouble in self._troubles.values()]
+        due = min((time for time in times if time > now), default=None)
+        self._calm = due is None
+        return due
+
+    def _askable(self, reader: PartitionReader, now: float) -> bool:
+        return (
+            reader.start is None
+            and not reader.paused
+            and not reader.under_way
+            and reader.blocked_until <= now
+        )
+
+    def request(self, readers: list[PartitionReader], now: float) -> FetchRequest:
+        """Ask for these partitions from where they are."""
+        options = self._options
+        rack = options.client_rack
+        if rack is not None and readers[0].place.keeps_to_leader(now):
+            rack = None
+        asked = tuple(
+            FetchPartition(
+                reader.where.topic,
+                reader.where.partition,
+                reader.fetch_offset,
+                self.leader_epoch(reader.where),
+                options.partition_bytes_max,
+            )
+            for reader in readers
+        )
+        return FetchRequest(
+            options.fetch_wait_ms,
+            options.fetch_bytes_min,
+            options.fetch_bytes_max,
+            asked,
+            rack,
+            options.committed,
+        )
+
+    def _call(self, node: int, readers: list[PartitionReader], now: float) -> FetchCall:
+        request = self.request(readers, now)
+        asked = tuple((reader, reader.generation) for reader in readers)
+        call = self._busy[node] = FetchCall(node, request, asked)
+        for reader in readers:
+            reader.under_way = True
+        return call
+
+    def lost(self, known: Container[int]) -> list[FetchCall]:
+        """The fetches that a signal handler has interrupted: their brokers are not ``known``."""
+        return [call for node, call in self._busy.items() if node not in known]
+
+    # --- Answers ----------------------------------------------------------------------------------
+
+    def answered(self, call: FetchCall, answer: FetchResponse, now: float) -> None:
+        """Process a broker's answer."""
+        self._busy.pop(call.node_id, None)
+        if self._node_backoffs.pop(call.node_id, None) is not None:
+            self._session.waits.over(f"records of broker {call.node_id}")
+        if answer.throttle_ms:  # over the user's quota: the broker says how long to wait
+            self._node_blocked_until[call.node_id] = now + answer.throttle_ms / 1000
+            self._calm = False
+        if len(answer.partitions) != len(call.readers):
+            violation = ProtocolViolationError(
+                "a broker answered for other partitions than were asked"
+            )
+            self.failed(call, violation, now)
+            return
+        rows = zip(call.readers, call.request.partitions, answer.partitions, strict=True)
+        for (reader, generation), asked, result in rows:
+            if reader.generation != generation:
+                continue
+            reader.under_way = False
+            is_fenced = result.error == ErrorCode.FENCED_LEADER_EPOCH
+            if is_fenced and self._validate(reader, result.next_offset, now):
+                continue
+            if result.error != ErrorCode.NONE:
+                if reader.place.replica == call.node_id:
+                    self._leave(reader, result.error, now)
+                else:
+                    self._refused(reader, result, now)
+                continue
+            reader.leader_epoch = asked.leader_epoch
+            reader.backoff.succeeded()
+            reader.place.served()
+            reader.high_watermark = result.high_watermark
+            if result.preferred_read_replica not in (NO_NODE, call.node_id):
+                self._send_on(reader, result.preferred_read_replica, now)
+            if result.batches:
+                self._keep(reader, result.batches)
+            if result.next_offset > reader.fetch_offset:  # the broker has left something out
+                reader.fetch_offset = result.next_offset
+                if not reader.batches and (self._open is None or self._open[0] is not reader):
+                    reader.position = result.next_offset
+
+    def failed(self, call: FetchCall, error: ClientError, now: float) -> None:
+        """A request was not answered: its partitions are asked for again after a pause."""
+        self._busy.pop(call.node_id, None)
+        backoff = self._node_backoffs.setdefault(call.node_id, self._session.backoff())
+        self._node_blocked_until[call.node_id] = now + backoff.next_wait_s()
+        self._session.waits.note(f"records of broker {call.node_id}", error)
+        self._calm = False
+        for reader, generation in call.readers:
+            if reader.generation != generation:
+                continue
+            reader.under_way = False
+            if reader.place.replica == call.node_id:
+                self._leave(reader, ErrorCode.NONE, now)  # its leader may be well
+            else:
+                self._session.cluster.mark_stale(reader.where.topic)
+        if not error.retriable:
+            self._failure = error
+
+    def metadata_failed(self, topics: Iterable[str], error: ClientError, now: float) -> None:
+        """Metadata could not be had: ask again after a pause, and tell the caller why not.
+
+        The other topics are read meanwhile. So the failure is reported when it begins, and then
+        once per `REMINDER_S`. It is always reported if there is nothing else to read.
+        """
+        self._calm = False
+        for topic in topics:
+            trouble = self._troubles.get(topic)
+            if trouble is None:
+                trouble = self._troubles[topic] = TopicTrouble(self._session.backoff())
+            trouble.until = now + trouble.backoff.next_wait_s()
+            self._session.waits.note(f"topic {topic!r}", error)
+            readers = [reader for reader in self._readers.values() if reader.where.topic == topic]
+            for reader in readers:
+                reader.blocked_until = trouble.until
+            if self.in_group and isinstance(error, TopicNotFoundError | PartitionNotFoundError):
+                continue
+            if not error.retriable and (now >= trouble.told_until or not self._reads_beside(topic)):
+                trouble.told_until = now + REMINDER_S
+                self._failure = error
+
+    def note_offline(self, topic: str) -> None:
+        """Tie positions to the epochs of fresh metadata: an unclean election may follow."""
+        for where, reader in self._readers.items():
+            if where.topic == topic and reader.start is None:
+                reader.leader_epoch = self.leader_epoch(where)
+
+    def topic_is_well(self, topic: str) -> None:
+        """Its metadata is there, and every partition has a leader."""
+        if self._troubles.pop(topic, None) is not None:
+            self._session.waits.over(f"topic {topic!r}")
+
+    def rests(self, topic: str, now: float) -> bool:
+        """Whether this topic's metadata is not to be asked for yet."""
+        trouble = self._troubles.get(topic)
+        return trouble is not None and now < trouble.until
+
+    def _reads_beside(self, topic: str) -> bool:
+        return any(
+            reader.where.topic != topic and reader.where.topic not in self._troubles
+            for reader in self._readers.values()
+        )
+
+    def _send_on(self, reader: PartitionReader, replica: int, now: float) -> None:
+        """The leader prefers that this partition is read from another replica."""
+        cluster = self._session.cluster
+        cluster.changes += 1
+        if replica in cluster.brokers:
+            epoch, lasts_s = cluster.leader_epoch(reader.where), self._place_s
+            reader.place.prefer(replica, epoch, now, lasts_s)
+        else:  # it is newer than the client's metadata
+            cluster.mark_stale(reader.where.topic)
+            reader.place.failed(now)
+
+    def _leave(self, reader: PartitionReader, code: int, now: float) -> None:
+        """A preferred replica did not serve: back to the leader, which may know why."""
+        cluster = self._session.cluster
+        cluster.changes += 1
+        reader.place.failed(now)
+        if code == ErrorCode.FENCED_LEADER_EPOCH:
+            cluster.mark_stale(reader.where.topic)
+
+    def _keep(self, reader: PartitionReader, data: bytes) -> None:
+        try:
+            for header, view in iterate_batches(data):
+                if header.next_offset <= reader.fetch_offset:
+                    continue
+                reader.fetch_offset = header.next_offset
+                if header.flags & CONTROL and not reader.batches and self._open is None:
+                    reader.position = header.next_offset  # nothing before it waits to be taken
+                    continue
+                reader.batches.append(view)
+                reader.buffered_bytes += len(view)
+        except BatchError as error:
+            self._failure = ProtocolViolationError(f"{reader.where}: {error}")
+            self._failure.__cause__ = error
+
+    def _validate(self, reader: PartitionReader, lost_from: int, now: float) -> bool:
+        """Take a position into a later leader epoch; False if the metadata does not show one."""
+        cluster = self._session.cluster
+        newest = cluster.leader_epoch(reader.where)
+        if not 0 <= reader.leader_epoch < newest:
+            return False
+        if not 0 <= lost_from < reader.fetch_offset:
+            reader.leader_epoch = newest
+            cluster.changes += 1  # prepared requests name the epoch
+            return True
+        self._calm = False
+        reader.blocked_until = now + reader.backoff.next_wait_s()
+        if reader.batches or (self._open is not None and self._open[0] is reader):
+            return True  # the caller takes the fetched records first
+        loss = f"the log has lost its records from offset {lost_from} on"
+        cluster.changes += 1
+        if self._options.out_of_range == "error":
+            detail = f"{loss}: seek there to read the records that replace them"
+            self._failure = OffsetOutOfRangeError(
+                ErrorCode.OFFSET_OUT_OF_RANGE, str(reader.where), detail
+            )
+            return True
+        self._session.warn(f"{reader.where}: {loss}; reading continues there")
+        if self.in_group:
+            self.set_back.append(reader.where)
+        self.rewind(reader, lost_from)
+        return True
+
+    def _refused(self, reader: PartitionReader, result: FetchedPartition, now: float) -> None:
+        self._calm = False
+        error = error_for(result.error, str(reader.where), result.detail or "")
+        if isinstance(error, OffsetOutOfRangeError):
+            self._out_of_range(reader, error, result.high_watermark, now)
+            return
+        if error.retriable or result.error in OUTDATED_CODES:
+            self._session.cluster.mark_stale(reader.where.topic)
+            reader.blocked_until = now + reader.backoff.next_wait_s()
+            return
+        reader.blocked_until = now + reader.backoff.next_wait_s()
+        self._failure = error
+
+    def _out_of_range(
+        self, reader: PartitionReader, error: BrokerError, end: int, now: float
+    ) -> None:
+        if reader.doubted != reader.fetch_offset:  # it may be the offset of a deleted topic
+            reader.doubted = reader.fetch_offset
+            self._session.cluster.mark_stale(reader.where.topic)
+            return
+        if self._options.out_of_range != "error":
+            if self.in_group and reader.fetch_offset > end:
+                self.set_back.append(reader.where)
+            reader.begin_at(self._options.out_of_range)
+            self.changes += 1
+            return
+        reader.blocked_until = now + reader.backoff.next_wait_s()
+        self._failure = OffsetOutOfRangeError(
+            error.code,
+            str(reader.where),
+            f"offset {reader.fetch_offset} is not in the log; seek to another, or open the "
+            'consumer with out_of_range="earliest" or "latest"',
+        )

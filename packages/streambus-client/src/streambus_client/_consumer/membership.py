@@ -1,0 +1,420 @@
+"""A member of a group: its heartbeats, and the partitions that it owns. Pure.
+
+Rules:
+    1. A member reads a partition from its assignment until its revocation. It then finishes the
+       record in hand, commits, and releases the partition.
+    2. Its session lasts from the moment at which it sent the last heartbeat that was answered.
+       After that, other members may own its partitions. So it delivers nothing until a heartbeat is
+       answered again.
+    3. A coordinator waits for a member less long once its connection has ended. So does the member.
+    4. An answer counts for the membership in which it was asked for. A member that was excluded
+       joins again by itself, under another id.
+
+The shells ask for ``request``, send it, and report ``answered``, ``excluded`` or ``lost_touch``.
+"""
+
+from __future__ import annotations
+
+import math
+from enum import Enum
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from streambus_client._consumer.progress import UNKNOWN, Progress
+from streambus_client._types import TopicPartition
+from streambus_protocol import (
+    BusyRange,
+    ClaimOffset,
+    GroupHeartbeatRequest,
+    OffsetRange,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from streambus_client._consumer.progress import Committable
+    from streambus_protocol import GroupClaim, GroupHeartbeatResponse
+
+BROKEN_S = 1.0
+"""A member without a connection continues for so long; its coordinator waits for 1.5 seconds."""
+HURRY_MS = 50
+"""How long a heartbeat may wait while a partition is being revoked: another member waits for it."""
+UNMATCHED_S = 2.0
+DOUBT_MS = 500
+"""The heartbeat's wait while the coordinator does not know a topic, perhaps only briefly."""
+BUSY_REPORTED_S = 1.0
+"""Heartbeats name the records at which the program has been for so long."""
+FIRST_INTERVAL_MS = 3000
+FIRST_SESSION_MS = 10_000
+
+
+class Stage(Enum):
+    """How far a claim is."""
+
+    GAINED = "gained"  # the program does not know of it yet
+    READ = "read"
+    ASKED_BACK = "asked back"
+
+
+class Claim:
+    """A partition that belongs to this member.
+
+    Attributes:
+        where: The partition.
+        epoch: The epoch of the ownership.
+        begins: The offset as the coordinator said it; below 0 for none.
+        leader_epoch: The leader epoch of the commit; -1 for unknown.
+        stage: How far it is.
+        awaits_seek: Whether the member has paused it, because the log lacks the group's offset.
+        progress: The partition's finished records.
+        working: How many of its records, or runs of them, the program is at.
+        moved_s: When the first of these was begun, or one was finished, last.
+        taken_from: The first offset of the records that the program took last.
+        with_workers: When a worker began each record, by its offset; the oldest first.
+        handled: With manual commits, the unfinished offsets whose handlers have returned.
+    """
+
+    __slots__ = (
+        "awaits_seek",
+        "begins",
+        "epoch",
+        "handled",
+        "leader_epoch",
+        "moved_s",
+        "progress",
+        "stage",
+        "taken_from",
+        "where",
+        "with_workers",
+        "working",
+    )
+
+    def __init__(self, told: GroupClaim, now: float) -> None:
+        self.where = TopicPartition(told.topic, told.partition)
+        self.epoch = told.epoch
+        self.begins = told.offset
+        self.leader_epoch = told.leader_epoch
+        self.stage = Stage.GAINED
+        self.awaits_seek = False
+        finished = tuple((start, stop) for start, stop in told.finished)
+        self.progress = Progress(max(told.offset, UNKNOWN), finished)
+        self.working = 0
+        self.taken_from = UNKNOWN
+        self.moved_s = now
+        self.with_workers: dict[int, float] = {}
+        self.handled: set[int] = set()
+
+    def begun(self, now: float) -> None:
+        """The program begins with a record, or a run of them."""
+        if not self.working:
+            self.moved_s = now
+        self.working += 1
+
+    def ended(self, now: float) -> None:
+        """The program is at one record, or run, less."""
+        self.working -= 1
+        self.moved_s = now
+
+    def worker_begins(self, offset: int, now: float) -> None:
+        """A worker begins with a record."""
+        self.with_workers[offset] = now
+        self.begun(now)
+
+    def worker_ends(self, offset: int, now: float) -> None:
+        """A worker's handler has returned or raised."""
+        self.with_workers.pop(offset, None)
+        self.ended(now)
+
+
+class Membership:
+    """One member of one group. Not thread-safe: the shells hold a lock.
+
+    Args:
+        group: Its name.
+        name: A fixed name of this member, or None.
+        client_id: The client's name, shown in descriptions of the group.
+        rack: The consumer's rack, or None.
+        draw_id: Gives random text, another one each time.
+        handler_timeout_s: How long the program may be at one record.
+        leader_epoch_of: Gives the leader epoch in which a partition was read; commits name it.
+
+    Attributes:
+        topics: The subscription: names, and patterns with ``*``.
+        claims: The member's claims, by partition.
+        changes: Counts gained, revoked and lost claims, so that the reader notices changes.
+        lost: Claims that other members may own by now; the reader removes them once handled.
+        problem: Why it cannot take part at the moment; None if it does.
+        unmatched: Topics and patterns that stand for nothing.
+        matched: Topics and patterns that have stood for a topic at some time.
+        committing: Whether a commit is in progress.
+        parallel: Whether several records of a partition are worked at, each for itself.
+    """
+
+    def __init__(
+        self,
+        group: str,
+        *,
+        name: str | None,
+        client_id: str,
+        rack: str | None,
+        draw_id: Callable[[], str],
+        handler_timeout_s: float,
+        leader_epoch_of: Callable[[TopicPartition], int] = lambda _: -1,
+    ) -> None:
+        self.leader_epoch_of = leader_epoch_of
+        self.group = group
+        self.topics: tuple[str, ...] = ()
+        self.name = name
+        self.claims: dict[TopicPartition, Claim] = {}
+        self.changes = 0
+        self.problem: str | None = "it has not joined yet"
+        self.unmatched: tuple[str, ...] = ()
+        self.matched: set[str] = set()
+        self.committing = False
+        self.parallel = False
+        self.session_s = FIRST_SESSION_MS / 1000
+        self._client_id = client_id
+        self._stalled_at: tuple[BusyRange, ...] = ()  # outlasts the claims that a stall has cost
+        self._rack = rack
+        self._draw_id = draw_id
+        self._handler_timeout_s = handler_timeout_s
+        self._asked_s = math.inf  # when the program asked for records, or finished one, last
+        self._reads_until = -math.inf
+        self._interval_ms = FIRST_INTERVAL_MS
+        self._hurries = True  # the next answer is wanted at once
+        self._sequence = 0
+        self._leaves = False
+        self._returned: set[int] = set()
+        self.lost: list[Claim] = []
+        self._maybe_unmatched: tuple[str, ...] = ()
+        self._unmatched_since = math.inf
+        self._begin()
+
+    def _begin(self) -> None:
+        self.member_id = self._draw_id()
+        self.joined = False
+
+    # --- Heartbeats -------------------------------------------------------------------------------
+
+    def request(self, now: float, *, leaving: bool = False) -> GroupHeartbeatRequest:
+        """The next heartbeat.
+
+        It releases partitions on which the program has been stuck for too long.
+        """
+        self._give_up_stalled(now)
+        self._sequence += 1
+        stages: dict[Stage, list[int]] = {stage: [] for stage in Stage}
+        for claim in self.claims.values():
+            stages[claim.stage].append(claim.epoch)
+        wait_ms = self._interval_ms
+        if self._hurries or stages[Stage.ASKED_BACK] or self._returned:
+            wait_ms = min(wait_ms, HURRY_MS)
+        elif self._maybe_unmatched != self.unmatched:
+            wait_ms = min(wait_ms, DOUBT_MS)
+        return GroupHeartbeatRequest(
+            group=self.group,
+            kind="consumer",
+            member_id=self.member_id,
+            sequence=self._sequence,
+            joining=not self.joined,
+            leaving=leaving,
+            member_name=self.name,
+            client_id=self._client_id,
+            rack=self._rack,
+            topics=self.topics,
+            held=(*stages[Stage.GAINED], *stages[Stage.READ]),
+            returning=tuple(stages[Stage.ASKED_BACK]),
+            returned=tuple(self._returned),
+            takes_more=not self.stalled(now),
+            busy_ms=int(self.busy_s(now) * 1000),
+            wait_max_ms=wait_ms,
+            busy_at=self._busy_at() if self.busy_s(now) >= BUSY_REPORTED_S else (),
+        )
+
+    def answered(
+        self, request: GroupHeartbeatRequest, answer: GroupHeartbeatResponse, sent: float
+    ) -> None:
+        """Take in the answer to a request that was sent at this time, in seconds."""
+        if request.member_id != self.member_id or self._leaves:
+            return
+        self.joined, self.problem = True, None
+        self._hurries = False
+        self._interval_ms = answer.interval_ms
+        self.session_s = answer.session_ms / 1000
+        self._reads_until = sent + self.session_s
+        self._returned.difference_update(request.returned)
+        self._note_unmatched(answer.unmatched, sent)
+        self.matched.update(topic for topic in request.topics if topic not in answer.unmatched)
+        known = {claim.epoch: claim for claim in self.claims.values()}
+        for epoch in answer.taken:
+            if epoch in known:
+                self._lose(known.pop(epoch))
+        for told in answer.gained:
+            if told.epoch not in known and told.epoch not in self._returned:
+                claim = Claim(told, sent)
+                if claim.where in self.claims:  # it was taken and given back to this member
+                    self._lose(self.claims[claim.where])
+                self.claims[claim.where] = claim
+                self.changes += 1
+        for epoch in answer.asked_back:
+            asked = known.get(epoch)
+            if asked is None:
+                self._returned.add(epoch)
+            elif asked.stage is Stage.GAINED:
+                self.gave_back(asked)
+            elif asked.stage is Stage.READ:
+                asked.stage = Stage.ASKED_BACK
+                self.changes += 1
+
+    def _note_unmatched(self, unmatched: tuple[str, ...], sent: float) -> None:
+        """Believe that there is no such topic once the coordinator says so for a while.
+
+        It may hear of a new topic later than the program.
+        """
+        if unmatched != self._maybe_unmatched:
+            self._maybe_unmatched, self._unmatched_since = unmatched, sent
+        if unmatched != self.unmatched and (
+            not unmatched or sent - self._unmatched_since >= UNMATCHED_S
+        ):
+            self.unmatched = unmatched
+            self.changes += 1
+
+    def excluded(self, request: GroupHeartbeatRequest) -> None:
+        """The coordinator no longer knows this member: drop all claims, and rejoin."""
+        if request.member_id != self.member_id:
+            return
+        for claim in list(self.claims.values()):
+            self._lose(claim)
+        self._returned.clear()
+        self._reads_until = -math.inf
+        self._hurries = True
+        self.problem = "it was silent for too long, and joins again"
+        self._begin()
+
+    def leaves(self) -> None:
+        """Give up all claims, and deliver nothing more, regardless of late answers."""
+        self._leaves = True
+        self._reads_until = -math.inf
+
+    def lost_touch(self, problem: str, now: float) -> None:
+        """A heartbeat was not answered, or its connection ended."""
+        self.problem = problem
+        self._hurries = True
+        self._reads_until = min(self._reads_until, now + BROKEN_S)
+        if not self.joined:  # an unanswered join must not be mistaken for this member later
+            self._begin()
+
+    def _lose(self, claim: Claim) -> None:
+        self.lost.append(claim)
+        self.changes += 1
+        del self.claims[claim.where]
+
+    # --- The program ------------------------------------------------------------------------------
+
+    def may_read(self, now: float) -> bool:
+        """Whether the member certainly still owns its claims."""
+        return now < self._reads_until
+
+    def reads(self, where: TopicPartition) -> Claim | None:
+        """The claim whose records may be handed out; None if there is none."""
+        claim = self.claims.get(where)
+        return claim if claim is not None and claim.stage is Stage.READ else None
+
+    def owns(self, claim: Claim) -> bool:
+        """Whether this member may still commit for a claim, also for one that is asked back."""
+        return self.claims.get(claim.where) is claim
+
+    def gained(self) -> list[Claim]:
+        """Partitions to begin with; the program has them once their stage is ``READ``."""
+        return [claim for claim in self.claims.values() if claim.stage is Stage.GAINED]
+
+    def asked_back(self) -> list[Claim]:
+        """Partitions to be given back, of which the program has nothing in hand any more."""
+        return [
+            claim
+            for claim in self.claims.values()
+            if claim.stage is Stage.ASKED_BACK and not claim.working
+        ]
+
+    def gave_back(self, claim: Claim) -> None:
+        """Release a partition that has no record in hand and no uncommitted progress."""
+        if self.claims.get(claim.where) is claim:
+            self._returned.add(claim.epoch)
+            self.changes += 1
+            del self.claims[claim.where]
+
+    def gave_up(self, claim: Claim) -> None:
+        """Release a partition as it is; the coordinator decides its next owner and offset."""
+        if self.claims.get(claim.where) is claim:
+            self._lose(claim)
+            self._returned.add(claim.epoch)
+            self._hurries = True
+
+    def topic_recreated(self, topic: str) -> None:
+        """Give up the claims on a deleted topic; the coordinator assigns its successor."""
+        for claim in list(self.claims.values()):
+            if claim.where.topic == topic and claim.stage is not Stage.GAINED:
+                self.gave_up(claim)
+
+    def asks(self, now: float) -> None:
+        """The program asks for records, or has finished one: it is not stalled."""
+        if self.stalled(now):
+            self._hurries = True
+            self._stalled_at = ()
+        self._asked_s = now
+
+    # --- Slow programs ----------------------------------------------------------------------------
+
+    def busy_s(self, now: float) -> float:
+        """How long the program, or its slowest worker, has been at one record; 0 for none."""
+        if slowest := self._slowest_worker():
+            return max(now - slowest[0], 0.0)
+        is_busy = self._stalled_at or any(claim.working for claim in self.claims.values())
+        return max(now - self._asked_s, 0.0) if is_busy else 0.0
+
+    def _busy_at(self) -> tuple[BusyRange, ...]:
+        """The records in the program's hand; with workers, the oldest of them."""
+        if slowest := self._slowest_worker():
+            return (slowest[1],)
+        working = [claim for claim in self.claims.values() if claim.working]
+        if not working:
+            return self._stalled_at
+        return tuple(
+            BusyRange(*claim.where, claim.taken_from, claim.progress.handed_to) for claim in working
+        )
+
+    def _slowest_worker(self) -> tuple[float, BusyRange] | None:
+        """When the oldest record in a worker's hand was begun, and which it is."""
+        oldest = (
+            (began_s, BusyRange(*claim.where, offset, offset + 1))
+            for claim in self.claims.values()
+            for offset, began_s in islice(claim.with_workers.items(), 1)
+        )
+        return min(oldest, default=None)
+
+    def stalled(self, now: float) -> bool:
+        """Whether the program has asked for nothing for longer than a handler may take."""
+        return now - self._asked_s >= self._handler_timeout_s
+
+    def _give_up_stalled(self, now: float) -> None:
+        stalled, timeout_s = self.stalled(now), self._handler_timeout_s
+        if stalled:
+            self._stalled_at = self._busy_at()
+        for claim in list(self.claims.values()):
+            stuck = self.parallel and claim.working and now - claim.moved_s >= timeout_s
+            if stuck or stalled:
+                self._lose(claim)
+                self._returned.add(claim.epoch)
+
+    # --- Commits ----------------------------------------------------------------------------------
+
+    def commits(self, only: Iterable[Claim] | None = None) -> list[tuple[Claim, Committable]]:
+        """The uncommitted progress of these claims, or of all claims."""
+        claims = self.claims.values() if only is None else only
+        return [(claim, ready) for claim in claims if (ready := claim.progress.committable())]
+
+
+def claim_offset(claim: Claim, ready: Committable, leader_epoch: int) -> ClaimOffset:
+    """The claim's progress in the form of a commit."""
+    finished = tuple(map(OffsetRange._make, ready.finished))
+    return ClaimOffset(claim.epoch, ready.offset, leader_epoch, finished, claim.progress.rewound)

@@ -1,0 +1,104 @@
+"""Finds offsets at the leaders of partitions; operations as in ``_operations``."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_client._network.metadata import OUTDATED_CODES
+from streambus_client._network.operations import (
+    ANSWER_S,
+    Call,
+    Operation,
+    Patience,
+    Session,
+    leader,
+)
+from streambus_client.errors import ClientError, RequestTimedOutError, error_for
+from streambus_protocol import ErrorCode, ListOffsetsRequest, OffsetQuery
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping, Sequence
+
+    from streambus_client._addresses import Address
+    from streambus_client._types import TopicPartition
+
+
+def list_offsets(
+    session: Session,
+    queries: Mapping[TopicPartition, int],
+    deadline: float,
+    stalled: Collection[TopicPartition] = (),
+) -> Operation[dict[TopicPartition, int]]:
+    """Find offsets by time, EARLIEST or LATEST; partitions of one leader share a request.
+
+    Returns:
+        For each partition its offset; -1 where no record is that late. Also -1 for a ``stalled``
+        partition whose new leader cannot tell its end: for other partitions that is retried.
+
+    Raises:
+        ClientError: as for ``at_leader``, of any of the partitions.
+    """
+    found: dict[TopicPartition, int] = {}
+    open_queries = dict(queries)
+    patience_s = ANSWER_S
+    with Patience(session, "offsets", deadline) as patience:
+        while open_queries:
+            by_address: dict[Address, list[TopicPartition]] = {}
+            for where in open_queries:
+                address = yield from leader(session, where, deadline)
+                by_address.setdefault(address, []).append(where)
+            failure: ClientError | None = None
+            for address, partitions in by_address.items():
+                error = yield from _offsets_of(
+                    session, address, partitions, open_queries, found, patience_s, stalled
+                )
+                failure = error or failure
+            for where in found:
+                open_queries.pop(where, None)
+            patience_s *= 2
+            if failure is not None:
+                yield patience.pause(failure)
+    return found
+
+
+def _offsets_of(
+    session: Session,
+    address: Address,
+    partitions: Sequence[TopicPartition],
+    queries: Mapping[TopicPartition, int],
+    found: dict[TopicPartition, int],
+    patience_s: float,
+    stalled: Collection[TopicPartition],
+) -> Operation[ClientError | None]:
+    """One request; fills ``found`` and returns a retriable failure, or raises another."""
+    request = ListOffsetsRequest(
+        tuple(OffsetQuery(where.topic, where.partition, queries[where]) for where in partitions),
+        session.committed,
+    )
+    failure: ClientError | None = None
+    try:
+        timeout_s = min(session.options.request_timeout_s, patience_s)
+        answer = yield Call(address, request, timeout_s)
+    except ClientError as error:
+        if not error.retriable:
+            raise
+        session.cluster.note_answer(address, came=False)
+        for where in partitions:
+            session.cluster.mark_stale(where.topic)
+        return error
+    if len(answer.partitions) != len(partitions):
+        return RequestTimedOutError(
+            f"{address} answered for other partitions than were asked about"
+        )
+    for where, result in zip(partitions, answer.partitions, strict=True):
+        if not result.error or (
+            result.error == ErrorCode.OFFSET_NOT_AVAILABLE and where in stalled
+        ):
+            found[where] = result.offset
+            continue
+        refused = error_for(result.error, str(where), result.detail or "")
+        if not refused.retriable and result.error not in OUTDATED_CODES:
+            raise refused
+        session.cluster.mark_stale(where.topic)
+        failure = refused
+    return failure

@@ -1,0 +1,101 @@
+"""One partition that a consumer reads: its position and its prefetched batches. Pure."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from streambus_client._backoff import Backoff
+    from streambus_client._consumer.read_place import ReadPlace
+    from streambus_client._options import Start
+    from streambus_client._types import TopicPartition
+
+
+class PartitionReader:
+    """One assigned partition.
+
+    Attributes:
+        start: where to begin; None once there is a position.
+        position: offset of the next record for the caller.
+        fetch_offset: the offset at which the next request starts.
+        leader_epoch: the epoch in which a broker last accepted the fetch offset; -1 for none.
+        generation: see rule 3 of ``_fetcher``.
+        paused: not asked for, not handed out.
+        high_watermark: offset behind the last readable record, as last heard; -1 before.
+        blocked_until: seconds; not asked for before, after a failure.
+        place: where it is read.
+        topic_id: the id of the topic that the position belongs to; empty while it is not known.
+        doubted: an out-of-range offset, kept while metadata shows whether the topic was re-created.
+    """
+
+    __slots__ = (
+        "backoff",
+        "batches",
+        "blocked_until",
+        "buffered_bytes",
+        "doubted",
+        "fetch_offset",
+        "generation",
+        "high_watermark",
+        "leader_epoch",
+        "paused",
+        "place",
+        "position",
+        "start",
+        "topic_id",
+        "under_way",
+        "where",
+    )
+
+    def __init__(
+        self, where: TopicPartition, start: Start, backoff: Backoff, place: ReadPlace
+    ) -> None:
+        self.where = where
+        self.start: Start | None = start
+        self.position = -1
+        self.fetch_offset = -1
+        self.generation = 0
+        self.leader_epoch = -1
+        self.paused = False
+        self.high_watermark = -1
+        self.blocked_until = 0.0
+        self.under_way = False
+        self.buffered_bytes = 0
+        self.batches: deque[memoryview] = deque()
+        self.backoff = backoff
+        self.place = place
+        self.topic_id = b""
+        self.doubted = -1
+
+    def begin(self, offset: int) -> None:
+        """Read on from ``offset``; prefetched batches are dropped."""
+        self._drop()
+        self.start = None
+        self.position = self.fetch_offset = offset
+
+    def go_back(self, offset: int) -> None:
+        """As `begin`, for an offset that was read in the same log."""
+        leader_epoch = self.leader_epoch
+        self.begin(offset)
+        self.leader_epoch = leader_epoch
+
+    def begin_at(self, start: Start) -> None:
+        """Read on from a place that has yet to be resolved to an offset."""
+        self._drop()
+        self.start = start
+
+    def passed(self, offset: int) -> None:
+        """Everything before an offset was taken, or holds no records for the caller.
+
+        The broker may have omitted records after the last batch.
+        """
+        self.position = offset if self.batches else self.fetch_offset
+
+    def _drop(self) -> None:
+        self.generation += 1
+        self.leader_epoch = -1
+        self.under_way = False
+        self.batches.clear()
+        self.buffered_bytes = 0
+        self.blocked_until = 0.0

@@ -1,0 +1,269 @@
+"""The records that a member reads within a transaction: committed with it, or read again.
+
+While it lasts, records that the program has done with stay in its hand. So nothing of them is
+committed in another way, and their partitions stay until the end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from streambus_client._consumer.membership import claim_offset
+from streambus_client._group.core import Span
+from streambus_client._network.operations import Operation, Pause
+from streambus_client._producer.transactions import Consumed
+from streambus_client._types import Record
+from streambus_client.errors import InvalidArgumentError, PartitionLostError, TransactionStateError
+from streambus_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_client._consumer.membership import Claim
+    from streambus_client._consumer.polled import Loop
+    from streambus_client._consumer.progress import Committable
+    from streambus_client._group.core import GroupCore
+
+_TURN_S = 0.005
+
+
+class Consumption:
+    """Tracks the records that a member has read within one transaction.
+
+    From the beginning of a transaction to its end; the shells hold a lock.
+
+    Args:
+        group: the consumer's group state.
+
+    Raises:
+        TransactionStateError: the consumer takes part in another transaction, or has workers.
+    """
+
+    repeats = True
+    """Whether records of an aborted transaction are redelivered, so no error is needed."""
+
+    def __init__(self, group: GroupCore) -> None:
+        if group.consumption is not None:
+            raise TransactionStateError("this consumer takes part in another transaction")
+        if group.membership.parallel:
+            raise TransactionStateError("the workers of this consumer commit by themselves")
+        self._hold(group, [])
+
+    def begin(self) -> None:
+        """From now on the consumer's records count with the transaction."""
+        group = self._group
+        group.rewind_aborted(group.session.clock())
+        if group.count_in_hand() > 1:
+            group.warn_of_several()
+        group.consumption = self
+
+    def asks(self) -> None:
+        """The program asks for more records inside the block."""
+        self.take()
+
+    def _hold(self, group: GroupCore, spans: list[Span]) -> None:
+        self._group = group
+        self._spans = spans
+        self._stored: dict[Claim, Committable] = {}
+        self._commits = False
+
+    def take(self) -> None:
+        """Take over the records in the program's hand."""
+        self._group.leave_hand(self._spans)
+
+    def offsets(self) -> Consumed:
+        """How far the member is, with everything that was handed out.
+
+        Raises:
+            PartitionLostError: others read one of the partitions by now.
+        """
+        group = self._group
+        membership = group.membership
+        if group.delivers:  # the block has caught the exception of an interrupted call
+            group.recover(group.session.clock())
+        self.take()
+        spans: dict[Claim, list[tuple[int, int]]] = {}
+        for claim, start, stop in self._spans:
+            spans.setdefault(claim, []).append((start, stop))
+        for claim in spans:
+            if membership.claims.get(claim.where) is not claim:
+                detail = "another member reads it by now"
+                raise PartitionLostError(ErrorCode.CLAIM_LOST, str(claim.where), detail)
+        self._stored = {claim: claim.progress.after(each) for claim, each in spans.items()}
+        epoch_of = membership.leader_epoch_of
+        claims = tuple(
+            claim_offset(claim, stored, epoch_of(claim.where))
+            for claim, stored in self._stored.items()
+        )
+        return Consumed(membership.group, membership.member_id, claims)
+
+    def hold_commits(self) -> Operation[None]:
+        """Wait until no other commit is in flight: a late commit must not rewind this one."""
+        membership = self._group.membership
+        while membership.committing:
+            yield Pause(_TURN_S)
+        membership.committing = self._commits = True
+
+    def _release(self) -> None:
+        """Allow other commits again; leave an earlier commit in flight alone."""
+        if self._commits:
+            self._group.membership.committing = self._commits = False
+
+    def end(self, committed: bool | None, now: float) -> None:
+        """Take in the transaction's outcome; None if that is not known."""
+        if committed is None:
+            self.give_up(now)
+        elif committed:
+            self.committed(now)
+        else:
+            self.go_back(now)
+
+    def committed(self, now: float) -> None:
+        """The transaction is committed, and with it the offsets."""
+        for claim, start, stop in self._spans:
+            claim.progress.done(start, stop)
+        for claim, stored in self._stored.items():
+            claim.progress.committed(stored)
+        self._end(now)
+
+    def go_back(self, now: float) -> None:
+        """The transaction is aborted: its records come again."""
+        group = self._group
+        self.take()
+        for claim in {claim: None for claim, _, _ in self._spans}:
+            group.read_again(claim, claim.progress.go_back())
+        self._end(now)
+
+    def give_up(self, now: float) -> None:
+        """The outcome is unknown: let the coordinator decide where to resume.
+
+        The partitions are given back, and come again with the offset that counts. An order to
+        commit that is still on its way is refused from then on: it names claims that have ended.
+        """
+        self.take()
+        for claim, _, _ in self._spans:
+            self._group.membership.gave_up(claim)
+        self._end(now)
+
+    def _end(self, now: float) -> None:
+        for claim, _, _ in self._spans:
+            claim.ended(now)
+        self._group.consumption = None
+        self._release()
+
+
+class _Selection(Consumption):
+    """A transaction over some of the delivered records; the others stay in the program's hand."""
+
+    def begin(self) -> None:
+        self._group.consumption = self
+
+    def _cover(self, claim: Claim, offset: int) -> None:
+        self._spans.append(Span(claim, offset, offset + 1))
+        claim.begun(self._group.session.clock())
+
+    def take(self) -> None:
+        """Leave the other records in hand."""
+
+    def go_back(self, now: float) -> None:
+        self._group.aborted(span.claim for span in self._spans)
+        self._end(now)
+
+    def give_up(self, now: float) -> None:
+        super().give_up(now)
+        self._group.aborted(())
+
+
+class _Named(_Selection):
+    """A transaction over the records that the program has named.
+
+    Raises:
+        PartitionLostError: others read the partition of a record from an earlier poll.
+        TransactionStateError: a record is done already.
+    """
+
+    def __init__(self, group: GroupCore, records: list[Record]) -> None:
+        super().__init__(group)
+        self._named = [
+            (group.claim_in_hand(record) or group.claim_of(record), record.offset)
+            for record in records
+        ]
+        for claim, offset in self._named:
+            if claim.progress.is_finished(offset):
+                raise TransactionStateError(
+                    f"the record at offset {offset} of {claim.where} is done already, so it would"
+                    ' count twice; to collect records over several polls use commit="manual"'
+                )
+
+    def begin(self) -> None:
+        super().begin()
+        for claim, offset in self._named:
+            self._cover(claim, offset)
+
+    def asks(self) -> None:
+        raise TransactionStateError(
+            "the open transaction names its records: read more after the end of its block"
+        )
+
+
+class _InLoop(_Selection):
+    """A transaction inside a loop over a poll: it covers the records that the loop has reached."""
+
+    def __init__(self, group: GroupCore, loop: Loop) -> None:
+        super().__init__(group)
+        self._loop = loop
+        self._covered = 0
+        self._has_polled = False
+
+    def begin(self) -> None:
+        super().begin()
+        self._loop.begin_transaction()
+        self.take()
+
+    def asks(self) -> None:
+        """Another poll finishes the previous one, so the transaction covers both."""
+        self._has_polled = True
+        self.take()
+
+    def take(self) -> None:
+        group = self._group
+        if self._has_polled:
+            group.leave_hand(self._spans)
+            return
+        reached = self._loop.reached()
+        for record in reached[self._covered :]:
+            if (claim := group.claim_in_hand(record)) is not None:
+                self._cover(claim, record.offset)
+        self._covered = len(reached)
+        if self._covered > 1:
+            group.warn_of_several()
+
+    def go_back(self, now: float) -> None:
+        self.take()
+        super().go_back(now)
+
+
+def consumption_of(
+    consumer: object, records: Iterable[Record] | None
+) -> Callable[[GroupCore], Consumption]:
+    """Choose the records that a transaction commits, from the arguments of ``transaction``.
+
+    Raises:
+        InvalidArgumentError: ``records`` holds something else, or comes without a consumer.
+    """
+    if records is None:
+        return _unnamed
+    if consumer is None:
+        raise InvalidArgumentError("records", "need the consumer that has read them")
+    given: object = records  # callers without a type checker can pass anything
+    named = list(given) if isinstance(given, Iterable) else None
+    if named is None or not all(isinstance(each, Record) for each in named):
+        raise InvalidArgumentError("records", "must be a list of records that were read")
+    return partial(_Named, records=named)
+
+
+def _unnamed(group: GroupCore) -> Consumption:
+    loop = group.loop
+    return Consumption(group) if loop is None else _InLoop(group, loop)

@@ -1,0 +1,643 @@
+"""A consumer's logic as a group member, for both shells: membership, progress and fetcher.
+
+Two sides meet here, and the shells hold a lock around each step. The *program's* side takes records
+and learns which partitions came and went. The *background* sends heartbeats and commits.
+
+A record is *in hand* from its delivery until it is finished. The program finishes it explicitly, or
+by asking for the next record. Partitions that are asked for meanwhile go back when nothing of them
+is in hand.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from contextvars import ContextVar
+from itertools import groupby
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_client._backoff import FAILOVER_S
+from streambus_client._consumer.membership import Membership, Stage
+from streambus_client._consumer.polled import Polled
+from streambus_client._consumer.progress import UNKNOWN
+from streambus_client._group.requests import LEAVE_S, beat, commit, cut_below, leave
+from streambus_client._types import Record, RecordColumns, TopicPartition
+from streambus_client.errors import (
+    ClientError,
+    InvalidArgumentError,
+    OffsetOutOfRangeError,
+    PartitionLostError,
+    TopicNotFoundError,
+    TransactionStateError,
+)
+from streambus_protocol import NEW_PARTITION, OFFSET_EXPIRED, ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+
+    from streambus_client._consumer.core import ConsumerCore
+    from streambus_client._consumer.membership import Claim
+    from streambus_client._consumer.polled import Loop
+    from streambus_client._group.consumption import Consumption
+    from streambus_client._group.options import GroupOptions
+    from streambus_client._network.operations import Operation
+
+_UNFINISHED_WARNED = 10_000
+HANDLING: ContextVar[tuple[Claim, int] | None] = ContextVar("handling", default=None)
+"""The claim and offset of the record whose handler is the running code."""
+
+
+class Span(NamedTuple):
+    """Records of one partition in the program's hand: from ``start`` up to, without, ``stop``."""
+
+    claim: Claim
+    start: int
+    stop: int
+
+
+class GroupCore:
+    """Ties a member's claims and progress to its fetcher.
+
+    Args:
+        core: the consumer's core.
+        options: the member's options.
+        draw_id: gives random text, another one each time.
+
+    Attributes:
+        options: the member's options.
+        membership: the member's state, as the coordinator reported it.
+        failure: an error to report to the program, once.
+        session: the client's session.
+        consumption: the records read in the open transaction; None outside a transaction.
+        delivers: true from taking records until the shell reports that the program has them.
+        revoked: revoked partitions not yet reported to the program.
+        assigned: assigned partitions not yet reported to the program.
+        unchecked: assigned partitions that `check_begun` has not looked at.
+    """
+
+    def __init__(
+        self,
+        core: ConsumerCore,
+        options: GroupOptions,
+        draw_id: Callable[[], str],
+    ) -> None:
+        self._core = core
+        self.session = core.session
+        self.options = options
+        self._in_hand: list[Span] = []
+        self._polled: Polled | None = None
+        self._aborted: set[Claim] = set()  # to be rewound before the next record is delivered
+        self._warned_of_several = False
+        self._expects_done = True  # until the first `done` or `commit`, or the warning about it
+        self.delivers = False
+        self._unsaved: list[TopicPartition] = []  # lost with records that nobody called done
+        self._announced: list[Claim] = []  # asked back, and listed in `revoked`
+        self._seen_changes = -1
+        self._told_unmatched: tuple[str, ...] = ()
+        self._failures = 0
+        self.failure: ClientError | None = None
+        self._out_of_range: dict[Claim, ClientError] = {}  # not yet reported to the program
+        self.consumption: Consumption | None = None
+        self.revoked: list[TopicPartition] = []
+        self.assigned: list[TopicPartition] = []
+        self.unchecked: list[TopicPartition] = []
+        self.membership = Membership(
+            options.group,
+            name=options.member_name,
+            client_id=core.session.options.client_id,
+            rack=core.options.client_rack,
+            draw_id=draw_id,
+            handler_timeout_s=options.handler_timeout_s,
+            leader_epoch_of=core.fetcher.leader_epoch,
+        )
+        core.membership, core.fetcher.in_group = self.membership, True
+
+    # --- Background -------------------------------------------------------------------------------
+
+    def beat(self) -> Operation[float]:
+        """Send one heartbeat; give the seconds to wait before the next one.
+
+        Partitions that are asked for, and of which nothing is in hand, go back at once.
+        """
+        try:
+            answered = yield from beat(self.session, self.membership, self._failures)
+        except ClientError as error:
+            self.failure, answered = error, False
+        if not answered:
+            self._failures += 1
+            wait_s: float = 0.05 * 2 ** min(self._failures, 4)
+            return wait_s
+        self._failures = 0
+        if self.options.on_revoked is None:
+            yield from self.give_back()
+        return 0.0
+
+    def commit_done(self) -> Operation[None]:
+        """Commit the finished records; after a failure, the next commit repeats them."""
+        with contextlib.suppress(ClientError):
+            yield from commit(self.session, self.membership, self.session.clock() + LEAVE_S)
+
+    def give_back(self) -> Operation[None]:
+        """Commit and release the revoked partitions that have no record in hand."""
+        asked = self.membership.asked_back()
+        if self.options.on_revoked is not None:  # the others wait for its next call
+            asked = [claim for claim in self._announced if self.membership.owns(claim)]
+        if not asked:
+            return
+        with contextlib.suppress(ClientError):  # it goes without, rather than hold the group up
+            yield from commit(self.session, self.membership, self.session.clock() + LEAVE_S, asked)
+        if not self.membership.parallel:
+            _note(self._unsaved, _unfinished(asked))
+        for claim in asked:
+            self.membership.gave_back(claim)
+
+    def part(self) -> Operation[None]:
+        """Commit finished records and leave; a named member may return, so it only commits."""
+        self._warn_of_unfinished()
+        yield from self.commit_done()
+        if self.options.member_name is None:
+            yield from leave(self.session, self.membership)
+
+    # --- Partitions -------------------------------------------------------------------------------
+
+    def has_news(self) -> bool:
+        """Whether `follow` has something to do. An open transaction keeps its partitions."""
+        keeps = self.consumption is not None
+        return (
+            self.failure is not None
+            or bool(self.revoked or self.assigned or self._out_of_range)
+            or bool(self._core.fetcher.set_back)
+            or self.membership.changes != self._seen_changes
+            or any(
+                claim.stage is Stage.ASKED_BACK and not (keeps and claim.working)
+                for claim in self.membership.claims.values()
+            )
+        )
+
+    def raise_failure(self) -> None:
+        """Raise the pending error, once.
+
+        Raises:
+            ClientError: the coordinator refuses this member, or a topic or an offset is missing.
+        """
+        failure, self.failure = self.failure, None
+        if failure is not None:
+            raise failure
+        for claim in list(self._out_of_range):
+            failure = self._out_of_range.pop(claim)
+            if claim.awaits_seek and self.membership.owns(claim):
+                raise failure
+        unmatched = self.membership.unmatched
+        if unmatched != self._told_unmatched:
+            self._told_unmatched = unmatched
+            missing = f"no topic matches {', '.join(unmatched)}"
+            if unmatched and self.membership.parallel and self.membership.matched >= {*unmatched}:
+                self.session.warn(f"{missing} any more: the workers go on, and wait for it")
+            elif unmatched:
+                raise TopicNotFoundError(ErrorCode.UNKNOWN_TOPIC, "", f"{missing}: check the name")
+
+    def follow(self) -> None:
+        """Assign the fetcher exactly this member's partitions; record gains and losses.
+
+        Where an exception from a signal handler cuts this off, the next call does the same again.
+        """
+        membership, core = self.membership, self._core
+        self._forget_lost_offsets()
+        changes, lost = membership.changes, list(membership.lost)
+        gained = membership.gained()
+        _note(self._unsaved, _unfinished(lost))
+        self._announced = membership.asked_back()
+        _note(self.revoked, [claim.where for claim in (*lost, *self._announced)])
+        reads = [
+            where
+            for where, claim in membership.claims.items()
+            if claim.stage is not Stage.ASKED_BACK
+        ]
+        if reads != list(core.fetcher.readers) or gained:
+            again = {claim.where for claim in gained}
+            core.assign([where for where in reads if where not in again])
+            core.assign(reads)
+        self.assigned[:] = [where for where in self.assigned if where in core.fetcher.readers]
+        _note(self.assigned, [claim.where for claim in gained])
+        _note(self.unchecked, [claim.where for claim in gained])
+        for claim in gained:
+            reader = core.fetcher.readers[claim.where]
+            if claim.begins >= 0:
+                reader.begin(claim.begins)
+            elif claim.begins == NEW_PARTITION:
+                reader.begin_at("earliest")
+            elif claim.begins == OFFSET_EXPIRED and core.options.out_of_range != "error":
+                reader.begin_at(core.options.out_of_range)
+            elif claim.begins == OFFSET_EXPIRED:
+                reader.paused = claim.awaits_seek = True
+                self._out_of_range[claim] = _expired(self.options.group, claim.where)
+            claim.stage = Stage.READ
+        del membership.lost[: len(lost)]
+        self._seen_changes = changes
+
+    def _forget_lost_offsets(self) -> None:
+        """Forget the progress of partitions that are read again, as their logs end before it.
+
+        Otherwise new records at those offsets would count as finished. A partition with unfinished
+        records goes back to the coordinator first: they must not finish the new ones.
+        """
+        set_back = self._core.fetcher.set_back
+        for claim in filter(None, map(self.membership.reads, set_back)):
+            if claim.progress.done_to < claim.progress.handed_to:
+                self.membership.gave_up(claim)
+            else:
+                claim.progress.begin(UNKNOWN)
+        set_back.clear()
+
+    def check_begun(self) -> Operation[None]:
+        """Rewind, or report an error, if the log has lost records that the group had read.
+
+        The wait for a leaderless partition is short, so that the other partitions are read.
+        """
+        claims = self.membership.claims
+        gained = dict.fromkeys(claims[where] for where in self.unchecked if where in claims)
+        cut: dict[Claim, int] = {}
+        with contextlib.suppress(ClientError):
+            yield from cut_below(self.session, gained, self.session.clock() + FAILOVER_S, cut)
+        for claim, end in cut.items():
+            reader = self._core.fetcher.readers.get(claim.where)
+            if reader is None or reader.start is not None or reader.position != claim.begins:
+                continue
+            if self._core.options.out_of_range != "error":
+                reader.begin(end)
+                claim.progress.begin(end)
+                continue
+            reader.paused = claim.awaits_seek = True
+            self._out_of_range[claim] = OffsetOutOfRangeError(
+                ErrorCode.OFFSET_OUT_OF_RANGE,
+                str(claim.where),
+                f"the group had read to offset {claim.begins}, and the log has lost what came after"
+                f" {end}: seek there to read what is there now",
+            )
+        self.unchecked = [
+            where for where in self.unchecked if where in claims and claims[where] not in gained
+        ]
+
+    def begin_known(self) -> None:
+        """Note where partitions begin whose start was looked up: that is committed, too.
+
+        Else a member that dies before its first record would begin at another "latest". Offsets
+        without a record before the next record, such as transaction markers, count as done.
+        """
+        for where, claim in self.membership.claims.items():
+            reader = self._core.fetcher.readers.get(where)
+            if claim.stage is not Stage.READ or reader is None or reader.start is not None:
+                continue
+            if claim.progress.done_to == UNKNOWN:
+                if not (reader.paused and claim.awaits_seek):
+                    claim.progress.begin(reader.position)
+            elif reader.position > claim.progress.handed_to:
+                claim.progress.hand(reader.position, reader.position)
+
+    def check_seek(self, where: TopicPartition) -> None:
+        """Refuse a seek that would commit an open transaction's records without it.
+
+        Raises:
+            TransactionStateError: the transaction has read from the partition.
+        """
+        claim = self.membership.claims.get(where)
+        if self.consumption is not None and claim is not None and claim.working:
+            raise TransactionStateError(
+                f"the open transaction has read from {where}: seek after its end, or raise in its"
+                " block to read the records again"
+            )
+
+    def sought(self, where: TopicPartition) -> None:
+        """The program has sought another place in a partition, which may be asked back."""
+        claim = self.membership.claims.get(where)
+        reader = self._core.fetcher.readers.get(where)
+        if claim is not None and claim.stage is not Stage.GAINED and reader is not None:
+            self._in_hand = [span for span in self._in_hand if span.claim is not claim]
+            claim.working = 0
+            claim.handled.clear()
+            self._aborted.discard(claim)
+            move = claim.progress.move if self.options.manual else claim.progress.begin
+            move(UNKNOWN if reader.start is not None else reader.position)
+            if claim.awaits_seek:
+                reader.paused = claim.awaits_seek = False
+
+    # --- Records ----------------------------------------------------------------------------------
+
+    def asks(self, now: float) -> None:
+        """The program asks for more: finish the records in hand, unless it does so manually."""
+        self.membership.asks(now)
+        if self.consumption is not None:
+            self.consumption.asks()
+        elif self._aborted:
+            self.rewind_aborted(now)
+        for claim, start, stop in self._in_hand:
+            claim.ended(now)
+            if not self.options.manual:
+                claim.progress.done(start, stop)
+        self._in_hand.clear()
+        self._polled = None
+
+    @property
+    def loop(self) -> Loop | None:
+        """The program's running loop over the last poll; None if there is none."""
+        return None if self._polled is None else self._polled.loop
+
+    def count_in_hand(self) -> int:
+        """The number of offsets that the records in hand span."""
+        return sum(stop - start for _, start, stop in self._in_hand)
+
+    def claim_in_hand(self, record: Record) -> Claim | None:
+        """The claim under which a record in hand was delivered; None if it is not in hand."""
+        for claim, start, stop in self._in_hand:
+            if start <= record.offset < stop and claim.where == _partition(record):
+                return claim
+        return None
+
+    def claim_of(self, record: Record) -> Claim:
+        """The claim on the partition of a delivered record.
+
+        Raises:
+            PartitionLostError: others read its partition by now.
+        """
+        where = TopicPartition(record.topic, record.partition)
+        claim = self.membership.claims.get(where)
+        if claim is None or not (
+            record.offset < claim.progress.handed_to or record.offset in claim.handled
+        ):
+            raise PartitionLostError(
+                ErrorCode.CLAIM_LOST, str(where), "another member reads it by now"
+            )
+        return claim
+
+    def warn_of_several(self) -> None:
+        """Warn once that a transaction commits several records that were read before its block."""
+        if not self._warned_of_several:
+            self._warned_of_several = True
+            self.session.warn(
+                "a transaction commits several records that were read before its block; any that"
+                " the block does not handle can be lost. Name them with"
+                " `transaction(consumer, records=[...])`, or poll inside the block"
+            )
+
+    def aborted(self, claims: Iterable[Claim]) -> None:
+        """A transaction over some of the delivered records has failed.
+
+        The program may go on with the other records in hand, or may have left its loop. So the
+        unfinished records are redelivered only when it asks for more.
+        """
+        self._aborted.update(claims, (span.claim for span in self._in_hand))
+
+    def rewind_aborted(self, now: float) -> None:
+        """After `aborted`, redeliver the unfinished records instead of finishing them."""
+        if not self._aborted:
+            return
+        for claim in self._aborted:
+            if UNKNOWN < claim.progress.done_to < claim.progress.handed_to:
+                self.read_again(claim, claim.progress.done_to)
+                claim.progress.go_back()
+        while self._in_hand:
+            self._in_hand.pop().claim.ended(now)
+        self._aborted.clear()
+
+    def leave_hand(self, spans: list[Span]) -> None:
+        """Move the records in hand to a transaction's list, in a step that no signal divides."""
+        spans[len(spans) :], self._in_hand = self._in_hand, []
+
+    def read_again(self, claim: Claim, offset: int) -> None:
+        """Hand out the records of a partition again from an offset on."""
+        reader = self._core.fetcher.readers.get(claim.where)
+        if self.membership.reads(claim.where) is claim and reader is not None:
+            self._core.fetcher.rewind(reader, offset)
+
+    def recover(self, now: float) -> None:
+        """Redeliver the records that an interrupted call had taken."""
+        for claim, offset in self._undelivered().items():
+            claim.progress.take_back(offset)
+        if self.delivers:
+            for span in self._in_hand:
+                span.claim.ended(now)
+            self._in_hand.clear()
+
+    def _undelivered(self) -> dict[Claim, int]:
+        """For each claim the first offset that the present call, or an interrupted one, took."""
+        claims = self.membership.claims
+        taken = reversed(self._core.fetcher.undo)
+        return {claims[reader.where]: offset for reader, offset in taken if reader.where in claims}
+
+    def take_one(self, now: float) -> Record | None:
+        """The next record for the program; None if there is none at the moment."""
+        if self.membership.parallel:
+            self.work(parallel=False)
+        while self.membership.may_read(now):
+            record = self._core.fetcher.take_one()
+            if record is None:
+                return None
+            if self._hand([record], now):
+                return record
+        return None
+
+    def take(self, records_max: int, now: float) -> list[Record]:
+        """Up to so many records for the program."""
+        if self.membership.parallel:
+            self.work(parallel=False)
+        if not self.membership.may_read(now):
+            return []
+        self._polled = taken = Polled()
+        for _, run in groupby(self._core.fetcher.take_records(records_max), key=_partition):
+            taken += self._hand(list(run), now)
+        return taken
+
+    def take_columns(self, now: float) -> RecordColumns | None:
+        """The next batch for the program; None if there is none at the moment."""
+        if self.membership.parallel:
+            self.work(parallel=False)
+        while self.membership.may_read(now):
+            columns = self._core.fetcher.take_columns()
+            if columns is None:
+                return None
+            claim = self.membership.reads(TopicPartition(columns.topic, columns.partition))
+            if claim is None:
+                continue
+            if claim.progress.has_ranges:
+                kept = self._hand(list(columns.records()), now)
+                if kept:
+                    return _columns(kept)
+                continue
+            self._hold(claim, columns.offsets, now)
+            return columns
+        return None
+
+    def _hand(self, run: list[Record], now: float) -> list[Record]:
+        """Deliver records of one partition, skipping those already done or no longer owned."""
+        claim = self.membership.reads(TopicPartition(run[0].topic, run[0].partition))
+        if claim is None:
+            return []
+        if claim.progress.has_ranges:
+            run = [record for record in run if not claim.progress.is_finished(record.offset)]
+        if run:
+            self._hold(claim, [record.offset for record in run], now)
+        return run
+
+    def _hold(self, claim: Claim, offsets: Sequence[int], now: float) -> None:
+        start, stop = offsets[0], offsets[-1] + 1
+        if claim.progress.done_to == UNKNOWN:
+            claim.progress.begin(start)
+        if stop - start == len(offsets):
+            claim.progress.hand(start, stop)
+        else:  # the log has gaps
+            for offset in offsets:
+                claim.progress.hand(offset, offset + 1)
+        if not claim.working:
+            claim.taken_from = start
+        claim.begun(now)
+        self.delivers = True
+        self._in_hand.append(Span(claim, start, stop))
+
+    # --- Workers ----------------------------------------------------------------------------------
+
+    def work(self, *, parallel: bool) -> None:
+        """Hand out records to workers from now on, or to the program again.
+
+        Records that earlier workers left unfinished, after a failure or a stop, are redelivered. An
+        interrupted end may have left them in charge: then the next call sees to it.
+        """
+        if self.membership.parallel:
+            for claim in self.membership.claims.values():
+                unhandled = claim.progress.after((at, at + 1) for at in claim.handled).offset
+                if UNKNOWN < unhandled < claim.progress.handed_to:
+                    self.read_again(claim, unhandled)
+                    claim.progress.take_back(unhandled)
+        self.membership.parallel = parallel
+
+    def handled(self, claim: Claim, offset: int) -> None:
+        """A record's handler has returned: that finishes it, unless commits are manual."""
+        if not self.options.manual:
+            claim.progress.done(offset, offset + 1)
+        elif not claim.progress.is_finished(offset):
+            claim.handled.add(offset)
+            if len(claim.handled) == _UNFINISHED_WARNED:
+                self._warn_of_unfinished()
+
+    def _warn_of_unfinished(self) -> None:
+        """Warn once if handlers have returned, and the program has never finished a record."""
+        if self._expects_done and any(each.handled for each in self.membership.claims.values()):
+            self._expects_done = False
+            self.session.warn(
+                'with commit="manual", `run` commits no record until `done` or `commit` is called,'
+                ' and neither was: call one of them, or use commit="done"'
+            )
+
+    def take_for_workers(self, records_max: int, now: float) -> list[tuple[Record, Claim]]:
+        """Up to so many records, each of which is finished by itself."""
+        if not records_max or not self.membership.may_read(now):
+            return []
+        taken = []
+        for record in self._core.fetcher.take_records(records_max):
+            claim = self.membership.reads(TopicPartition(record.topic, record.partition))
+            if claim is None:
+                continue
+            if claim.progress.done_to == UNKNOWN:
+                claim.progress.begin(record.offset)
+            if not claim.progress.is_finished(record.offset):
+                claim.progress.hand(record.offset, record.offset + 1)
+                taken.append((record, claim))
+        return taken
+
+    def may_begin(self, claim: Claim) -> bool:
+        """Whether a worker may begin with a record that was taken earlier."""
+        return self.membership.reads(claim.where) is claim
+
+    # --- Finishing --------------------------------------------------------------------------------
+
+    def _refuse_within_transaction(self) -> None:
+        if self.consumption is not None:
+            raise TransactionStateError("the open transaction commits what its consumer has read")
+
+    def done(self, record: Record, now: float) -> None:
+        """Mark one record as finished, regardless of earlier records.
+
+        Raises:
+            PartitionLostError: others read its partition by now.
+        """
+        if not isinstance(record, Record):
+            raise InvalidArgumentError("record", f"is {record!r}; use one that was read")
+        self._refuse_within_transaction()
+        claim = self.claim_of(record)
+        self.membership.asks(now)
+        self._expects_done = False
+        claim.moved_s = now
+        claim.handled.discard(record.offset)
+        claim.progress.done(record.offset, record.offset + 1)
+
+    def _finish_handled(self) -> None:
+        """Finish the records of returned handlers, and that of the handler that commits."""
+        if self.options.manual and (own := HANDLING.get()) and self.membership.owns(own[0]):
+            own[0].handled.add(own[1])
+        for claim in self.membership.claims.values():
+            for offset in sorted(claim.handled):
+                claim.progress.done(offset, offset + 1)
+            claim.handled.clear()
+
+    def commit_all(self, deadline: float, *, amid_call: bool = False) -> Operation[None]:
+        """Everything that was handed out is done; store it.
+
+        Args:
+            deadline: seconds.
+            amid_call: another call has not returned, or was interrupted: its records are left out.
+
+        Raises:
+            PartitionLostError: some of it belongs to others by now; the rest is stored.
+            ClientError: as for ``commit``.
+        """
+        self._refuse_within_transaction()
+        claims = self.membership.claims
+        self._expects_done = False
+        self.rewind_aborted(self.session.clock())
+        self._finish_handled()
+        unsaved, self._unsaved = self._unsaved, []
+        unsaved += [
+            claim.where for claim, _, _ in self._in_hand if claims.get(claim.where) is not claim
+        ]
+        if self.membership.parallel:
+            unsaved = []  # records that wait for a worker were never the caller's
+        else:
+            stops = self._undelivered() if amid_call or self.delivers else {}
+            for claim in claims.values():
+                progress = claim.progress
+                stop = min(stops.get(claim, progress.handed_to), progress.handed_to)
+                progress.done(progress.done_to, stop)
+        yield from commit(self.session, self.membership, deadline)
+        if unsaved:
+            raise PartitionLostError(
+                ErrorCode.CLAIM_LOST, str(unsaved[0]), "another member reads it by now"
+            )
+
+
+def _note(partitions: list[TopicPartition], more: Iterable[TopicPartition]) -> None:
+    """Add the partitions that are not listed yet."""
+    listed = set(partitions)
+    partitions += [where for where in more if where not in listed]
+
+
+def _unfinished(claims: Iterable[Claim]) -> list[TopicPartition]:
+    """The partitions with records that were handed out and are not done."""
+    return [each.where for each in claims if each.progress.done_to < each.progress.handed_to]
+
+
+def _partition(record: Record) -> tuple[str, int]:
+    return record.topic, record.partition
+
+
+def _columns(records: Iterable[Record]) -> RecordColumns:
+    """Records of one partition as columns."""
+    topics, partitions, *columns, headers = zip(*records, strict=True)
+    offsets, timestamps_ms, keys, values = columns
+    return RecordColumns(topics[0], partitions[0], offsets, timestamps_ms, keys, values, headers)
+
+
+def _expired(group: str, where: TopicPartition) -> OffsetOutOfRangeError:
+    return OffsetOutOfRangeError(
+        ErrorCode.OFFSET_OUT_OF_RANGE,
+        str(where),
+        f"group {group!r} had no members for so long that its offset has expired; seek to one, or "
+        'open the consumer with out_of_range="earliest" or "latest"',
+    )

@@ -1,0 +1,47 @@
+"""Whether a consumer reads, and why not. Pure."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+from streambus_client._group.options import ConsumerHealth
+
+if TYPE_CHECKING:
+    from streambus_client._consumer.core import ConsumerCore
+    from streambus_client._consumer.membership import Membership
+    from streambus_client.errors import ClientError
+
+STALLED_S = 60.0
+"""From then on a program that is at one record is shown as stalled."""
+
+
+def member_health(membership: Membership, now: float) -> ConsumerHealth:
+    """How a member of a group is."""
+    busy_s = membership.busy_s(now)
+    partitions = [where for where in membership.claims if membership.reads(where)]
+    state, reason = "reading", ""
+    if not membership.topics:
+        state, reason = "joining", "it has no topics yet: call subscribe()"
+    elif membership.problem is not None:
+        state = "cut off" if membership.joined else "joining"
+        reason = membership.problem
+    elif busy_s >= STALLED_S:
+        state = "stalled"
+        reason = f"the program has been at one record for {busy_s:.0f} s"
+    elif not partitions and membership.unmatched:
+        state, reason = "waiting", f"no topic matches {', '.join(membership.unmatched)}"
+    elif not partitions:
+        state, reason = "waiting", "the other members have all partitions"
+    return ConsumerHealth(state, reason, tuple(partitions), busy_s)
+
+
+def lone_health(core: ConsumerCore, unreachable: ClientError | None) -> ConsumerHealth:
+    """How a consumer without a group is."""
+    partitions = tuple(core.fetcher.readers)
+    if unreachable is not None:
+        return ConsumerHealth("cut off", str(unreachable), partitions, 0.0)
+    waits = core.fetcher.topics_without_leader(math.inf)
+    if waits:
+        return ConsumerHealth("cut off", f"no leader of {', '.join(waits)}", partitions, 0.0)
+    return ConsumerHealth("reading", "", partitions, 0.0)

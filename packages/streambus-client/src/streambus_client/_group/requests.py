@@ -1,0 +1,178 @@
+"""A member's requests to its coordinator: generators as in ``_operations``, for both shells."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._backoff import FAILOVER_S
+from streambus_client._consumer.membership import claim_offset
+from streambus_client._network.operations import (
+    Call,
+    Operation,
+    Pause,
+    Session,
+    at_leader,
+    connect_patience_s,
+    leader,
+)
+from streambus_client._types import TopicPartition
+from streambus_client.errors import (
+    ClientError,
+    PartitionLostError,
+    error_for,
+)
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    CommitOffsetsRequest,
+    EpochQuery,
+    OffsetForLeaderEpochRequest,
+    coordination_partition,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_client._consumer.membership import Claim, Membership
+    from streambus_protocol import OffsetForLeaderEpochResponse
+
+LATE_S = 1.5
+"""How long after its time the answer to a heartbeat may come; twice as long after each failure.
+A coordinator to which a thousand members come at once must not have them all ask again."""
+_DOUBLED_MAX = 4
+LEAVE_S = 5.0
+"""Leaving, and the commit before it, take no longer; a member that is gone is noticed anyway."""
+_TURN_S = 0.005
+
+
+def coordinator_of(group: str) -> TopicPartition:
+    """The partition whose leader coordinates a group."""
+    return TopicPartition(COORDINATION_TOPIC, coordination_partition(group))
+
+
+def at_coordinator(
+    session: Session, group: str, request: tuple[Any, ...], deadline: float
+) -> Operation[Any]:
+    """Put a request to a group's coordinator, following it where it moves. It may be put twice.
+
+    Raises:
+        ClientError: as for ``at_leader``.
+    """
+    return at_leader(
+        session, coordinator_of(group), request, lambda got: (got.error, got.detail), deadline,
+        repeatable=True,
+    )  # fmt: skip
+
+
+def beat(session: Session, membership: Membership, failures: int) -> Operation[bool]:
+    """Send one heartbeat, and take in its answer; False where there was none.
+
+    Raises:
+        ClientError: the coordinator refused, and would again.
+    """
+    request = membership.request(session.clock())
+    try:
+        where, deadline = coordinator_of(membership.group), session.clock() + FAILOVER_S
+        address = yield from leader(session, where, deadline)
+        sent = session.clock()
+        request = membership.request(sent)
+        holds_s = request.wait_max_ms / 1000
+        late_s = LATE_S * 2 ** min(failures, _DOUBLED_MAX)
+        answer = yield Call(
+            address, request, holds_s + late_s, connect_s=connect_patience_s(failures),
+            holds_s=holds_s,
+        )  # fmt: skip
+    except PartitionLostError:
+        membership.excluded(request)
+        return True
+    except ClientError as error:
+        session.cluster.mark_stale(COORDINATION_TOPIC)
+        membership.lost_touch(str(error), session.clock())
+        if not error.retriable:
+            raise
+        return False
+    membership.answered(request, answer, sent)
+    return True
+
+
+def cut_below(
+    session: Session, claims: Iterable[Claim], deadline: float, found: dict[Claim, int]
+) -> Operation[None]:
+    """Find committed offsets that the log has lost since: an unclean election cut it (KIP-320).
+
+    Only partitions with another leader since the commit are asked about.
+
+    Args:
+        session: the client's session.
+        claims: the claims that have begun.
+        deadline: seconds.
+        found: receives, for each such claim, the offset up to which the log is unchanged.
+
+    Raises:
+        ClientError: as for ``at_leader``.
+    """
+    for claim in claims:
+        if claim.begins <= 0 or claim.leader_epoch < 0:
+            continue
+        yield from leader(session, claim.where, deadline)
+        if session.cluster.leader_epoch(claim.where) == claim.leader_epoch:
+            continue
+        request = OffsetForLeaderEpochRequest((EpochQuery(*claim.where, claim.leader_epoch),))
+        answer = yield from at_leader(
+            session, claim.where, request, _epoch_code, deadline, repeatable=True
+        )
+        end = answer.partitions[0].end_offset
+        if 0 <= end < claim.begins:
+            found[claim] = end
+
+
+def _epoch_code(answer: OffsetForLeaderEpochResponse) -> tuple[int, str | None]:
+    return answer.partitions[0].error, answer.partitions[0].detail
+
+
+def leave(session: Session, membership: Membership) -> Operation[None]:
+    """Say good-bye, so that others need not wait for a session to end."""
+    if not membership.joined:
+        return
+    membership.leaves()
+    request = membership.request(session.clock(), leaving=True)
+    with contextlib.suppress(ClientError):  # it will be noticed
+        yield from at_coordinator(session, membership.group, request, session.clock() + LEAVE_S)
+
+
+def commit(
+    session: Session,
+    membership: Membership,
+    deadline: float,
+    only: Iterable[Claim] | None = None,
+) -> Operation[None]:
+    """Commit the records finished since the last commit.
+
+    Raises:
+        PartitionLostError: some of it belongs to others by now; the rest is stored.
+        ClientError: as for ``at_leader``; the outcome is unknown, and the next commit repeats the
+            offsets.
+    """
+    while membership.committing and session.clock() < deadline:  # a late one must not overtake
+        yield Pause(_TURN_S)
+    ready = membership.commits(only)
+    if not ready:
+        return
+    membership.committing = True
+    try:
+        epoch_of = membership.leader_epoch_of
+        offsets = tuple(
+            claim_offset(claim, stored, epoch_of(claim.where)) for claim, stored in ready
+        )
+        request = CommitOffsetsRequest(membership.group, membership.member_id, offsets)
+        answer = yield from at_coordinator(session, membership.group, request, deadline)
+    finally:
+        membership.committing = False
+    lost: ClientError | None = None
+    for (claim, stored), result in zip(ready, answer.claims, strict=True):
+        if result.error:
+            lost = error_for(result.error, str(claim.where), result.detail or "")
+        else:
+            claim.progress.committed(stored)
+    if lost is not None:
+        raise lost

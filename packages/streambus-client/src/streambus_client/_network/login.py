@@ -1,0 +1,72 @@
+"""Logging in on a new connection, without its socket: both shells go through these steps."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+from streambus_client.errors import ConnectionLostError, NotAllowedError
+from streambus_protocol import ErrorCode
+from streambus_protocol.sasl.errors import SaslError
+
+if TYPE_CHECKING:
+    from streambus_client._network.connection import Answer, ConnectionCore
+    from streambus_client._security import Security
+    from streambus_protocol import AuthenticateRequest, AuthenticateResponse
+
+_RENEWED_AFTER = 0.8
+"""The part of a session after which the client logs in again."""
+
+
+class LoginSteps:
+    """One login: `begin`, then `answered` with each answer, until that gives no further request.
+
+    Each step may take milliseconds: keep it off an event loop.
+
+    Args:
+        core: The connection's core, after its handshake.
+        login: The name and the password.
+        certificate: The broker's, in DER.
+
+    Attributes:
+        lasts_s: After how many seconds the client should log in again; set at the end.
+    """
+
+    def __init__(self, core: ConnectionCore, login: Security, certificate: bytes) -> None:
+        self.lasts_s = math.inf
+        self._core = core
+        self._steps = login.log_in(certificate)
+
+    def begin(self) -> AuthenticateRequest | None:
+        """Give the first request.
+
+        Raises:
+            NotAllowedError: The login cannot be bound to this connection.
+        """
+        return self._go_on(None)
+
+    def answered(self, answer: Answer) -> AuthenticateRequest | None:
+        """Take an answer; give the next request, or None once the client has logged in.
+
+        Raises:
+            NotAllowedError: The broker refuses the login, or does not prove itself.
+            ConnectionLostError: The broker judges no logins at the moment.
+        """
+        if answer.error is not None:
+            if answer.error.retriable:
+                raise ConnectionLostError(self._core.address, str(answer.error)) from answer.error
+            raise answer.error
+        return self._go_on(answer.message)
+
+    def _go_on(self, answer: AuthenticateResponse | None) -> AuthenticateRequest | None:
+        try:
+            return next(self._steps) if answer is None else self._steps.send(answer)
+        except StopIteration as end:
+            if end.value:
+                self.lasts_s = end.value / 1000 * _RENEWED_AFTER
+            self._core.has_logged_in = True
+            return None
+        except SaslError as error:
+            subject = f"broker {self._core.address}"
+            code = ErrorCode.NOT_AUTHENTICATED
+            raise NotAllowedError(code, subject, str(error)) from error

@@ -1,0 +1,516 @@
+"""Client operations that take several requests, as generators without I/O.
+
+An operation yields ``Call`` and ``Pause``. A shell, blocking or async, carries each out and sends
+the answer back in, or throws the ``ClientError`` that it met. So retries, deadlines and the search
+for a leader are written once, and tested without sockets.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Callable, Generator, Iterable
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, TypeVar
+
+from streambus_client._arguments import check_topic
+from streambus_client._backoff import FAILOVER_S, Backoff
+from streambus_client._circuit import Circuits
+from streambus_client._network.endpoints import Endpoints
+from streambus_client._network.metadata import OUTDATED_CODES, ClusterView
+from streambus_client._types import ClientHealth
+from streambus_client._waits import Waits
+from streambus_client.errors import (
+    BrokerUnreachableError,
+    CertificateRefusedError,
+    ClientError,
+    ConnectionLostError,
+    NotLeaderError,
+    RequestTimedOutError,
+    error_for,
+    no_partition,
+)
+from streambus_protocol import (
+    ErrorCode,
+    MetadataRequest,
+    MetadataResponse,
+)
+
+if TYPE_CHECKING:
+    from streambus_client._addresses import Address
+    from streambus_client._options import ClientOptions
+    from streambus_client._types import TopicPartition
+
+
+ANSWER_S = 1.0
+"""A broker that takes longer for a quick request may be paused or cut off. The client asks other
+brokers, and doubles this limit the next time."""
+OVERDUE_S = 0.3
+"""An answer that is late by this is overdue: the broker may have a successor, and others are asked
+for it. A look costs one metadata request. Giving up costs a resend to a broker that may only be
+slow, so it always follows a look."""
+LOOK_PAUSE_S = 0.25
+NO_ANSWER = (ConnectionLostError, RequestTimedOutError)
+"""Errors that concern the broker, not the request."""
+_LAST_LOOK_S = 0.05
+"""An attempt that had less time than this says less than the one before it."""
+_QUICK_CONNECTS = 4
+_CONNECT_S = FAILOVER_S / _QUICK_CONNECTS
+
+
+def connect_patience_s(failures: int) -> float:
+    """How long connecting to a leader may take after so many failures, in seconds.
+
+    A leader that is paused has a successor within a failover. So the first attempts are short.
+    Later attempts double the time, for slow networks.
+    """
+    patience_s: float = _CONNECT_S * 2 ** min(max(failures - _QUICK_CONNECTS + 1, 0), 10)
+    return patience_s
+
+
+def answer_timeout_s(options: ClientOptions, failures: int, *, repeatable: bool) -> float:
+    """How long a leader may owe an answer after so many failures, in seconds.
+
+    The timeout never exceeds the client's option. It starts shorter if the request is safe to
+    repeat, because a silent leader is soon replaced. It doubles with each attempt, for a leader
+    that is only slow.
+    """
+    timeout_s: float = options.request_timeout_s
+    return min(timeout_s, FAILOVER_S * 2 ** min(failures, 10)) if repeatable else timeout_s
+
+
+class Looks:
+    """When to look for the successor of a broker that owes an answer, while it is waited for.
+
+    Often for as long as a failover lasts. Later looks are rarer: a silent broker that still leads
+    may only be slow, and so may the other brokers.
+
+    Args:
+        overdue_at: seconds; when the first look is due.
+    """
+
+    __slots__ = ("_overdue_at", "at")
+
+    def __init__(self, overdue_at: float) -> None:
+        self._overdue_at = self.at = overdue_at
+
+    def done(self, now: float) -> None:
+        """One look is over: set ``at`` to when the next one is due."""
+        often = now - self._overdue_at < FAILOVER_S
+        self.at = now + (LOOK_PAUSE_S if often else ANSWER_S)
+
+
+class Call(NamedTuple):
+    """Send ``request`` to ``address`` and give back the answer's message.
+
+    The shell raises ``ConnectionLostError``, ``RequestTimedOutError``, ``ProtocolViolationError``,
+    or what the broker answered to the request as a whole. Without ``answered`` nothing is waited
+    for and None is given back (a produce request with ``acks=0``). Where there is no connection
+    yet, connecting may take ``connect_s`` at most, and never longer than the client's option.
+
+    While the answer is overdue, the shell runs ``look`` on the schedule of ``Looks``. If that
+    returns True, the shell stops waiting and closes the connection. The answer is overdue a moment
+    after ``holds_s``, for which the broker may hold the request.
+    """
+
+    address: Address
+    request: tuple[Any, ...]
+    timeout_s: float
+    answered: bool = True
+    connect_s: float = math.inf
+    look: Look | None = None
+    holds_s: float = 0.0
+
+
+class Pause(NamedTuple):
+    """Let time pass; nothing is given back."""
+
+    seconds: float
+
+
+class Parallel(NamedTuple):
+    """Run operations concurrently; a list of their results or ``ClientError``s is given back."""
+
+    operations: list[Operation[Any]]
+
+
+T = TypeVar("T")
+Operation: TypeAlias = Generator[Call | Pause | Parallel, Any, T]
+Look: TypeAlias = Callable[[], Operation[bool]]
+"""Finds out whether an answer that is overdue need not be waited for."""
+
+
+class Patience:
+    """The pauses between the attempts of one operation, until its deadline.
+
+    While it is entered, the session tells the object of the wait, and why.
+
+    Args:
+        session: the client's session.
+        what: a description of the thing that is awaited.
+        deadline: when to give up, in seconds of the session's clock.
+    """
+
+    __slots__ = ("_backoff", "_began", "_deadline", "_session", "_what")
+
+    def __init__(self, session: Session, what: str, deadline: float) -> None:
+        self._session = session
+        self._what = what
+        self._deadline = deadline
+        self._backoff: Backoff | None = None  # most operations need none
+        self._began = session.clock()
+
+    def __enter__(self) -> Patience:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._session.waits.over(self._what)
+
+    def pause(self, failure: ClientError) -> Pause:
+        """The pause after an attempt that failed.
+
+        Raises:
+            ClientError: the failure, where the deadline has passed.
+        """
+        left_s = self._deadline - self._session.clock()
+        if left_s <= 0:
+            raise failure
+        reason: object = failure
+        if isinstance(failure, BrokerUnreachableError):
+            reason = "; ".join(f"{address}: {why}" for address, why in failure.reasons.items())
+        self._session.waits.note(self._what, reason, self._began)
+        self._backoff = self._backoff or self._session.backoff()
+        return Pause(min(self._backoff.next_wait_s(), left_s))
+
+
+class Session:
+    """The state that the operations of one client share.
+
+    Args:
+        options: the client's options.
+        clock: seconds, monotonic.
+        warn: called with each warning for the user.
+
+    Attributes:
+        cluster: the cached metadata of brokers and topics.
+        waits: the client's overdue waits.
+        circuits: which brokers are left alone for a moment.
+        endpoints: which addresses of a name do not answer.
+        committed: whether logs end for this client where the first open transaction begins.
+        creates: whether a topic that the client asks about may be made for it, on brokers that do.
+        attempt_s: seconds that connecting and one answer may need; doubles while no broker answers.
+    """
+
+    def __init__(
+        self,
+        options: ClientOptions,
+        clock: Callable[[], float],
+        warn: Callable[[str], None] = lambda _: None,
+    ) -> None:
+        self.options = options
+        self.clock = clock
+        self.warn = warn
+        self.cluster = ClusterView(options.addresses, options.random)
+        self.waits = Waits(clock, warn)
+        self.circuits = Circuits(self.backoff)
+        self.endpoints = Endpoints()
+        self.committed = False
+        self.creates = False
+        self.attempt_s = FAILOVER_S
+
+    def health(self, buffered_bytes: int = 0) -> ClientHealth:
+        """How the client stands to its brokers."""
+        return ClientHealth(self.circuits.states(self.clock()), self.waits.all(), buffered_bytes)
+
+    def backoff(self) -> Backoff:
+        """A fresh backoff for one operation."""
+        return Backoff(self.options.random, self.options.backoff)
+
+    def patient_backoff(self) -> Backoff:
+        """Like `backoff`, for failures that may outlast a failover."""
+        return Backoff(self.options.random, self.options.backoff, quick_for_s=0.0)
+
+
+def ask_any(
+    session: Session, request: tuple[Any, ...], deadline: float, attempt_s_min: float = 0.0
+) -> Operation[Any]:
+    """Put a request to any broker, one after the other, until one answers.
+
+    An attempt that has begun gets ``attempt_s_min`` seconds at least, also beyond the deadline.
+
+    Returns:
+        The answer and the address that gave it.
+
+    Raises:
+        BrokerUnreachableError: none answered before the deadline. A client that has never reached
+            its cluster has tried every address then.
+        CertificateRefusedError: certificates are refused by, or of, every broker that answers.
+        ClientError: a broker refused the request for a reason that another would repeat.
+    """
+    reasons: dict[str, str] = {}
+    patience_s = ANSWER_S
+    with Patience(session, "a broker", deadline) as patience:
+        while True:
+            refusals: dict[str, str] = {}
+            for address in session.cluster.candidates():
+                left_s = deadline - session.clock()
+                if left_s <= 0 and reasons and session.cluster.cluster_id is not None:
+                    break  # a hopeless attempt closes a good connection, or costs a TLS handshake
+                attempt_s = max(min(left_s, patience_s), attempt_s_min, 0.001)
+                timeout_s = min(session.options.request_timeout_s, attempt_s)
+                try:
+                    answer = yield Call(address, request, timeout_s)
+                except ClientError as error:
+                    if not error.retriable:
+                        raise
+                    session.cluster.note_answer(address, came=False)
+                    reason = getattr(error, "reason", str(error)).removeprefix(f"{address} ")
+                    if getattr(error, "is_refused", False):
+                        refusals[str(address)] = reason
+                    if left_s > _LAST_LOOK_S or str(address) not in reasons:
+                        reasons[str(address)] = reason
+                    continue
+                session.cluster.note_answer(address, came=True)
+                session.attempt_s = ANSWER_S
+                return answer, address
+            if refusals:
+                raise CertificateRefusedError(refusals)
+            patience_s *= 2
+            session.attempt_s = min(2 * session.attempt_s, FAILOVER_S)
+            yield patience.pause(BrokerUnreachableError(reasons))
+
+
+def ask_one(
+    session: Session, address: Address, request: tuple[Any, ...], timeout_s: float
+) -> Operation[Any]:
+    """Put a request that changes nothing to one broker, within ``timeout_s`` seconds.
+
+    After a lost connection the client asks once more: that connection may have died long before.
+
+    Raises:
+        ClientError: as for ``Call``.
+    """
+    deadline = session.clock() + timeout_s
+    try:
+        return (yield Call(address, request, timeout_s))
+    except ConnectionLostError:
+        left_s = deadline - session.clock()
+        if left_s <= _LAST_LOOK_S:
+            raise
+    return (yield Call(address, request, left_s))
+
+
+def refresh(
+    session: Session, topics: Iterable[str] | None, deadline: float, attempt_s_min: float = 0.0
+) -> Operation[MetadataResponse]:
+    """Ask for metadata and take it in, as `ask_any` does; ``None`` asks for all topics."""
+    asked = None if topics is None else tuple(topics)
+    request = MetadataRequest(asked, session.creates)
+    answer, address = yield from ask_any(session, request, deadline, attempt_s_min)
+    session.cluster.apply(answer, asked, address, session.clock())
+    return answer  # type: ignore[no-any-return]  # ask_any carries every type of answer
+
+
+def confirm_missing(
+    session: Session,
+    partitions: Iterable[TopicPartition],
+    deadline: float,
+    attempt_s_min: float = 0.0,
+) -> Operation[None]:
+    """Ask the controller about partitions that another broker has just left out: it may lag."""
+    count_of = session.cluster.partition_count
+    topics = {
+        each.topic for each in partitions if each.partition >= (count_of(each.topic) or math.inf)
+    }
+    if topics and session.cluster.prefer_controller():
+        yield from refresh(session, sorted(topics), deadline, attempt_s_min)
+
+
+def look_around(
+    session: Session, silent: Iterable[Address], topics: Iterable[str]
+) -> Operation[None]:
+    """Ask others than brokers that owe an answer who leads these topics by now."""
+    for address in silent:
+        session.cluster.note_answer(address, came=False)
+    with contextlib.suppress(ClientError):  # nobody knows better: wait on, and ask again
+        yield from refresh(session, topics, session.clock() + ANSWER_S)
+
+
+def find_successor(
+    session: Session, address: Address, partitions: Iterable[TopicPartition]
+) -> Operation[bool]:
+    """Whether a broker that owes an answer leads some of these partitions no more.
+
+    Many callers may wait for the same broker. They share a recent result instead of asking again.
+    """
+    cluster = session.cluster
+    partitions = tuple(partitions)
+    names = sorted({where.topic for where in partitions})
+    topics = cluster.needs_refresh(names, session.clock(), LOOK_PAUSE_S / 2)
+    if topics:
+        yield from look_around(session, (address,), topics)
+    if address not in cluster.brokers.values():
+        return True
+    leaders = map(cluster.leader, partitions)
+    return any(node is not None and cluster.brokers[node] != address for node in leaders)
+
+
+def look_for(
+    session: Session,
+    address: Address,
+    partitions: Iterable[TopicPartition],
+    failures: int,
+    *,
+    repeatable: bool,
+) -> Look:
+    """Build the check that decides whether to keep waiting for an overdue answer."""
+    if repeatable:
+        return partial(find_successor, session, address, partitions)
+    lost_at = session.clock() + FAILOVER_S * 2 ** min(failures, 10)
+    return _FindLost(session, address, partitions, lost_at)
+
+
+class _FindLost:
+    """Whether an answer will not come, to a request that would be written twice.
+
+    A broker that is paused, or slow, answers on no connection: its answer is waited for. A broker
+    that answers on another connection had the time until the next look to answer here too: this
+    connection is dead.
+    """
+
+    __slots__ = ("_address", "_answers", "_lost_at", "_partitions", "_session")
+
+    def __init__(
+        self,
+        session: Session,
+        address: Address,
+        partitions: Iterable[TopicPartition],
+        lost_at: float,
+    ) -> None:
+        self._session = session
+        self._address = address
+        self._partitions = tuple(partitions)
+        self._lost_at = lost_at
+        self._answers = False
+
+    def __call__(self) -> Operation[bool]:
+        if self._answers or (
+            yield from find_successor(self._session, self._address, self._partitions)
+        ):
+            return True
+        if self._session.clock() >= self._lost_at:
+            with contextlib.suppress(ClientError):
+                yield Call(self._address, MetadataRequest(()), ANSWER_S)
+                self._answers = True
+        return False
+
+
+def partition_count(session: Session, topic: str, deadline: float) -> Operation[int]:
+    """How many partitions a topic has, from the cache or from a broker.
+
+    Raises:
+        TopicNotFoundError: the brokers do not know it.
+    """
+    check_topic(topic)
+    count = session.cluster.partition_count(topic)
+    if count is not None:
+        return count
+    yield from refresh(session, [topic], deadline)
+    count = session.cluster.partition_count(topic)
+    if count is None:
+        raise error_for(
+            session.cluster.missing.get(topic, ErrorCode.UNKNOWN_TOPIC), f"topic {topic!r}"
+        )
+    return count
+
+
+def leader(session: Session, where: TopicPartition, deadline: float) -> Operation[Address]:
+    """The address of a partition's leader, waiting for one to be elected.
+
+    Raises:
+        TopicNotFoundError: the topic is unknown.
+        PartitionNotFoundError: it has no such partition.
+        NotLeaderError: there was no leader until the deadline.
+    """
+    node = session.cluster.leader(where)
+    if node is not None:
+        return session.cluster.brokers[node]
+    with Patience(session, f"a leader of {where}", deadline) as patience:
+        while True:
+            yield from refresh(session, [where.topic], deadline)
+            yield from confirm_missing(session, [where], deadline)
+            count = yield from partition_count(session, where.topic, deadline)
+            if not 0 <= where.partition < count:
+                raise no_partition(where, count)
+            node = session.cluster.leader(where)
+            if node is not None:
+                return session.cluster.brokers[node]
+            yield patience.pause(NotLeaderError(ErrorCode.LEADER_NOT_AVAILABLE, str(where)))
+
+
+def at_leader(
+    session: Session,
+    where: TopicPartition,
+    request: tuple[Any, ...],
+    code_of: Callable[[Any], tuple[int, str | None]],
+    deadline: float,
+    *,
+    retries_max: int | None = None,
+    answered: bool = True,
+    repeatable: bool = False,
+    on_failure: Callable[[], None] | None = None,
+) -> Operation[Any]:
+    """Put a request to a partition's leader, following it where it moves, until the deadline.
+
+    Args:
+        session: the client's session.
+        where: the partition.
+        request: the request, sent unchanged in every attempt.
+        code_of: finds the error code and detail of the partition in the answer.
+        deadline: when to give up, in seconds of the session's clock.
+        retries_max: attempts after the first; None is without limit.
+        answered: False for a request without an answer.
+        repeatable: whether it may be put twice without harm: then the first attempts are short.
+        on_failure: called after each attempt that failed and may be repeated.
+
+    Returns:
+        The answer, whose code is 0.
+
+    Raises:
+        TopicNotFoundError, PartitionNotFoundError: there is no such topic or partition.
+        ClientError: the leader's error, if it is not retriable; else the last failure once the
+            deadline or the retries are used up.
+    """
+    attempts = 0
+    with Patience(session, str(where), deadline) as patience:
+        while True:
+            address = yield from leader(session, where, deadline)
+            left_s = max(deadline - session.clock(), 0.001)
+            timeout_s, connect_s, look = session.options.request_timeout_s, math.inf, None
+            if retries_max != 0:
+                timeout_s = answer_timeout_s(session.options, attempts, repeatable=repeatable)
+                connect_s = connect_patience_s(attempts)
+                look = look_for(session, address, (where,), attempts, repeatable=repeatable)
+            timeout_s = min(timeout_s, left_s)
+            attempts += 1
+            try:
+                answer = yield Call(address, request, timeout_s, answered, connect_s, look)
+                code, detail = code_of(answer)
+                if not code:
+                    return answer
+                failure = error_for(code, str(where), detail or "")
+            except ClientError as error:
+                if isinstance(error, NO_ANSWER):
+                    session.cluster.note_answer(address, came=False)
+                failure = error
+            if failure.code in OUTDATED_CODES:
+                session.cluster.forget(where.topic)  # looking for the leader shows whether it is so
+            elif not failure.retriable:
+                raise failure
+            else:
+                session.cluster.mark_stale(where.topic)
+            if on_failure is not None:
+                on_failure()
+            if retries_max is not None and attempts > retries_max:
+                raise failure
+            yield patience.pause(failure)

@@ -1,0 +1,360 @@
+"""Records waiting to be sent, gathered into batches: by size, by time, within a bound of bytes.
+
+Rules:
+    1. Pure: no clock, no thread, no socket. Times come in as seconds of one monotonic clock.
+    2. Per partition, batches leave in the order in which their first records came, and one at a
+       time. The next leaves after the one before was acknowledged or has failed for good. A retry
+       therefore never overtakes.
+    3. Every batch that was begun ends in exactly one call of its outcome's ``resolve`` or ``fail``.
+    4. The bytes of every batch that has not ended count against ``buffer_bytes_max``. One record
+       larger than the bound is let in alone, else it could never be sent.
+    5. An exception from a signal handler may come between any two steps, and the handler itself may
+       add records. So a record joins its batch in the last step, which raises ``count``. A batch
+       that was interrupted before that step takes no further record.
+
+Not thread-safe: the shells hold a lock around every call.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from typing import TYPE_CHECKING
+
+from streambus_client._producer.batch import PendingBatch
+from streambus_client._types import TopicPartition
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+
+    from streambus_client._arguments import FlatHeaders
+
+
+class _Queue:
+    """The batches of one partition: the first may be in flight, the last may be open."""
+
+    __slots__ = ("batches", "under_way")
+
+    def __init__(self, first: PendingBatch) -> None:
+        self.batches: deque[PendingBatch] = deque((first,))
+        self.under_way = False
+
+
+class Accumulator:
+    """All batches of one producer that have not ended.
+
+    Args:
+        linger_s: how long an open batch waits for more records, seconds.
+        batch_bytes_max: a batch is closed before it grows beyond this.
+        buffer_bytes_max: the limit on the bytes of all unfinished batches (rule 4).
+        delivery_timeout_s: from a record's arrival to its batch's deadline, seconds.
+        on_closed: called with the topic and partition of each batch that takes no more records.
+        on_opened: called with each new batch, before it can be sent.
+    """
+
+    def __init__(
+        self,
+        *,
+        linger_s: float,
+        batch_bytes_max: int,
+        buffer_bytes_max: int,
+        delivery_timeout_s: float,
+        on_closed: Callable[[str, int], None] | None = None,
+        on_opened: Callable[[PendingBatch], None] | None = None,
+    ) -> None:
+        self._linger_s = linger_s
+        self._batch_bytes_max = batch_bytes_max
+        self._buffer_bytes_max = buffer_bytes_max
+        self._delivery_timeout_s = delivery_timeout_s
+        self._on_closed = on_closed
+        self._on_opened = on_opened
+        self._queues: dict[TopicPartition, _Queue] = {}
+        self._buffered_bytes = 0
+        self._limits: dict[str, int] = {}  # for topics that refused a batch as too large
+
+    @property
+    def buffered_bytes(self) -> int:
+        """Bytes of all batches that have not ended."""
+        return self._buffered_bytes
+
+    @property
+    def empty(self) -> bool:
+        """Whether every batch has ended."""
+        return not self._queues
+
+    def holds(self, where: TopicPartition) -> bool:
+        """Whether this partition has batches that have not ended."""
+        return where in self._queues
+
+    def is_behind(self, where: TopicPartition) -> bool:
+        """Whether this partition has more than two batches: the sender has fallen behind."""
+        queue = self._queues.get(where)
+        return queue is not None and len(queue.batches) > 2
+
+    def batch_limit(self, topic: str) -> int:
+        """How large a batch of a topic may grow, in bytes."""
+        return self._limits.get(topic, self._batch_bytes_max)
+
+    def has_room(self, size_bytes: int) -> bool:
+        """Whether ``size_bytes`` more may come in now (rule 4)."""
+        if self._buffered_bytes + size_bytes > self._buffer_bytes_max:
+            # Recount: an interruption may have left a record out of one of the two sums.
+            self._buffered_bytes = sum(batch.size_bytes for batch in self.pending())
+        held = self._buffered_bytes
+        return held == 0 or held + size_bytes <= self._buffer_bytes_max
+
+    def append(
+        self,
+        where: TopicPartition,
+        key: bytes | None,
+        value: bytes | None,
+        headers: FlatHeaders | None,
+        timestamp_ms: int,
+        size_bytes: int,
+        now: float,
+    ) -> tuple[PendingBatch, int]:
+        """Add one record; the caller has asked ``has_room``.
+
+        Returns:
+            Its batch, and its index there.
+        """
+        batch = self._open_batch(where, size_bytes) or self._new_batch(where, timestamp_ms, now)
+        before = batch.size_bytes
+        index = batch.add(key, value, headers, timestamp_ms, size_bytes)
+        self._take_in(where, batch, before)
+        return batch, index
+
+    def extend(
+        self,
+        where: TopicPartition,
+        keys: Sequence[bytes | None] | None,
+        values: Sequence[bytes | None],
+        timestamp_ms: int,
+        size_bytes: int,
+        now: float,
+    ) -> tuple[PendingBatch, int]:
+        """Add many records that fit one batch (see ``slices``); the caller has asked ``has_room``.
+
+        Returns:
+            Their batch, and the index of the first there.
+        """
+        batch = self._open_batch(where, size_bytes) or self._new_batch(where, timestamp_ms, now)
+        before = batch.size_bytes
+        index = batch.add_columns(keys, values, timestamp_ms, size_bytes)
+        self._take_in(where, batch, before)
+        return batch, index
+
+    def burst_room(self, batch: PendingBatch) -> int:
+        """How many bytes the fast path may add to a batch before they are counted."""
+        if batch.closed or batch.adding:
+            return 0
+        return min(
+            batch.bytes_max - batch.size_bytes,
+            self._buffer_bytes_max - self._buffered_bytes,
+        )
+
+    def sendable(self, now: float) -> list[TopicPartition]:
+        """Which partitions have a batch that should leave now."""
+        due: list[TopicPartition] = []
+        for where, queue in self._queues.items():
+            if not queue.under_way and self._due_at(queue.batches[0]) <= now:
+                due.append(where)
+        return due
+
+    def next_due(self, after: float = -math.inf) -> float | None:
+        """When the next batch should leave or expires, in seconds; None if nothing waits.
+
+        Args:
+            after: ignore times up to this one: the caller has already handled them.
+        """
+        times = [
+            moment
+            for queue in self._queues.values()
+            if not queue.under_way
+            for moment in (self._due_at(queue.batches[0]), queue.batches[0].deadline)
+            if moment > after
+        ]
+        return min(times, default=None)
+
+    def next_expiry(self) -> float:
+        """The earliest delivery deadline of all batches, in seconds; infinite without any."""
+        return min((each.batches[0].deadline for each in self._queues.values()), default=math.inf)
+
+    def peek_closed(self, where: TopicPartition) -> PendingBatch | None:
+        """The next closed batch after the batch in flight; it may be encoded ahead."""
+        queue = self._queues.get(where)
+        if queue is None or not queue.under_way or len(queue.batches) < 2:
+            return None
+        follower = queue.batches[1]
+        if not follower.closed:
+            return None
+        self._settle(follower)
+        return follower
+
+    def take(self, where: TopicPartition) -> PendingBatch:
+        """Give out the first batch of a sendable partition; it is in flight from now on."""
+        queue = self._queues[where]
+        assert not queue.under_way, "one batch of a partition at a time"
+        batch = queue.batches[0]
+        if not batch.closed:
+            self._close(batch)
+        self._settle(batch)
+        queue.under_way = True
+        batch.attempts += 1
+        return batch
+
+    def acknowledge(self, batch: PendingBatch, base_offset: int) -> list[Callable[[], None]]:
+        """A batch that was taken is written. Returns callbacks to call without the lock."""
+        self._remove(batch)
+        return batch.outcome.resolve(base_offset)
+
+    def fail(self, batch: PendingBatch, error: Exception) -> list[Callable[[], None]]:
+        """A batch that was taken will not be tried again. Returns callbacks."""
+        self._remove(batch)
+        return batch.outcome.fail(error)
+
+    def withdraw(self, where: TopicPartition) -> PendingBatch:
+        """Remove the first batch of a partition that has none in flight; it has not ended."""
+        batch = self.take(where)
+        self._remove(batch)
+        return batch
+
+    def of_partition(self, where: TopicPartition) -> Iterable[PendingBatch]:
+        """The batches of one partition that have not ended, in order."""
+        queue = self._queues.get(where)
+        return () if queue is None else queue.batches
+
+    def put_back(self, batch: PendingBatch, retry_at: float, error: Exception) -> None:
+        """Queue a taken batch for a retry at ``retry_at``, first in its partition."""
+        queue = self._queues[TopicPartition(batch.topic, batch.partition)]
+        assert queue.under_way
+        assert queue.batches[0] is batch
+        queue.under_way = False
+        batch.retry_at = retry_at
+        batch.last_error = error
+
+    def divide(self, batch: PendingBatch) -> None:
+        """A batch that was taken is too large for its topic: its halves leave in its place.
+
+        Later batches of the topic are made no larger than a half.
+        """
+        first, second = batch.halves()
+        self.replace(batch, first, second)
+        limit = self._limits[batch.topic] = max(first.size_bytes, second.size_bytes)
+        for waiting in self._queues.values():
+            if waiting.batches[-1].topic == batch.topic:
+                waiting.batches[-1].bytes_max = limit
+
+    def replace(self, batch: PendingBatch, *parts: PendingBatch) -> None:
+        """Replace a taken batch by other batches, which are sendable at once."""
+        queue = self._queues[TopicPartition(batch.topic, batch.partition)]
+        assert queue.batches[0] is batch
+        queue.batches.popleft()
+        queue.batches.extendleft(reversed(parts))
+        queue.under_way = False
+        self._buffered_bytes += sum(part.size_bytes for part in parts) - batch.size_bytes
+
+    def expired(self, now: float) -> list[PendingBatch]:
+        """Remove and return the batches whose deadline has passed and that are not in flight."""
+        gone: list[PendingBatch] = []
+        for queue in list(self._queues.values()):
+            while queue.batches and not queue.under_way and queue.batches[0].deadline <= now:
+                batch = queue.batches[0]
+                self._remove(batch)
+                gone.append(batch)
+        return gone
+
+    def partitions(self) -> list[TopicPartition]:
+        """Partitions with batches that have not ended."""
+        return list(self._queues)
+
+    def pending(self) -> list[PendingBatch]:
+        """Every batch that has not ended, with all its records."""
+        batches = [batch for queue in self._queues.values() for batch in queue.batches]
+        for batch in batches:
+            if not batch.adding:
+                self._settle(batch)
+        return batches
+
+    def close_all(self) -> None:
+        """Let every open batch leave at once (a flush)."""
+        for queue in self._queues.values():
+            if not queue.batches[-1].closed:
+                self._close(queue.batches[-1])
+
+    def drain(self) -> list[PendingBatch]:
+        """Remove and return every batch that has not ended, those in flight too (a hard close)."""
+        gone = self.pending()
+        self._queues.clear()
+        self._buffered_bytes = 0
+        return gone
+
+    def _open_batch(self, where: TopicPartition, size_bytes: int) -> PendingBatch | None:
+        """The batch of this partition that takes so many bytes more, if there is one."""
+        queue = self._queues.get(where)
+        if queue is None:
+            return None
+        last = queue.batches[-1]
+        if last.closed:
+            return None
+        if not last.adding:
+            if last.burst is not None:
+                self._settle(last)
+            if last.size_bytes + size_bytes <= last.bytes_max:
+                return last
+        self._close(last)
+        return None
+
+    def _new_batch(self, where: TopicPartition, timestamp_ms: int, now: float) -> PendingBatch:
+        deadline = now + self._delivery_timeout_s
+        batch = PendingBatch(where.topic, where.partition, timestamp_ms, now, deadline)
+        batch.bytes_max = self.batch_limit(where.topic)
+        if self._on_opened is not None:
+            self._on_opened(batch)
+        return batch
+
+    def _take_in(self, where: TopicPartition, batch: PendingBatch, before: int) -> None:
+        """Count the bytes added to a batch that had ``before`` bytes, and queue the batch.
+
+        A signal handler may have submitted meanwhile: its records are counted, too.
+        """
+        if not before:
+            fresh = _Queue(batch)
+            queue = self._queues.setdefault(where, fresh)
+            if queue is not fresh:
+                queue.batches.append(batch)
+        self._buffered_bytes += batch.size_bytes - before
+        if batch.size_bytes >= batch.bytes_max:
+            self._close(batch)
+
+    def _settle(self, batch: PendingBatch) -> None:
+        if batch.burst is not None:
+            before = batch.size_bytes
+            batch.settle()
+            self._buffered_bytes += batch.size_bytes - before
+
+    def _close(self, batch: PendingBatch) -> None:
+        batch.closed = True
+        if not batch.adding:
+            self._settle(batch)
+        if self._on_closed is not None:
+            self._on_closed(batch.topic, batch.partition)
+
+    def _due_at(self, batch: PendingBatch) -> float:
+        if batch.closed:
+            return batch.retry_at
+        return batch.opened_at + self._linger_s
+
+    def _remove(self, batch: PendingBatch) -> None:
+        self._settle(batch)
+        where = TopicPartition(batch.topic, batch.partition)
+        queue = self._queues.get(where)
+        if queue is None or not queue.batches or queue.batches[0] is not batch:
+            raise AssertionError("a batch leaves from the front of its partition, once")
+        queue.batches.popleft()
+        queue.under_way = False
+        self._buffered_bytes -= batch.size_bytes
+        if not queue.batches:
+            del self._queues[where]
+        if not self._queues:
+            self._buffered_bytes = 0

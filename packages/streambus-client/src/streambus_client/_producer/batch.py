@@ -1,0 +1,312 @@
+"""A batch on its way: its records as columns, and where it stands."""
+
+from __future__ import annotations
+
+from itertools import groupby
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._arguments import RECORD_OVERHEAD_BYTES
+from streambus_client._producer.outcome import Outcome, Part
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from streambus_client._arguments import FlatHeaders
+    from streambus_client._producer.burst import Burst
+    from streambus_protocol import ProducerStamp
+
+_SLICE_RECORDS_MAX = 65536
+
+
+class PendingBatch:
+    """Records of one partition that travel together, as columns.
+
+    Attributes:
+        adding: whether a record is being added; see rule 5 of the accumulator.
+        burst: records that come the short way and are not in the columns yet.
+        bytes_max: it takes no more records once it has so many bytes.
+        count: how many records it has; columns may be longer after an interrupted add.
+        keys: None while no record has a key.
+        headers: None while no record has any.
+        timestamp_deltas: milliseconds after ``timestamp_ms``; None while all are 0.
+        timestamp_ms: the timestamp of the first record.
+        size_bytes: an estimate of the encoded size, compression aside.
+        pinned: runs of indexes; these records are for this partition and no other.
+        opened_at: seconds, when its first record came.
+        deadline: seconds; it fails if it is not acknowledged by then.
+        attempts: how often it was sent.
+        retry_at: seconds; not sent again before.
+        encoded: the wire form, once made; kept for retries.
+        stamp: its number, of an idempotent producer; once given, kept for retries.
+        flags: the batch flags from the stamp's sequencer.
+        topic_id: the topic's id as known when the stamp was given.
+        uncertain: whether an attempt may have been written without an answer.
+    """
+
+    __slots__ = (
+        "adding",
+        "attempts",
+        "burst",
+        "bytes_max",
+        "closed",
+        "count",
+        "deadline",
+        "encoded",
+        "flags",
+        "headers",
+        "keys",
+        "last_error",
+        "opened_at",
+        "outcome",
+        "partition",
+        "pinned",
+        "retry_at",
+        "size_bytes",
+        "stamp",
+        "timestamp_deltas",
+        "timestamp_ms",
+        "topic",
+        "topic_id",
+        "uncertain",
+        "values",
+    )
+
+    def __init__(
+        self, topic: str, partition: int, timestamp_ms: int, now: float, deadline: float
+    ) -> None:
+        self.topic = topic
+        self.partition = partition
+        self.keys: list[bytes | None] | None = None
+        self.values: list[bytes | None] = []
+        self.headers: list[FlatHeaders | None] | None = None
+        self.timestamp_deltas: list[int] | None = None
+        self.timestamp_ms = timestamp_ms
+        self.pinned: tuple[range, ...] = ()
+        self.adding = False
+        self.burst: Burst[Any] | None = None
+        self.count = 0
+        self.bytes_max = 0
+        self.size_bytes = 0
+        self.opened_at = now
+        self.deadline = deadline
+        self.closed = False
+        self.attempts = 0
+        self.retry_at = 0.0
+        self.encoded: bytes | None = None
+        self.stamp: ProducerStamp | None = None
+        self.flags = 0
+        self.topic_id = b""
+        self.uncertain = False
+        self.last_error: Exception | None = None
+        self.outcome = Outcome()
+
+    def add(
+        self,
+        key: bytes | None,
+        value: bytes | None,
+        headers: FlatHeaders | None,
+        timestamp_ms: int,
+        size_bytes: int,
+    ) -> int:
+        """Append one record; returns its index in the batch."""
+        self.adding = True
+        if self.burst is not None:
+            self._settle(self.burst)
+        index = self.count
+        self.values.append(value)
+        if self.keys is not None:
+            self.keys.append(key)
+        elif key is not None:
+            self.keys = [None] * index
+            self.keys.append(key)
+        if self.headers is not None:
+            self.headers.append(headers)
+        elif headers:
+            self.headers = [None] * index
+            self.headers.append(headers)
+        delta = timestamp_ms - self.timestamp_ms
+        if self.timestamp_deltas is not None:
+            self.timestamp_deltas.append(delta)
+        elif delta:
+            self.timestamp_deltas = [0] * index
+            self.timestamp_deltas.append(delta)
+        self.size_bytes += size_bytes
+        self.count = index + 1
+        self.adding = False
+        return index
+
+    def add_columns(
+        self,
+        keys: Sequence[bytes | None] | None,
+        values: Sequence[bytes | None],
+        timestamp_ms: int,
+        size_bytes: int,
+    ) -> int:
+        """Append many records with one timestamp; returns the index of the first."""
+        self.adding = True
+        if self.burst is not None:
+            self._settle(self.burst)
+        index = self.count
+        self._extend(keys, values, timestamp_ms, size_bytes, None)
+        self.adding = False
+        return index
+
+    def _extend(
+        self,
+        keys: Sequence[bytes | None] | None,
+        values: Sequence[bytes | None],
+        timestamp_ms: int,
+        size_bytes: int,
+        headers: Sequence[FlatHeaders | None] | None,
+    ) -> None:
+        index, added = self.count, len(values)
+        self.values.extend(values)
+        if self.keys is not None:
+            self.keys.extend([None] * added if keys is None else keys)
+        elif keys is not None:
+            self.keys = [None] * index
+            self.keys.extend(keys)
+        if self.headers is not None:
+            self.headers.extend([None] * added if headers is None else headers)
+        elif headers is not None:
+            self.headers = [None] * index
+            self.headers.extend(headers)
+        delta = timestamp_ms - self.timestamp_ms
+        if self.timestamp_deltas is not None:
+            self.timestamp_deltas.extend([delta] * added)
+        elif delta:
+            self.timestamp_deltas = [0] * index + [delta] * added
+        self.size_bytes += size_bytes
+        self.count = index + added
+
+    @property
+    def hurried(self) -> bool:
+        """Whether two of the last three records came in the same millisecond."""
+        deltas = self.timestamp_deltas
+        if deltas is None or self.count < 3:
+            return self.count > 1 and deltas is None
+        return deltas[-2] in (deltas[-1], deltas[-3])
+
+    def timestamp_of(self, index: int) -> int:
+        """The timestamp of a record, in milliseconds."""
+        return self.timestamp_ms + (self.timestamp_deltas[index] if self.timestamp_deltas else 0)
+
+    def settle(self) -> None:
+        """Take the records of the burst into the columns; again, where that was interrupted."""
+        if self.burst is not None:
+            self.adding = True
+            self._settle(self.burst)
+            self.adding = False
+
+    def _settle(self, burst: Burst[Any]) -> None:
+        """Settle a burst during ``adding``, while no other thread changes the batch."""
+        burst.close()
+        futures, values, keys, headers, size_bytes = burst.columns()
+        if values and self.count == burst.start:
+            for column in (self.values, self.keys, self.headers, self.timestamp_deltas):
+                if column is not None:
+                    del column[self.count :]
+            for index, future in enumerate(futures, burst.start):
+                future._index = index
+            self._extend(keys, values, burst.timestamp_ms, size_bytes, headers)
+        self.burst = None
+
+    def pin(self, index: int, count: int) -> None:
+        """Note that the caller chose the partition of these records, the last that were added."""
+        pinned = self.pinned
+        if pinned and pinned[-1].stop == index:
+            self.pinned = (*pinned[:-1], range(pinned[-1].start, index + count))
+        else:
+            self.pinned = (*pinned, range(index, index + count))
+
+    def halves(self) -> tuple[PendingBatch, PendingBatch]:
+        """Divide a batch of two or more records; each half is closed, and has not been sent."""
+        middle = self.count // 2
+        outcomes = self.outcome.divide((middle, self.count - middle))
+        first, second = (
+            self._part(indexes, outcome)
+            for indexes, outcome in zip(
+                (range(middle), range(middle, self.count)), outcomes, strict=True
+            )
+        )
+        first.size_bytes = min(columns_bytes(first.values, first.keys), self.size_bytes)
+        second.size_bytes = self.size_bytes - first.size_bytes
+        return first, second
+
+    @property
+    def keys_differ(self) -> bool:
+        """Whether some records have a key, and others none."""
+        return self.keys is not None and 0 < self.keys[: self.count].count(None) < self.count
+
+    def without_keyless(self) -> tuple[PendingBatch, Outcome]:
+        """Leave out the records without a key; gives the others, and the outcome of those."""
+        keys = self.keys or [None] * self.count
+        outcomes = {True: Outcome(), False: Outcome()}
+        indexes: dict[bool, list[int]] = {True: [], False: []}
+        parts = []
+        for keyed, run in groupby(range(self.count), lambda index: keys[index] is not None):
+            taken = list(run)
+            parts.append(Part(outcomes[keyed], len(indexes[keyed]), len(taken)))
+            indexes[keyed] += taken
+        for outcome in outcomes.values():
+            outcome.partition = self.outcome.partition
+        self.outcome.follow(parts)
+        kept = self._part(indexes[True], outcomes[True])
+        kept.size_bytes = min(columns_bytes(kept.values, kept.keys), self.size_bytes)
+        return kept, outcomes[False]
+
+    def _part(self, indexes: Sequence[int], outcome: Outcome) -> PendingBatch:
+        """Some records of this batch, closed and not sent yet; the caller tells their bytes."""
+        time_ms = self.timestamp_of(indexes[0])
+        part = PendingBatch(self.topic, self.partition, time_ms, self.opened_at, self.deadline)
+        part.values = [self.values[index] for index in indexes]
+        part.keys = self.keys and [self.keys[index] for index in indexes]
+        part.headers = self.headers and [self.headers[index] for index in indexes]
+        if self.timestamp_deltas:
+            part.timestamp_deltas = [self.timestamp_of(index) - time_ms for index in indexes]
+        for place, index in enumerate(indexes if self.pinned else ()):
+            if any(index in run for run in self.pinned):
+                part.pin(place, 1)
+        part.count = len(indexes)
+        part.attempts, part.last_error = self.attempts, self.last_error
+        part.closed = True
+        part.outcome = outcome
+        return part
+
+
+def slices(
+    values: Sequence[bytes | None], keys: Sequence[bytes | None] | None, batch_bytes_max: int
+) -> Iterable[tuple[int, int, int]]:
+    """Cut columns into runs that fit a batch, without work per record in Python.
+
+    Runs are cut by average size, and halved if they exceed the limit. So a run may end early, but
+    only a single record can be too large.
+
+    Yields:
+        (start, stop, size in bytes) of each run, in order.
+    """
+    total = len(values)
+    start = 0
+    while start < total:
+        stop = min(total, start + _SLICE_RECORDS_MAX)
+        while True:
+            size_bytes = columns_bytes(values[start:stop], keys and keys[start:stop])
+            if size_bytes <= batch_bytes_max or stop - start == 1:
+                break
+            fitting = int((stop - start) * batch_bytes_max / size_bytes)
+            stop = start + max(1, min(fitting, (stop - start) // 2 + (stop - start) // 4))
+        yield start, stop, size_bytes
+        start = stop
+
+
+def columns_bytes(values: Sequence[bytes | None], keys: Sequence[bytes | None] | None) -> int:
+    """Estimate the encoded size of columns, in bytes."""
+    size_bytes = len(values) * RECORD_OVERHEAD_BYTES + _lengths(values)
+    return size_bytes + _lengths(keys) if keys else size_bytes
+
+
+def _lengths(column: Sequence[bytes | None]) -> int:
+    try:
+        return sum(map(len, column))  # type: ignore[arg-type]  # None raises, and is handled
+    except TypeError:
+        return sum(len(item) for item in column if item is not None)

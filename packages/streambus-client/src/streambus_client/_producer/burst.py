@@ -1,0 +1,204 @@
+"""Plain records that follow each other within a millisecond: the short way into a batch.
+
+The lock and the checks of the general path cost several times what such a record needs. So the
+general path opens a burst after the first record of a millisecond. Any thread can then add further
+records here, without a lock.
+
+Rules:
+    1. A record comes into the list in one step, which neither another thread nor a signal handler
+       can divide. Its future has its index in the batch when the batch takes the list over.
+    2. Closing a burst and taking its list over happen under the client's lock, and in this order. A
+       thread that has added a record checks afterwards whether the burst is open. If it is not, the
+       record may have come too late: then it is not in the batch, and takes the general path.
+    3. Every unusual record takes the general path.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+
+from streambus_client._arguments import HEADER_ITEM_BYTES, RECORD_OVERHEAD_BYTES
+from streambus_client._producer.outcome import Submitted
+from streambus_protocol import HEADERS_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from contextlib import AbstractContextManager
+
+    from streambus_client._arguments import FlatHeaders
+
+Future = TypeVar("Future", bound=Submitted)
+_FIELDS = 4
+"""The list items for each record: its future, value, key and headers."""
+RECORDS_USUAL = 500
+"""A burst has room for so many records of its batch's average size. It keeps its futures alive,
+and 700 new objects start the garbage collector."""
+_UNUSUAL = None, 0
+
+
+class Burst(Generic[Future]):
+    """Records of one partition and one millisecond that come into its open batch.
+
+    Args:
+        first: the future of the record before the first one; those of this burst are like it.
+        start: how many records the batch has.
+        until: when the millisecond is over, in seconds of ``clock``.
+        clock: monotonic, in seconds.
+        bytes_max: records of so many bytes come in, and perhaps one more for each thread.
+        lock: the client's lock.
+
+    Attributes:
+        start: the index in the batch of the burst's first record.
+        timestamp_ms: the timestamp of all its records.
+    """
+
+    __slots__ = (
+        "_bytes_max",
+        "_clock",
+        "_end",
+        "_kind",
+        "_lock",
+        "_origin",
+        "_records",
+        "_room_bytes",
+        "_until",
+        "start",
+        "timestamp_ms",
+    )
+
+    def __init__(
+        self,
+        first: Future,
+        *,
+        start: int,
+        until: float,
+        clock: Callable[[], float],
+        bytes_max: int,
+        lock: AbstractContextManager[Any],
+    ) -> None:
+        self._kind = type(first)
+        self._origin = first._origin
+        _, _, self.timestamp_ms, _ = self._origin
+        self.start = start
+        self._until = until
+        self._clock = clock
+        self._bytes_max = self._room_bytes = bytes_max
+        self._lock = lock
+        self._records: list[Any] = []
+        self._end: int | None = None
+
+    def add(self, value: object, key: object, headers: Any) -> Future | None:
+        """Take a record over; None if it has to take the general path."""
+        if type(value) is not bytes:
+            return None
+        size_bytes, flat = RECORD_OVERHEAD_BYTES + len(value), None
+        if key is not None:
+            if type(key) is not bytes:
+                return None
+            size_bytes += len(key)
+        if headers:
+            flat, headers_bytes = _plain_headers(headers)
+            if flat is None:
+                return None
+            size_bytes += headers_bytes
+        records, clock, kind = self._records, self._clock, self._kind
+        if clock() >= self._until or size_bytes > self._room_bytes:
+            return None
+        self._room_bytes -= size_bytes
+        future = kind()
+        future._origin = self._origin
+        future._index = 0
+        records += (future, value, key, flat)
+        if self._until > 0.0 or self._came_in_time(future):
+            return future
+        return None
+
+    def close(self) -> None:
+        """Let no further record in. Under the lock; repeat it where it was interrupted."""
+        self._until = -math.inf
+        if self._end is None:
+            self._end = len(self._records)
+
+    def columns(self) -> BurstColumns:
+        """The records of a closed burst."""
+        taken = self._records[: self._end]
+        keys, headers = taken[2::_FIELDS], taken[3::_FIELDS]
+        return BurstColumns(
+            taken[::_FIELDS],
+            taken[1::_FIELDS],
+            None if keys.count(None) == len(keys) else keys,
+            None if headers.count(None) == len(headers) else headers,
+            self._bytes_max - self._room_bytes,
+        )
+
+    def _came_in_time(self, future: Future) -> bool:
+        with self._lock:
+            self.close()
+            return any(each is future for each in self._records[: self._end])
+
+
+def _plain_headers(headers: Any) -> tuple[FlatHeaders | None, int]:
+    """Check, flatten and measure usual headers in one pass; None leaves them to the general way."""
+    if type(headers) is dict:
+        headers = headers.items()
+    elif type(headers) is not list and type(headers) is not tuple:
+        return _UNUSUAL
+    flat: FlatHeaders = []
+    size_bytes = 0
+    for pair in headers:
+        if type(pair) is not tuple or len(pair) != 2:
+            return _UNUSUAL
+        name, value = pair
+        if type(name) is not str or type(value) is not bytes or not name.isprintable():
+            return _UNUSUAL
+        size_bytes += len(name) + len(value)
+        flat += pair
+    if len(headers) > HEADERS_MAX:
+        return _UNUSUAL
+    return flat, size_bytes + HEADER_ITEM_BYTES * len(flat)
+
+
+class BurstColumns(NamedTuple):
+    """The records of a burst, a column each; None where no record has anything.
+
+    ``size_bytes`` is their estimated size. It may include records that came too late.
+    """
+
+    futures: list[Submitted]
+    values: list[bytes | None]
+    keys: list[bytes | None] | None
+    headers: list[FlatHeaders | None] | None
+    size_bytes: int
+
+
+class Bursts(Generic[Future]):
+    """The bursts of a topic with several partitions.
+
+    Args:
+        choose: gives the partition, of a key and the count of partitions.
+        count: the number of partitions.
+
+    Attributes:
+        count: the number of partitions.
+        keyless: where a record without a key belongs now.
+        keyed: by partition, where records with a key belong.
+    """
+
+    __slots__ = ("_choose", "count", "keyed", "keyless")
+
+    def __init__(self, choose: Callable[[bytes, int], int], count: int) -> None:
+        self._choose = choose
+        self.count = count
+        self.keyless: Burst[Future] | None = None
+        self.keyed: dict[int, Burst[Future]] = {}
+
+    def add(self, value: object, key: object, headers: Any) -> Future | None:
+        """Take a record over; None if it has to take the general path."""
+        if key is None:
+            burst = self.keyless
+        elif type(key) is bytes:
+            burst = self.keyed.get(self._choose(key, self.count))
+        else:
+            return None
+        return None if burst is None else burst.add(value, key, headers)

@@ -1,0 +1,541 @@
+"""The decisions that both producers share: partitions, sizes, batches, unreported failures.
+
+Pure, and not thread-safe: the shells hold their lock around every call.
+"""
+
+from __future__ import annotations
+
+import math
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from streambus_client._arguments import (
+    RECORD_OVERHEAD_BYTES,
+    check_bytes,
+    check_topic,
+    column_of,
+    header_bytes,
+    headers_of,
+)
+from streambus_client._network.operations import (
+    Operation,
+    Patience,
+    Pause,
+    Session,
+    ask_any,
+    at_leader,
+    confirm_missing,
+    partition_count,
+    refresh,
+)
+from streambus_client._options import REQUEST_OVERHEAD_BYTES, UNANSWERED_AGE_S_MAX, ProducerOptions
+from streambus_client._producer.accumulator import Accumulator
+from streambus_client._producer.batch import PendingBatch, slices
+from streambus_client._producer.burst import RECORDS_USUAL, Burst, Bursts
+from streambus_client._producer.idempotence import SEQUENCE_CODES, Sequencer, Verdict, judge
+from streambus_client._producer.partitioners import chosen_alone, make_partitioner
+from streambus_client._producer.sender import Sender
+from streambus_client._types import Headers, TopicPartition
+from streambus_client.errors import (
+    BrokerError,
+    ClientClosedError,
+    ClientError,
+    InvalidArgumentError,
+    OtherProcessError,
+    RecordTooLargeError,
+    error_for,
+    no_partition,
+)
+from streambus_protocol import (
+    FRAME_BYTES_MAX,
+    NO_PRODUCER,
+    ErrorCode,
+    InitProducerIdRequest,
+    ProducePartition,
+    ProduceRequest,
+    ProduceResponse,
+    ProducerStamp,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from contextlib import AbstractContextManager
+
+    from streambus_client._arguments import FlatHeaders
+    from streambus_client._producer.outcome import Submitted
+
+GIVE_WAY_S = 0.0005
+"""How long a submitting program waits for a background that is behind: see ``gives_way``."""
+_GIVE_WAY_EVERY_S = 0.002
+_UNSEEN_MAX = 100
+RECORD_BYTES_MAX = FRAME_BYTES_MAX - REQUEST_OVERHEAD_BYTES
+
+
+class Run(NamedTuple):
+    """Records of one partition that fit a batch.
+
+    Attributes:
+        where: the partition.
+        keys: a column, or None.
+        values: a column.
+        size_bytes: as estimated.
+        pinned: whether the caller chose the partition.
+    """
+
+    where: TopicPartition
+    keys: Sequence[bytes | None] | None
+    values: Sequence[bytes | None]
+    size_bytes: int
+    pinned: bool = False
+
+
+class ProducerCore:
+    """Partitioner, accumulator and sender of one producer.
+
+    Args:
+        session: the client's session.
+        options: the producer's options.
+
+    Attributes:
+        bursts: the short way into open batches, by topic; see ``_burst``.
+        new_sequencer: gets the numbers of submitted batches, until a deadline.
+    """
+
+    def __init__(self, session: Session, options: ProducerOptions) -> None:
+        self.session = session
+        session.creates = True
+        self.options = options
+        self.partitioner = make_partitioner(options.partitioner, session.options.random)
+        self.accumulator = Accumulator(
+            linger_s=options.linger_s,
+            batch_bytes_max=options.batch_bytes_max,
+            buffer_bytes_max=options.buffer_bytes_max,
+            delivery_timeout_s=options.delivery_timeout_s,
+            on_closed=self.partitioner.batch_closed,
+            on_opened=self._watch,
+        )
+        choose = self.partitioner.partition
+        self.sender = Sender(session, self.accumulator, options, choose)
+        self.bursts: dict[str, Burst[Any] | Bursts[Any]] = {}
+        self._unseen: list[PendingBatch] = []
+        self._gives_way_at = -math.inf
+        self._age_s_max = session.options.metadata_age_s_max
+        if options.acks == 0:
+            self._age_s_max = min(self._age_s_max, UNANSWERED_AGE_S_MAX)
+        self.ack_timeout_ms = int(session.options.request_timeout_s * 1000)
+        self.new_sequencer: Callable[[float, float], Operation[Sequencer]] = partial(
+            new_sequencer, session
+        )
+
+    def get_sequencer(self, deadline: float, attempt_s_min: float) -> Operation[None]:
+        """Get the sender's sequencer; the timeouts are as in `ask_any`.
+
+        The operation's last step hands it over. A step later, another transaction may be open.
+        """
+        self.sender.sequencer = yield from self.new_sequencer(deadline, attempt_s_min)
+
+    def fresh_until(self, topic: str) -> float:
+        """When a topic's metadata becomes too old, in seconds; infinite where there is none."""
+        cluster = self.session.cluster
+        route = cluster.topics.get(topic)
+        return math.inf if route is None else route.fetched_at + cluster.age_s_max(self._age_s_max)
+
+    def place(
+        self, topic: str, key: bytes | None, partition: int | None, count: int
+    ) -> TopicPartition:
+        """Choose the partition of one record.
+
+        Raises:
+            PartitionNotFoundError: an explicit partition does not exist.
+        """
+        if partition is None:
+            return TopicPartition(topic, self.partitioner.partition(topic, key, count))
+        if not 0 <= partition < count:
+            raise no_partition(TopicPartition(topic, partition), count)
+        return TopicPartition(topic, partition)
+
+    def append(
+        self,
+        where: TopicPartition,
+        key: bytes | None,
+        value: bytes | None,
+        headers: FlatHeaders | None,
+        timestamp_ms: int,
+        size_bytes: int,
+        *,
+        pinned: bool = False,
+    ) -> tuple[PendingBatch, int]:
+        """Add one record; the shell has waited for room. Pinned: the caller chose its partition."""
+        now = self.session.clock()
+        batch, index = self.accumulator.append(
+            where, key, value, headers, timestamp_ms, size_bytes, now
+        )
+        if pinned:
+            batch.pin(index, 1)
+        return batch, index
+
+    def gives_way(self, where: TopicPartition) -> bool:
+        """Whether a program that submits should wait until a batch ends, for `GIVE_WAY_S` at most.
+
+        A program that never waits lets the background run once in 5 ms, in a thread or on an event
+        loop. Each batch needs several such turns. The records would pile up in the buffer, while
+        the broker idles.
+        """
+        if not self.accumulator.is_behind(where) or self.session.clock() < self._gives_way_at:
+            return False
+        self._gives_way_at = self.session.clock() + _GIVE_WAY_EVERY_S
+        return True
+
+    def open_burst(
+        self,
+        batch: PendingBatch,
+        first: Submitted,
+        key: bytes | None,
+        until: float,
+        clock: Callable[[], float],
+        lock: AbstractContextManager[Any],
+    ) -> None:
+        """Open the fast path for the next records, if they arrive quickly enough.
+
+        Args:
+            batch: where it is.
+            first: its future.
+            key: its key.
+            until: when its millisecond is over, in seconds of the clock.
+            clock: monotonic, in seconds.
+            lock: the client's lock.
+        """
+        topic = batch.topic
+        count = self.session.cluster.partition_count(topic) or 0
+        if not batch.hurried or not chosen_alone(self.options.partitioner, key, count):
+            return
+        usual_bytes = RECORDS_USUAL * batch.size_bytes // batch.count
+        bytes_max = min(self.accumulator.burst_room(batch), usual_bytes)
+        if bytes_max <= 0:
+            return
+        burst = Burst(
+            first, start=batch.count, until=until, clock=clock, bytes_max=bytes_max, lock=lock
+        )
+        if batch.burst is not None or batch.count != burst.start or batch.closed or batch.adding:
+            return  # a signal handler has submitted meanwhile
+        batch.burst = burst
+        if count == 1:
+            self.bursts[topic] = burst
+            return
+        bursts = self.bursts.get(topic)
+        if not isinstance(bursts, Bursts) or bursts.count != count:
+            choose = partial(self.partitioner.partition, topic)
+            bursts = self.bursts[topic] = Bursts(choose, count)
+        bursts.keyed[batch.partition] = burst
+        if key is None:
+            bursts.keyless = burst
+
+    def extend(self, run: Run, timestamp_ms: int) -> tuple[PendingBatch, int]:
+        """Add a run of records; the shell has waited for room."""
+        now = self.session.clock()
+        batch, index = self.accumulator.extend(
+            run.where, run.keys, run.values, timestamp_ms, run.size_bytes, now
+        )
+        if run.pinned:
+            batch.pin(index, len(run.values))
+        return batch, index
+
+    def runs(
+        self,
+        topic: str,
+        values: Sequence[bytes | None],
+        keys: Sequence[bytes | None] | None,
+        partition: int | None,
+        count: int,
+    ) -> list[Run]:
+        """Divide columns over the partitions and cut them to batches.
+
+        Without keys whole slices go to one partition, without work per record.
+
+        Raises:
+            RecordTooLargeError: a record fits no request.
+            PartitionNotFoundError: an explicit partition does not exist.
+        """
+        batch_bytes_max = self.accumulator.batch_limit(topic)
+        if partition is not None or count == 1 or keys is None:
+            runs = []
+            for start, stop, size_bytes in slices(values, keys, batch_bytes_max):
+                where = self.place(topic, None, partition, count)
+                if size_bytes > RECORD_BYTES_MAX:
+                    raise too_large(topic, size_bytes)
+                part = None if keys is None else keys[start:stop]
+                runs.append(Run(where, part, values[start:stop], size_bytes, partition is not None))
+                if partition is None:
+                    self.partitioner.batch_closed(topic, where.partition)
+            return runs
+        choose = self.partitioner.partition
+        groups: dict[int, tuple[list[bytes | None], list[bytes | None]]] = {}
+        for key, value in zip(keys, values, strict=True):
+            number = choose(topic, key, count)
+            group = groups.get(number)
+            if group is None:
+                group = groups[number] = ([], [])
+            group[0].append(key)
+            group[1].append(value)
+        runs = [
+            Run(TopicPartition(topic, number), part[start:stop], column[start:stop], size_bytes)
+            for number, (part, column) in groups.items()
+            for start, stop, size_bytes in slices(column, part, batch_bytes_max)
+        ]
+        for run in runs:
+            if run.size_bytes > RECORD_BYTES_MAX:
+                raise too_large(topic, run.size_bytes)
+        return runs
+
+    def unseen(self) -> tuple[int, Exception | None]:
+        """Tell, once, of failures that no future was asked about: how many records, and why."""
+        failed = [batch for batch in self._unseen if not batch.outcome.observed]
+        self._unseen.clear()
+        for batch in failed:
+            batch.outcome.observed = True
+        return sum(batch.count for batch in failed), failed[0].outcome.error if failed else None
+
+    def raise_unseen(self) -> None:
+        """Raise, once, the first failure that no future was asked about."""
+        _, error = self.unseen()
+        if error is not None:
+            raise error
+
+    def abandon(self, error: ClientError) -> list[Callable[[], None]]:
+        """End every batch that has not ended, for a hard close. Returns callbacks."""
+        callbacks: list[Callable[[], None]] = []
+        for batch in self.accumulator.drain():
+            callbacks += batch.outcome.fail(error)
+        self.sender.abandoned()
+        return callbacks
+
+    def close(self) -> list[Callable[[], None]]:
+        """Abandon the pending records of a closed producer, and log it. Returns callbacks."""
+        left = sum(batch.count for batch in self.accumulator.pending())
+        if left:
+            self.session.warn(
+                f"the producer was closed before {left} submitted record(s) were acknowledged; "
+                "they may be lost"
+            )
+        return self.abandon(
+            ClientClosedError("the producer was closed before the record was acknowledged")
+        )
+
+    def leave_to_parent(self) -> None:
+        """End, in a forked child, the futures of what the parent will send. No callback runs."""
+        for batch in self.accumulator.drain():
+            if not batch.outcome.done:
+                batch.outcome.fail(
+                    OtherProcessError(
+                        "the record was submitted before the fork: the parent process sends it"
+                    )
+                )
+
+    def _watch(self, batch: PendingBatch) -> None:
+        batch.outcome.on_failure = partial(self._note_failure, batch)
+
+    def _note_failure(self, batch: PendingBatch) -> None:
+        if len(self._unseen) >= _UNSEEN_MAX:
+            self._unseen = [each for each in self._unseen if not each.outcome.observed]
+        if not batch.outcome.observed and len(self._unseen) < _UNSEEN_MAX:
+            self._unseen.append(batch)
+
+
+def count_for(
+    session: Session, topic: str, partition: int | None, deadline: float
+) -> Operation[int]:
+    """As ``partition_count``; asks again if the cached metadata lacks the named partition."""
+    known = session.cluster.partition_count(topic)
+    if partition is not None and partition >= (known or 0):
+        yield from refresh(session, [topic], deadline)
+        yield from confirm_missing(session, [TopicPartition(topic, partition)], deadline)
+    return (yield from partition_count(session, topic, deadline))
+
+
+def take_record(
+    topic: str, value: bytes | None, key: bytes | None, headers: Headers | None
+) -> tuple[int, FlatHeaders | None]:
+    """Check one record, and take its headers over.
+
+    Returns:
+        Its encoded size, in bytes and estimated, and its headers.
+
+    Raises:
+        InvalidArgumentError: topic, value, key or headers are of a wrong type.
+        RecordTooLargeError: no broker could accept it in one request.
+    """
+    if type(topic) is not str or not topic:
+        check_topic(topic)  # asked for each record: a call only where something is wrong
+    size_bytes = RECORD_OVERHEAD_BYTES
+    if value is not None:
+        if type(value) is not bytes:
+            check_bytes("value", value)
+        size_bytes += len(value)
+    if key is not None:
+        if type(key) is not bytes:
+            check_bytes("key", key)
+        size_bytes += len(key)
+    flat = None
+    if headers:
+        flat = headers_of(headers)
+        size_bytes += header_bytes(flat)
+    if size_bytes > RECORD_BYTES_MAX:
+        raise too_large(topic, size_bytes)
+    return size_bytes, flat
+
+
+def take_columns(
+    topic: str, values: Sequence[bytes | None], keys: Sequence[bytes | None] | None
+) -> tuple[Sequence[bytes | None], Sequence[bytes | None] | None]:
+    """Check columns as a whole, and take them over: values, and keys.
+
+    Raises:
+        InvalidArgumentError: a wrong type somewhere, or columns of different lengths.
+    """
+    check_topic(topic)
+    taken_values = column_of("values", values)
+    if keys is None:
+        return taken_values, None
+    taken_keys = column_of("keys", keys)
+    if len(taken_keys) != len(taken_values):
+        raise InvalidArgumentError(
+            "keys", f"has {len(taken_keys)} entries beside {len(taken_values)} values"
+        )
+    return taken_values, taken_keys
+
+
+def too_large(topic: str, size_bytes: int) -> RecordTooLargeError:
+    """The error for a record that fits no request."""
+    return RecordTooLargeError(
+        ErrorCode.MESSAGE_TOO_LARGE,
+        f"topic {topic!r}",
+        f"a record of about {size_bytes} bytes fits no request of at most {FRAME_BYTES_MAX}; "
+        "split it, or store it elsewhere and send a reference",
+    )
+
+
+class OneRecord(NamedTuple):
+    """A single record on its way, outside of the batches.
+
+    Attributes:
+        where: its partition.
+        encode: makes its batch; of an idempotent producer, under the number given.
+        acks: as on the wire.
+        timeout_ms: for the acknowledgement.
+        deadline: when to give up, in seconds of the session's clock.
+        retries_max: attempts after the first; None is without limit.
+        topic_id: the topic's id as known when the record was first sent.
+    """
+
+    where: TopicPartition
+    encode: Callable[[ProducerStamp], bytes]
+    acks: int
+    timeout_ms: int
+    deadline: float
+    retries_max: int | None
+    topic_id: bytes
+
+
+def send_one(session: Session, record: OneRecord) -> Operation[int]:
+    """Send a record to its leader, retrying until the deadline.
+
+    Returns:
+        Its offset; -1 with ``acks=0``.
+    """
+    return (yield from _send_batch(session, record, NO_PRODUCER, None))
+
+
+def send_numbered(
+    session: Session, record: OneRecord, sequencer: Sequencer, stamp: ProducerStamp | None
+) -> Operation[int]:
+    """Send a record to its leader until the deadline, so that it is written once.
+
+    Args:
+        session: the client's session.
+        record: the record to send.
+        sequencer: for this send alone. A caller that gives the record up must restart it.
+        stamp: the stamp of an earlier attempt with an unknown outcome; None for a first attempt.
+
+    Returns:
+        Its offset; -1 where it is written and the brokers do not remember its offset.
+    """
+    uncertain = stamp is not None
+
+    def attempt_failed() -> None:
+        nonlocal uncertain
+        uncertain = True
+
+    with Patience(session, str(record.where), record.deadline) as patience:
+        while True:
+            if stamp is None:
+                if sequencer.exhausted:
+                    sequencer = yield from new_sequencer(session, record.deadline)
+                stamp = sequencer.stamp(record.where, 1)
+            try:
+                return (yield from _send_batch(session, record, stamp, attempt_failed))
+            except BrokerError as error:
+                if error.code not in SEQUENCE_CODES:
+                    raise
+                if session.cluster.topic_id(record.where.topic) != record.topic_id:
+                    uncertain = False  # any earlier write went to a topic that is now deleted
+                verdict = judge(error.code, uncertain=uncertain)
+                if verdict is Verdict.WRITTEN:
+                    return -1
+                if verdict is Verdict.UNKNOWN:
+                    raise
+                sequencer.refused(record.where, error.code)
+                stamp, uncertain = None, False
+                yield patience.pause(error)
+
+
+def _send_batch(
+    session: Session,
+    record: OneRecord,
+    stamp: ProducerStamp,
+    on_failure: Callable[[], None] | None,
+) -> Operation[int]:
+    where, acks = record.where, record.acks
+    batch = ProducePartition(where.topic, where.partition, record.encode(stamp))
+    answer: ProduceResponse | None = yield from at_leader(
+        session,
+        where,
+        ProduceRequest(acks, record.timeout_ms, (batch,)),
+        produced_code if acks else lambda _: (0, None),
+        record.deadline,
+        retries_max=record.retries_max,
+        answered=acks != 0,
+        repeatable=stamp is not NO_PRODUCER,
+        on_failure=on_failure,
+    )
+    if answer is None:
+        return -1
+    if answer.throttle_ms:  # over the user's quota: the broker says how long to wait
+        yield Pause(answer.throttle_ms / 1000)
+    return answer.partitions[0].base_offset
+
+
+def new_sequencer(
+    session: Session, deadline: float, attempt_s_min: float = 0.0
+) -> Operation[Sequencer]:
+    """Request a producer id from the cluster; the timeouts are as in `ask_any`.
+
+    Raises:
+        ClientError: no broker gave one before the deadline, or it was refused for good.
+    """
+    request = InitProducerIdRequest(NO_PRODUCER.producer_id, NO_PRODUCER.producer_epoch)
+    with Patience(session, "a producer id", deadline) as patience:
+        while True:
+            answer, _ = yield from ask_any(session, request, deadline, attempt_s_min)
+            if not answer.error:
+                return Sequencer(answer.producer_id, answer.producer_epoch)
+            failure = error_for(answer.error, "a producer id", answer.detail or "")
+            if not failure.retriable:
+                raise failure
+            yield patience.pause(failure)
+
+
+def produced_code(answer: ProduceResponse) -> tuple[int, str | None]:
+    """The code and detail in the answer about one partition."""
+    if len(answer.partitions) != 1:
+        return int(ErrorCode.MALFORMED_REQUEST), "the broker answered for other partitions"
+    return answer.partitions[0].error, answer.partitions[0].detail

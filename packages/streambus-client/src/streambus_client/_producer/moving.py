@@ -1,0 +1,81 @@
+"""Reroute records whose partition is gone, because the topic was re-created with fewer.
+
+A record with a key goes where its key belongs now, one without wherever there is room. A record for
+which the caller chose the partition is refused: only the caller knows what that choice meant.
+"""
+
+from __future__ import annotations
+
+from itertools import repeat
+from typing import TYPE_CHECKING
+
+from streambus_client._arguments import RECORD_OVERHEAD_BYTES, header_bytes
+from streambus_client._producer.outcome import Outcome, Part
+from streambus_client._types import TopicPartition
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_client._producer.accumulator import Accumulator
+    from streambus_client._producer.batch import PendingBatch
+    from streambus_client.errors import ClientError
+
+
+def move(
+    batch: PendingBatch,
+    accumulator: Accumulator,
+    choose: Callable[[bytes | None], int],
+    gone: ClientError,
+) -> list[Callable[[], None]]:
+    """Spread the records of a batch over the partitions that there are.
+
+    Args:
+        batch: withdrawn from the accumulator, and not ended.
+        accumulator: takes the records up again; they keep their deadline.
+        choose: gives the partition for a key.
+        gone: why records that are for this partition alone end here.
+
+    Returns:
+        Callbacks to call without the lock.
+    """
+    try:
+        places = [choose(key) for key in batch.keys or repeat(None, batch.count)]
+    except Exception as error:  # noqa: BLE001 - a partitioner of the caller's
+        return batch.outcome.fail(error)
+    refused = Outcome()
+    parts: list[Part] = []
+    refused_count = 0
+    for index in range(batch.count):
+        if any(index in run for run in batch.pinned):
+            outcome, start = refused, refused_count
+            refused_count += 1
+        else:
+            where = TopicPartition(batch.topic, places[index])
+            outcome, start = _move_one(batch, index, accumulator, where)
+        last = parts[-1] if parts else None
+        if last is not None and last.outcome is outcome and last.start + last.length == start:
+            parts[-1] = last._replace(length=last.length + 1)
+        else:
+            parts.append(Part(outcome, start, 1))
+    batch.outcome.follow(parts)
+    return refused.fail(gone)
+
+
+def _move_one(
+    batch: PendingBatch,
+    index: int,
+    accumulator: Accumulator,
+    where: TopicPartition,
+) -> tuple[Outcome, int]:
+    """Add one record again; gives the outcome of its batch, and its index there."""
+    key = batch.keys[index] if batch.keys is not None else None
+    value = batch.values[index]
+    headers = batch.headers[index] if batch.headers is not None else None
+    timestamp_ms = batch.timestamp_of(index)
+    size_bytes = RECORD_OVERHEAD_BYTES + len(key or b"") + len(value or b"")
+    size_bytes += header_bytes(headers) if headers else 0
+    taken, start = accumulator.append(
+        where, key, value, headers, timestamp_ms, size_bytes, batch.opened_at
+    )
+    taken.outcome.partition = where.partition
+    return taken.outcome, start

@@ -1,0 +1,484 @@
+"""A producer's background decisions: which batches to send, and how to handle answers.
+
+Rules:
+    1. Pure, and not thread-safe: the shell calls it under its lock, and calls the returned
+       callbacks without it.
+    2. One request per broker is in flight at a time; it carries a batch of every partition that is
+       due and led there.
+    3. A batch that was given out comes back exactly once, by ``succeeded`` or ``failed``.
+    4. A batch ends with its offset, with the first error that is not retriable, or with
+       ``DeliveryTimedOutError`` at its deadline. Nothing else ends it, so no future is lost.
+    5. A batch that is too large for its topic is divided and sent again (KIP-126). A single
+       oversized record fails alone.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from streambus_client._backoff import Backoff, wait_before_retry_s
+from streambus_client._network.metadata import OUTDATED_CODES
+from streambus_client._network.operations import (
+    NO_ANSWER,
+    answer_timeout_s,
+    connect_patience_s,
+    look_for,
+)
+from streambus_client._options import REQUEST_OVERHEAD_BYTES, ProducerOptions
+from streambus_client._producer.idempotence import SEQUENCE_CODES, Verdict, judge
+from streambus_client._producer.moving import move
+from streambus_client._types import TopicPartition
+from streambus_client.errors import (
+    ClientError,
+    DeliveryTimedOutError,
+    ProtocolViolationError,
+    error_for,
+    no_partition,
+)
+from streambus_protocol import (
+    FRAME_BYTES_MAX,
+    ErrorCode,
+    ProducePartition,
+    ProduceRequest,
+    ProduceResponse,
+)
+
+if TYPE_CHECKING:
+    from streambus_client._network.metadata import ClusterView
+    from streambus_client._network.operations import Look, Session
+    from streambus_client._producer.accumulator import Accumulator
+    from streambus_client._producer.batch import PendingBatch
+    from streambus_client._producer.idempotence import Sequencer
+
+Callbacks = list[Callable[[], None]]
+CallResult = ProduceResponse | ClientError | None
+
+_LOOK_AROUND_S = 0.1
+_PAUSE_S_MIN = 0.001
+_OVERDUE_PAUSE_S = 0.02
+_PER_PARTITION_BYTES = 300
+"""The most that one partition's name and framing add to a request."""
+
+
+@dataclass(slots=True)
+class ProduceCall:
+    """One request for one broker.
+
+    Attributes:
+        node_id: the broker.
+        batches: in the order of the request; encoded by the shell before ``request``.
+    """
+
+    node_id: int
+    batches: list[PendingBatch]
+
+    def request(self, acks: int, timeout_ms: int) -> ProduceRequest:
+        """The message; every batch has its ``encoded``."""
+        return ProduceRequest(
+            acks,
+            timeout_ms,
+            tuple(
+                ProducePartition(batch.topic, batch.partition, batch.encoded or b"")
+                for batch in self.batches
+            ),
+        )
+
+
+class Sender:
+    """Moves batches from the accumulator to the leaders' answers.
+
+    Args:
+        session: for the cluster, the backoff and the options.
+        accumulator: the producer's accumulator.
+        options: the producer's options.
+        choose: gives the partition for a topic, a key and the number of partitions.
+
+    Attributes:
+        sequencer: numbers the batches of an idempotent producer, once the shell has got it.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        accumulator: Accumulator,
+        options: ProducerOptions,
+        choose: Callable[[str, bytes | None, int], int],
+    ) -> None:
+        self._session = session
+        self._accumulator = accumulator
+        self._options = options
+        self._request_bytes_max = FRAME_BYTES_MAX - REQUEST_OVERHEAD_BYTES
+        self._choose = choose
+        self._busy: set[int] = set()
+        self._resting_until: dict[int, float] = {}  # brokers that asked for a pause (quotas)
+        self._backoffs: dict[TopicPartition, Backoff] = {}
+        self.sequencer: Sequencer | None = None
+
+    @property
+    def _cluster(self) -> ClusterView:
+        return self._session.cluster
+
+    def needs_sequencer(self, now: float) -> bool:
+        """Whether batches are due that cannot be numbered yet: nothing is taken before they can."""
+        return not self._can_number and bool(self._accumulator.sendable(now))
+
+    @property
+    def _can_number(self) -> bool:
+        if not self._options.idempotent:
+            return True
+        return self.sequencer is not None and not self.sequencer.exhausted
+
+    def nodes_due(self, now: float) -> set[int]:
+        """Brokers with batches to send and no request in flight."""
+        if not self._can_number:
+            return set()
+        nodes = {self._cluster.leader(where) for where in self._accumulator.sendable(now)}
+        resting = {node for node, until in self._resting_until.items() if until > now}
+        return {node for node in nodes if node is not None} - self._busy - resting
+
+    def topics_without_leader(self, now: float) -> list[str]:
+        """Topics with due batches whose leader is not known: ask for metadata."""
+        return sorted(
+            {
+                where.topic
+                for where in self._accumulator.sendable(now)
+                if self._cluster.leader(where) is None
+            }
+        )
+
+    def pause_s(self, now: float) -> float | None:
+        """How long an idle loop may sleep unless it is woken; None for no limit.
+
+        A due batch that was not taken waits for a leader, a producer id or an answer. Each of these
+        wakes all loops. A leader that another request has found is noticed soon.
+        """
+        due = self._accumulator.next_due(after=now)
+        pause_s = None if due is None else max(due - now, _PAUSE_S_MIN)
+        if self._accumulator.sendable(now):
+            return _OVERDUE_PAUSE_S if pause_s is None else min(pause_s, _OVERDUE_PAUSE_S)
+        return pause_s
+
+    def time_to_look(self, now: float) -> tuple[float, float]:
+        """The deadline of a request for leaders or a producer id, and the seconds of one attempt.
+
+        Retries end soon, because other batches may be due. An attempt that has begun lasts long
+        enough for a broker far away, unless a batch expires before.
+        """
+        attempt_s = min(self._session.attempt_s, self._accumulator.next_expiry() - now)
+        return now + _LOOK_AROUND_S, max(attempt_s, _LOOK_AROUND_S)
+
+    def take(self, node_id: int, now: float) -> ProduceCall | None:
+        """Give out the next request for a broker; None if it has none now or one in flight."""
+        if node_id in self._busy or not self._can_number:
+            return None
+        if self._resting_until.get(node_id, 0.0) > now:
+            return None
+        room = self._request_bytes_max
+        batches: list[PendingBatch] = []
+        # A record larger than a batch goes first: behind busy partitions it might never fit.
+        for where in sorted(self._accumulator.sendable(now), key=self._is_usual):
+            if self._cluster.leader(where) != node_id:
+                continue
+            if batches and self._next_bytes(where) > room:
+                continue
+            batch = self._accumulator.take(where)
+            self._number(batch)
+            batches.append(batch)
+            room -= batch.size_bytes + _PER_PARTITION_BYTES
+            if room < self._options.batch_bytes_max:
+                break
+        if not batches:
+            return None
+        self._busy.add(node_id)
+        return ProduceCall(node_id, batches)
+
+    def _next_bytes(self, where: TopicPartition) -> int:
+        return next(iter(self._accumulator.of_partition(where))).size_bytes
+
+    def _is_usual(self, where: TopicPartition) -> bool:
+        return self._next_bytes(where) <= self._options.batch_bytes_max
+
+    def patience_s(self, call: ProduceCall, now: float) -> float:
+        """How long to wait for this call's answer: no longer than any of its batches lives.
+
+        Numbered batches may be sent twice without harm: they do not wait long for a silent leader.
+        """
+        last = max(batch.deadline for batch in call.batches)
+        failures = max(batch.attempts for batch in call.batches) - 1
+        repeatable = self._options.repeatable
+        timeout_s = answer_timeout_s(self._session.options, failures, repeatable=repeatable)
+        return min(timeout_s, max(last - now, 0.05))
+
+    def connect_patience_s(self, call: ProduceCall) -> float:
+        """How long connecting for this call may take, in seconds: another may lead soon."""
+        if self._options.retries_max == 0:
+            return math.inf
+        return connect_patience_s(max(batch.attempts for batch in call.batches) - 1)
+
+    def look(self, call: ProduceCall) -> Look | None:
+        """How to find out, while the answer is overdue, whether it need not be waited for.
+
+        None if only the answer can reveal the batches' outcome.
+        """
+        address = self._cluster.brokers.get(call.node_id)
+        if address is None or self._options.retries_max == 0:
+            return None
+        partitions = [TopicPartition(batch.topic, batch.partition) for batch in call.batches]
+        failures = max(batch.attempts for batch in call.batches) - 1
+        repeatable = self._options.repeatable
+        return look_for(self._session, address, partitions, failures, repeatable=repeatable)
+
+    def encode_ahead(self, call: ProduceCall) -> PendingBatch | None:
+        """A batch that will follow this call's and is not encoded yet."""
+        for batch in call.batches:
+            follower = self._accumulator.peek_closed(TopicPartition(batch.topic, batch.partition))
+            if follower is not None and follower.encoded is None and self._can_number:
+                self._number(follower)
+                return follower
+        return None
+
+    def unencodable(self, call: ProduceCall, batch: PendingBatch, error: ClientError) -> Callbacks:
+        """A batch of a call that was not sent yet cannot be encoded: it ends here."""
+        call.batches.remove(batch)
+        return self._give_up(batch, error)
+
+    def abandoned(self) -> None:
+        """Every batch has ended: no broker has to answer before it is sent another."""
+        self._busy.clear()
+
+    def report(self, call: ProduceCall, result: CallResult, now: float) -> Callbacks:
+        """A call has ended with an answer or an error, or became empty before it was sent."""
+        if not call.batches:
+            self._busy.discard(call.node_id)
+            return []
+        if isinstance(result, ClientError):
+            return self.failed(call, result, now)
+        return self.succeeded(call, result, now)
+
+    def succeeded(self, call: ProduceCall, answer: ProduceResponse | None, now: float) -> Callbacks:
+        """A broker answered; with ``acks=0`` the answer is None, and sent counts as written."""
+        self._busy.discard(call.node_id)
+        if answer is None:
+            return [
+                callback
+                for batch in call.batches
+                if not batch.outcome.done
+                for callback in self._accumulator.acknowledge(batch, -1)
+            ]
+        if answer.throttle_ms:
+            self._resting_until[call.node_id] = now + answer.throttle_ms / 1000
+        if len(answer.partitions) != len(call.batches):
+            problem = ProtocolViolationError(
+                "a broker answered for other partitions than were sent"
+            )
+            return self._end(call.batches, problem, now)
+        callbacks: Callbacks = []
+        for batch, result in zip(call.batches, answer.partitions, strict=True):
+            if batch.outcome.done:  # abandoned by a hard close
+                continue
+            if result.error == ErrorCode.NONE:
+                where = TopicPartition(batch.topic, batch.partition)
+                if self._backoffs.pop(where, None) is not None:
+                    self._session.waits.over(str(where))
+                callbacks += self._accumulator.acknowledge(batch, result.base_offset)
+                continue
+            error = error_for(
+                result.error, f"{batch.topic}[{batch.partition}]", result.detail or ""
+            )
+            if result.error in OUTDATED_CODES:
+                self._cluster.forget(batch.topic)  # new metadata shows whether it is so
+                callbacks += self._again(batch, error, now)
+            elif result.error == ErrorCode.MESSAGE_TOO_LARGE and batch.count > 1:
+                self._restart(batch)
+                self._accumulator.divide(batch)
+            elif result.error == ErrorCode.MISSING_KEY and batch.keys_differ:
+                self._restart(batch)
+                keyed, keyless = batch.without_keyless()
+                self._accumulator.replace(batch, keyed)
+                callbacks += keyless.fail(error)
+            elif result.error in SEQUENCE_CODES and batch.stamp is not None:
+                callbacks += self._refused_for_its_number(batch, result.error, error, now)
+            else:
+                callbacks += self._end([batch], error, now)
+        return callbacks
+
+    def failed(self, call: ProduceCall, error: ClientError, now: float) -> Callbacks:
+        """The request as a whole was not answered, or refused."""
+        self._busy.discard(call.node_id)
+        address = self._cluster.brokers.get(call.node_id)
+        if address is not None and isinstance(error, NO_ANSWER):
+            self._cluster.note_answer(address, came=False)
+        if error.code == ErrorCode.FRAME_TOO_LARGE and self._shrink(call.batches, error, now):
+            return []
+        return self._end(call.batches, error, now)
+
+    def _shrink(self, batches: list[PendingBatch], error: ClientError, now: float) -> bool:
+        """Queue the batches of an oversized request for smaller requests, if that is possible."""
+        if any(batch.outcome.done for batch in batches):  # abandoned by a hard close
+            return False
+        if len(batches) > 1:
+            self._request_bytes_max = sum(batch.size_bytes for batch in batches) // 2
+            for batch in batches:
+                batch.attempts -= 1
+                self._accumulator.put_back(batch, now, error)
+            return True
+        (batch,) = batches
+        if batch.count == 1 or batch.uncertain:  # renumbered halves could be written twice
+            return False
+        self._restart(batch)
+        self._accumulator.divide(batch)
+        return True
+
+    def sequencer_failed(self, error: ClientError, now: float) -> Callbacks:
+        """No producer id could be had: a final answer ends the batches that are due."""
+        callbacks: Callbacks = []
+        for where in self._accumulator.sendable(now):
+            callbacks += self._end([self._accumulator.take(where)], error, now, sent=False)
+        return callbacks
+
+    def leaders_asked(
+        self, topics: Iterable[str], failure: ClientError | None, now: float
+    ) -> Callbacks:
+        """Metadata of these topics was asked for; what still has no leader waits, or ends.
+
+        Args:
+            topics: the topics whose metadata was requested.
+            failure: why there was no answer; None if there was one.
+            now: seconds.
+        """
+        callbacks: Callbacks = []
+        wanted = set(topics)
+        for where in self._accumulator.sendable(now):
+            if where.topic in wanted and self._cluster.leader(where) is None:
+                count = self._cluster.partition_count(where.topic)
+                if failure is None and count is not None and where.partition >= count:
+                    callbacks += self._move(where, count)
+                    continue
+                error = failure or self._why_leaderless(where)
+                callbacks += self._end([self._accumulator.take(where)], error, now, sent=False)
+        return callbacks
+
+    def _move(self, where: TopicPartition, count: int) -> Callbacks:
+        """A partition is gone, and others are there: its records go to them, where they may."""
+        gone = no_partition(where, count)
+        self._session.waits.over(str(where))
+        self._session.warn(f"{gone}: records on their way there go to the partitions that it has")
+
+        def choose(key: bytes | None) -> int:
+            return self._choose(where.topic, key, count)
+
+        callbacks: Callbacks = []
+        while self._accumulator.holds(where):
+            batch = self._accumulator.withdraw(where)
+            self._restart(batch)
+            callbacks += move(batch, self._accumulator, choose, gone)
+        self._accumulator.close_all()  # the records have lingered already, and a flush may wait
+        return callbacks
+
+    def _why_leaderless(self, where: TopicPartition) -> ClientError:
+        code = self._cluster.missing.get(where.topic)
+        if code:
+            return error_for(code, f"topic {where.topic!r}")
+        return error_for(ErrorCode.LEADER_NOT_AVAILABLE, str(where))
+
+    def expire(self, now: float) -> Callbacks | None:
+        """End the batches whose deadline has passed; None if there is none.
+
+        Otherwise the shell has to wake its waiters, also where no batch has a callback.
+        """
+        overdue = self._accumulator.expired(now)
+        callbacks: Callbacks = []
+        for batch in overdue:
+            self._restart(batch)
+            callbacks += batch.outcome.fail(self._timed_out(batch))
+        return callbacks if overdue else None
+
+    def _end(
+        self, batches: Iterable[PendingBatch], error: ClientError, now: float, *, sent: bool = True
+    ) -> Callbacks:
+        callbacks: Callbacks = []
+        for batch in batches:
+            if batch.outcome.done:  # abandoned by a hard close
+                continue
+            if not error.retriable:
+                callbacks += self._give_up(batch, error)
+                continue
+            batch.uncertain |= sent
+            self._cluster.mark_stale(batch.topic)
+            callbacks += self._again(batch, error, now)
+        return callbacks
+
+    def _again(self, batch: PendingBatch, error: ClientError, now: float) -> Callbacks:
+        """Let a batch leave again after a pause, unless its time or its retries are used up."""
+        where = TopicPartition(batch.topic, batch.partition)
+        wait_s = wait_before_retry_s(
+            self._backoffs.setdefault(where, self._session.backoff()),
+            now=now,
+            deadline=batch.deadline,
+            attempts=batch.attempts,
+            retries_max=self._options.retries_max,
+        )
+        if wait_s is not None:
+            self._session.waits.note(str(where), error, batch.opened_at)
+            self._accumulator.put_back(batch, now + wait_s, error)
+            return []
+        if now >= batch.deadline:
+            batch.last_error = error
+            error = self._timed_out(batch)
+        return self._give_up(batch, error)
+
+    # --- Numbers of an idempotent producer -------------------------------------------------------
+
+    def _number(self, batch: PendingBatch) -> None:
+        if batch.stamp is None and self.sequencer is not None:
+            where = TopicPartition(batch.topic, batch.partition)
+            batch.topic_id = self._cluster.topic_id(batch.topic)
+            batch.stamp = self.sequencer.stamp(where, batch.count)
+            batch.flags = self.sequencer.flags
+
+    def _refused_for_its_number(
+        self, batch: PendingBatch, code: int, error: ClientError, now: float
+    ) -> Callbacks:
+        if self._cluster.topic_id(batch.topic) != batch.topic_id:
+            batch.uncertain = False  # any earlier write went to a topic that is now deleted
+        verdict = judge(code, uncertain=batch.uncertain)
+        if verdict is Verdict.WRITTEN:
+            return self._accumulator.acknowledge(batch, -1)
+        if batch.flags:
+            lost = "the partition lacks earlier records of this transaction; was it re-created?"
+            where = f"{batch.topic}[{batch.partition}]"
+            return self._give_up(batch, error_for(ErrorCode.TRANSACTION_ENDED, where, lost))
+        if verdict is Verdict.UNKNOWN:
+            return self._give_up(batch, error)
+        self._restart(batch, code)
+        return self._again(batch, error, now)
+
+    def _give_up(self, batch: PendingBatch, error: ClientError) -> Callbacks:
+        self._session.waits.over(f"{batch.topic}[{batch.partition}]")
+        self._restart(batch)
+        return self._accumulator.fail(batch, error)
+
+    def _restart(self, batch: PendingBatch, code: int = ErrorCode.NONE) -> None:
+        """Renumber a partition from this batch on; later batches may have numbers already."""
+        if batch.stamp is None or self.sequencer is None:
+            return
+        where = TopicPartition(batch.topic, batch.partition)
+        if self.sequencer.flags:
+            self.sequencer.rewind(where, batch.stamp)
+        elif batch.stamp.producer_id == self.sequencer.producer_id:
+            self.sequencer.refused(where, code)
+        else:  # the refusal says nothing of the id that came after it
+            self.sequencer.restart(where)
+        for each in (batch, *self._accumulator.of_partition(where)):
+            each.stamp = each.encoded = None
+            each.uncertain = False
+
+    def _timed_out(self, batch: PendingBatch) -> DeliveryTimedOutError:
+        error = DeliveryTimedOutError(
+            batch.topic, batch.partition, batch.attempts, batch.last_error
+        )
+        error.__cause__ = batch.last_error
+        return error

@@ -1,0 +1,271 @@
+"""The transactions of one producer, one after the other, for both shells.
+
+Rules:
+    1. Records are gathered, and leave when a batch is full or the transaction ends. So a short
+       transaction is open at the brokers for a moment only. A transaction that is abandoned early
+       costs nothing there.
+    2. A transaction has an id of its own, which all its batches carry. A late batch cannot end up
+       in another transaction.
+    3. It is committed only when every record is acknowledged by all replicas. A record that fails
+       aborts it.
+    4. Offsets of a group are committed with it, by the coordinator of both. While a transaction is
+       open, nothing that its consumer hands out is committed in another way.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_client._network.operations import NO_ANSWER, Operation, Session, at_leader, leader
+from streambus_client._producer.core import new_sequencer
+from streambus_client._producer.idempotence import Sequencer
+from streambus_client._types import TopicPartition
+from streambus_client.errors import (
+    BrokerError,
+    BrokerUnreachableError,
+    CertificateRefusedError,
+    ClientError,
+    PartitionLostError,
+    TransactionAbortedError,
+    TransactionStateError,
+    TransactionUncertainError,
+)
+from streambus_protocol import (
+    ACKS_ALL,
+    COORDINATION_PARTITIONS,
+    COORDINATION_TOPIC,
+    TRANSACTIONS_PER_PRODUCER,
+    BatchFlags,
+    EndTransactionRequest,
+    ErrorCode,
+    coordination_partition,
+    transaction_id,
+)
+
+if TYPE_CHECKING:
+    from streambus_client._options import ProducerOptions
+    from streambus_client._producer.core import ProducerCore
+    from streambus_protocol import ClaimOffset
+
+HOLD_S = 300.0
+"""Records are held back for so long at most; a program that takes longer has them sent before."""
+ABORT_S = 5.0
+"""Aborting takes no longer: the coordinator ends an abandoned transaction by itself."""
+AGE_S_MAX = 6 * 86_400.0
+"""An older transaction is not committed: after a week its coordinator forgets an abort."""
+KNOWN_S = 1800.0
+"""A commit that is refused later may have succeeded before: after an hour it is forgotten."""
+IDLE_S = 1.0
+"""After so long a pause the next id is left out. The coordinator may have opened that transaction
+in advance, and a successor lets it time out."""
+_TRANSACTIONAL = int(BatchFlags.TRANSACTIONAL)
+
+
+class Consumed(NamedTuple):
+    """How far a member of a group has read within a transaction.
+
+    Attributes:
+        group: its name; empty without one.
+        member_id: the member's id.
+        claims: an offset for each partition.
+    """
+
+    group: str = ""
+    member_id: str = ""
+    claims: tuple[ClaimOffset, ...] = ()
+
+
+NOTHING = Consumed()
+
+
+def transactional(options: ProducerOptions) -> ProducerOptions:
+    """The options of the producer that sends the records of transactions."""
+    return replace(
+        options,
+        acks=ACKS_ALL,
+        idempotent=True,
+        retries_max=None,
+        linger_s=HOLD_S,
+        delivery_timeout_s=HOLD_S + options.delivery_timeout_s,
+    )
+
+
+class TransactionCore:
+    """The state of one producer's consecutive transactions.
+
+    Not thread-safe: the shells hold a lock.
+
+    Args:
+        session: the session of the client that sends the records.
+        core: that client's producer core.
+        delivery_timeout_s: from the end of a transaction to its failure, retries included.
+
+    Attributes:
+        is_open: whether a transaction is open.
+    """
+
+    def __init__(self, session: Session, core: ProducerCore, delivery_timeout_s: float) -> None:
+        self.is_open = False
+        self._session = session
+        self._core = core
+        self._now_ms = core.options.now_ms
+        self._delivery_timeout_s = delivery_timeout_s
+        self._home = session.options.random.randrange(COORDINATION_PARTITIONS)
+        self._coordinator = self._home
+        self._producer_id: int | None = None
+        self._count = 0
+        self._began = (0.0, 0)
+        self._ended_s = 0.0
+        self._commit_sent = False
+        self._sequencer: Sequencer | None = None
+        core.new_sequencer = self._new_sequencer
+
+    def begin(self, group: str) -> None:
+        """Begin a transaction.
+
+        Args:
+            group: whose offsets are committed with it; empty for none.
+
+        Raises:
+            TransactionStateError: another one is open.
+        """
+        if self.is_open:
+            raise TransactionStateError(
+                "this producer has an open transaction: end it first, or open another producer"
+            )
+        self.is_open, self._commit_sent = True, False
+        self._coordinator = coordination_partition(group) if group else self._home
+        self._began = self._now()
+        if self._has_id() and self._began[0] - self._ended_s > IDLE_S:
+            self._count += 1
+        self._sequencer = self._core.sender.sequencer = None
+        where = TopicPartition(COORDINATION_TOPIC, self._coordinator)
+        if self._has_id() and self._session.cluster.leader(where) is not None:
+            self._take_id()  # nobody has to be asked
+
+    def _has_id(self) -> bool:
+        return self._producer_id is not None and self._count < TRANSACTIONS_PER_PRODUCER
+
+    def _take_id(self) -> Sequencer:
+        assert self._producer_id is not None
+        number = transaction_id(self._producer_id, self._count, self._coordinator)
+        self._count += 1
+        self._sequencer = self._core.sender.sequencer = Sequencer(number, flags=_TRANSACTIONAL)
+        return self._sequencer
+
+    def _new_sequencer(self, deadline: float, attempt_s_min: float = 0.0) -> Operation[Sequencer]:
+        """Get the numbers of the open transaction.
+
+        The background may have asked for a transaction that was aborted meanwhile. A later one
+        keeps the id that it has by then: its records carry it.
+
+        Raises:
+            ClientError: no broker has assigned an id, or the coordinator is not known.
+        """
+        if self._sequencer is None:
+            yield from self._prepare_id(deadline, attempt_s_min)
+        return self._sequencer or self._take_id()
+
+    def _prepare_id(self, deadline: float, attempt_s_min: float) -> Operation[None]:
+        if not self._has_id():
+            known = yield from new_sequencer(self._session, deadline, attempt_s_min)
+            if not self._has_id():
+                self._producer_id, self._count = known.producer_id, 0
+        # Asking has the coordinators' log made, without which no record is taken.
+        where = TopicPartition(COORDINATION_TOPIC, self._coordinator)
+        until = max(deadline, self._session.clock() + attempt_s_min)
+        yield from leader(self._session, where, until)
+
+    def deadline(self) -> float:
+        """Until when all that was sent has to be acknowledged, from now on."""
+        until = self._session.clock() + self._delivery_timeout_s
+        for batch in self._core.accumulator.pending():
+            batch.deadline = min(batch.deadline, until)
+        return until
+
+    def commit(self, consumed: Consumed, deadline: float) -> Operation[None]:
+        """Commit: every record is acknowledged.
+
+        Raises:
+            TransactionAbortedError: it was aborted meanwhile.
+            PartitionLostError: others read a partition that it has read from.
+            TransactionUncertainError: the coordinator has not answered, or too late to know.
+            ClientError: it was refused. In all cases but the last but one it is not committed.
+        """
+        if not self._has_written and not consumed.claims:
+            return
+        if self._has_written and self._since_s(self._began) > AGE_S_MAX:
+            detail = "it was open for too long; begin another"
+            raise TransactionAbortedError(ErrorCode.TRANSACTION_ENDED, "the transaction", detail)
+        if self._sequencer is None:
+            yield from self._new_sequencer(deadline)
+        self._commit_sent, sent = True, self._now()
+        try:
+            yield from self._end(consumed, deadline, commit=True)
+        except NO_ANSWER as error:
+            raise uncertain(error) from error
+        except (BrokerUnreachableError, CertificateRefusedError) as error:
+            raise uncertain(error) from error
+        except BrokerError as error:
+            # An earlier attempt may have been carried out.
+            if error.retriable or self._since_s(sent) > KNOWN_S:
+                raise uncertain(error) from error
+            raise
+
+    def _now(self) -> tuple[float, int]:
+        """Read both clocks: the monotonic one stands still while the machine is suspended."""
+        return self._session.clock(), self._now_ms()
+
+    def _since_s(self, then: tuple[float, int]) -> float:
+        """Seconds since a reading of `_now`, by the clock that has advanced more."""
+        return max(self._session.clock() - then[0], (self._now_ms() - then[1]) / 1000)
+
+    def may_be_committed(self, error: BaseException | None) -> bool:
+        """Whether the coordinator may have committed, although the block ended with this error."""
+        refused = isinstance(error, ClientError) and not isinstance(
+            error, TransactionUncertainError
+        )
+        return self._commit_sent and not refused
+
+    def abort(self) -> Operation[None]:
+        """Abort; if the coordinator is unreachable, it aborts the transaction later by itself."""
+        if self._has_written:
+            with suppress(ClientError):
+                yield from self._end(NOTHING, self._session.clock() + ABORT_S, commit=False)
+
+    def ended(self) -> None:
+        """The transaction is over, however it went."""
+        self.is_open = False
+        if self._has_written:
+            self._ended_s = self._session.clock()
+        self._core.unseen()
+
+    @property
+    def _has_written(self) -> bool:
+        return self._sequencer is not None and self._sequencer.is_used
+
+    def _end(self, consumed: Consumed, deadline: float, *, commit: bool) -> Operation[None]:
+        assert self._sequencer is not None
+        request = EndTransactionRequest(
+            self._sequencer.producer_id, commit, self._has_written, *consumed
+        )
+        where = TopicPartition(COORDINATION_TOPIC, self._coordinator)
+        yield from at_leader(
+            self._session, where, request, lambda got: (got.error, got.detail), deadline,
+            repeatable=True,
+        )  # fmt: skip
+
+
+def uncertain(error: ClientError) -> TransactionUncertainError:
+    """The error for a commit that was sent and not answered."""
+    return TransactionUncertainError(
+        f"whether the transaction is committed is not known, as no answer came in time: {error}"
+    )
+
+
+def repeats(error: BaseException) -> bool:
+    """Whether a transaction that failed so succeeds when its records are read again."""
+    again = (TransactionAbortedError, PartitionLostError, TransactionUncertainError)
+    return isinstance(error, again) or (isinstance(error, ClientError) and error.retriable)

@@ -1,0 +1,115 @@
+"""Remember for each partition where it was cut over, and how much of it is back in Kafka.
+
+The two logs alone cannot tell this: retention and compaction remove records on both sides, and a
+forgotten producer may write to Kafka. So the checkpoints are kept in a compacted topic of the
+target. A key names a partition by its topic's id; a value is a `Checkpoint` as JSON.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from typing import TYPE_CHECKING
+
+from streambus_client import TopicPartition
+from streambus_client.errors import TopicExistsError, TopicNotFoundError
+from streambus_migrate.comparison import records_of
+from streambus_migrate.target import read_batches
+from streambus_protocol import decode_columns
+
+if TYPE_CHECKING:
+    from streambus_client import AsyncAdmin, AsyncImporter, AsyncProducer
+
+TOPIC = "_migration"
+_LOG = TopicPartition(TOPIC, 0)
+
+
+@dataclass(frozen=True, slots=True)
+class Checkpoint:
+    """The way back of one partition.
+
+    A batch is announced here before it is sent. After a crash, Kafka's log must end either before
+    or exactly behind the announced batch. Any other record there was written by another producer.
+
+    Attributes:
+        cut: The offset at which both logs ended at the cutover.
+        position: The target's records before this offset are in Kafka.
+        source_end: Where Kafka's log ends with those records.
+        producer_id: The idempotent producer that writes to Kafka; -1 before the first batch.
+        sent_count: Records in the announced batch; 0 if no batch is announced.
+        sent_position: The value of ``position`` once the announced batch has arrived.
+        sent_hash: Hash of the announced batch's keys, values and headers.
+    """
+
+    cut: int
+    position: int
+    source_end: int
+    producer_id: int = -1
+    sent_count: int = 0
+    sent_position: int = 0
+    sent_hash: str = ""
+
+    @property
+    def shift(self) -> int:
+        """By how much Kafka's offsets are smaller than the target's, at ``position``."""
+        return self.position - self.source_end
+
+    def arrived(self) -> Checkpoint:
+        """Give the checkpoint behind the announced batch."""
+        source_end = self.source_end + self.sent_count
+        return Checkpoint(self.cut, self.sent_position, source_end, self.producer_id)
+
+
+class Checkpoints:
+    """The checkpoints of a target, read and written through three of its clients."""
+
+    def __init__(self, admin: AsyncAdmin, importer: AsyncImporter, producer: AsyncProducer) -> None:
+        self._admin = admin
+        self._importer = importer
+        self._producer = producer
+        self._values: dict[bytes | None, bytes | None] = {}
+        self._read_to = 0
+        self._reading = asyncio.Lock()
+        self._has_topic = False
+
+    async def load(self, topic_id: bytes, partition: int) -> Checkpoint | None:
+        """Give the newest checkpoint of a partition; None if it was never cut over.
+
+        Raises:
+            ClientError: The target does not answer.
+        """
+        async with self._reading:
+            try:
+                log = await self._importer.position(_LOG)
+            except TopicNotFoundError:
+                return None
+            start = max(self._read_to, log.log_start_offset)
+            async for batches, reached in read_batches(
+                self._importer, _LOG, start, log.next_offset
+            ):
+                for _, batch in batches:
+                    for record in records_of(decode_columns(batch)):
+                        self._values[record.key] = record.value
+                self._read_to = reached
+        value = self._values.get(_key(topic_id, partition))
+        return None if value is None else Checkpoint(**json.loads(value))
+
+    async def save(self, topic_id: bytes, partition: int, checkpoint: Checkpoint) -> None:
+        """Write a checkpoint; it is on the target's disks when this returns.
+
+        Raises:
+            ClientError: The target does not answer. The checkpoint may have been written.
+        """
+        if not self._has_topic:
+            with suppress(TopicExistsError):
+                config = {"cleanup_policy": "compact"}
+                await self._admin.create_topic(TOPIC, partitions=1, config=config)
+            self._has_topic = True
+        value = json.dumps(asdict(checkpoint)).encode()
+        await self._producer.send(TOPIC, value, key=_key(topic_id, partition), partition=0)
+
+
+def _key(topic_id: bytes, partition: int) -> bytes:
+    return f"{topic_id.hex()}/{partition}".encode()

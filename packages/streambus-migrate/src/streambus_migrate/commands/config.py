@@ -1,0 +1,148 @@
+"""The command that converts Kafka's configuration files: a thin shell around `config`.
+
+Exit codes:
+
+- 0: everything has a counterpart. 7: something has none.
+- 1: Kafka would not read the file either. 2: wrong usage.
+- 4: not allowed. 5: a file does not exist. 6: the output exists.
+"""
+
+from __future__ import annotations
+
+import enum
+import sys
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from streambus_client.inputs import options
+from streambus_migrate.commands.terminal import (
+    EXIT_OK,
+    EXIT_PARTLY,
+    EXIT_USAGE,
+    OutputFormat,
+    say,
+    write_new,
+)
+from streambus_migrate.errors import MigrateError, NotPropertiesError, OutputError
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streambus_migrate.config.conversion import Conversion
+
+
+class Kind(enum.StrEnum):
+    """The kind of component that a file configures."""
+
+    SERVER = "server"
+    TOPIC = "topic"
+    PRODUCER = "producer"
+    CONSUMER = "consumer"
+
+
+def config(
+    files: Annotated[list[str], typer.Argument(metavar="FILE", help="Kafka configuration files.")],
+    kind: Annotated[
+        Kind | None,
+        typer.Option(
+            metavar="server|topic|producer|consumer",
+            help="The kind of the files, if their keys are ambiguous.",
+        ),
+    ] = None,
+    output_format: Annotated[
+        OutputFormat,
+        typer.Option(
+            *("-o", "--output-format"),
+            metavar="table|json|jsonl",
+            help="The format of the report.",
+        ),
+    ] = OutputFormat.TABLE,
+    output: Annotated[
+        str | None,
+        typer.Option(
+            parser=options.optional_path,
+            metavar="FILE",
+            help="Write the StreamBus settings of one file, as TOML.",
+        ),
+    ] = None,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Overwrite the output file.")] = False,
+    service: Annotated[
+        str | None,
+        typer.Option(metavar="NAME", help="Convert only this service of a Compose file."),
+    ] = None,
+) -> None:
+    """Convert Kafka settings, and report the outcome for each key.
+
+    Reads server.properties, topic, producer and consumer properties, what
+    kafka-configs --describe prints, and KAFKA_* variables in env files and Compose files.
+    Ends with 7 if something has no counterpart.
+    """
+    try:
+        complete = _run(files, kind, output_format, output, overwrite=yes, service=service)
+    except MigrateError as error:
+        say(f"streambus-migrate: {error}")
+        raise typer.Exit(error.exit_code) from error
+    raise typer.Exit(EXIT_OK if complete else EXIT_PARTLY)
+
+
+def _run(
+    files: list[str],
+    kind: Kind | None,
+    output_format: OutputFormat,
+    output: str | None,
+    *,
+    overwrite: bool,
+    service: str | None,
+) -> bool:
+    """Read everything, then convert, then write, then show; return whether all was converted."""
+    from streambus_migrate.config.conversion import convert
+    from streambus_migrate.config.kinds import TABLES, recognise
+    from streambus_migrate.config.properties import parse, read_bytes
+    from streambus_migrate.config.report import as_toml, summary
+    from streambus_migrate.config.variables import parse_variables
+
+    contents = [(path, read_bytes(path)) for path in files]
+    sections = [
+        (path, part)
+        for path, content in contents
+        for part in parse_variables(path, content) or parse(path, content)
+    ]
+    if service is not None:
+        sections = [(path, part) for path, part in sections if part.name == f"service {service}"]
+        if not sections:
+            raise NotPropertiesError(files[0], f"has no broker service named {service!r}")
+    results = []
+    for path, section in sections:
+        table = TABLES[kind] if kind is not None else recognise(path, section)
+        results.append((path, convert(section, table)))
+    if output is not None:
+        if output in set(OutputFormat):
+            problem = f"--output names a file; to show the report as {output}: -o {output}"
+            raise OutputError(output, problem, EXIT_USAGE)
+        if len(results) != 1:
+            problem = f"holds the settings of one thing, and there are {len(results)}; split them"
+            if results and results[0][1].name.startswith("service "):
+                problem += ", or choose one with --service"
+            raise OutputError(output, problem, EXIT_USAGE)
+        write_new(output, as_toml(*results[0]), overwrite=overwrite)
+    _show(results, output_format)
+    for path, conversion in results:
+        say(f"{path}: {summary(conversion)}")
+    return all(conversion.complete for _, conversion in results)
+
+
+def _show(results: Sequence[tuple[str, Conversion]], output_format: OutputFormat) -> None:
+    from streambus_migrate.config import report
+
+    if output_format is OutputFormat.JSON:
+        print(report.as_json(results))
+    elif output_format is OutputFormat.JSONL:
+        for line in report.as_json_lines(results):
+            print(line)
+    else:
+        from rich.console import Console
+
+        console = Console(highlight=False, emoji=False, width=None if sys.stdout.isatty() else 160)
+        for path, conversion in results:
+            report.print_table(console, path, conversion)

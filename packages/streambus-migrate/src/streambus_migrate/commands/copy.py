@@ -1,0 +1,341 @@
+"""The commands that move a running cluster: thin shells around plan, copy and check.
+
+Exit codes: 0 done, 1 failed, 2 usage, 3 a cluster does not answer, 4 not allowed, 7 some topics
+were stopped, 8 a check failed, 130 interrupted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+from contextlib import closing
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from streambus_client.inputs import options
+from streambus_migrate.commands.terminal import (
+    EXIT_CHECK_FAILED,
+    EXIT_PARTLY,
+    OutputFormat,
+    say,
+    write_new,
+)
+from streambus_migrate.errors import MigrateError, SourceLoginError, SourceLostError, StoppedError
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine, Sequence
+
+    from streambus_migrate.source.cluster import KafkaCluster
+
+_UNWRAPPED = 10_000
+"""The width of a table in a pipe: a row stays on one line, whatever its topic is called."""
+
+PlanFile = Annotated[str, typer.Argument(metavar="PLAN", help="The plan, as `plan` wrote it.")]
+Topics = Annotated[
+    list[str] | None, typer.Option("--topic", "-t", metavar="NAME", help="Only this topic.")
+]
+Format = Annotated[
+    OutputFormat,
+    typer.Option("-o", "--output-format", metavar="table|json|jsonl", help="How to show results."),
+]
+
+
+def run(work: Coroutine[Any, Any, int]) -> None:
+    """Run a command's coroutine, and end with its exit code.
+
+    Raises:
+        typer.Exit: Always.
+    """
+    from streambus_client import errors
+
+    try:
+        code = asyncio.run(work)
+    except errors.ClientError as error:
+        say(f"streambus migrate: the target: {error}")
+        if isinstance(error, errors.NotAllowedError | errors.CertificateRefusedError):
+            raise typer.Exit(SourceLoginError.exit_code) from error
+        is_away = error.retriable or isinstance(error, errors.BrokerUnreachableError)
+        raise typer.Exit((SourceLostError if is_away else MigrateError).exit_code) from error
+    except MigrateError as error:
+        say(f"streambus migrate: {error}")
+        raise typer.Exit(error.exit_code) from error
+    raise typer.Exit(code)
+
+
+def show(rows: Sequence[dict[str, Any]], output_format: OutputFormat) -> None:
+    """Print rows with the same keys: a table, one JSON array, or a line of JSON for each."""
+    if output_format is OutputFormat.JSON:
+        print(json.dumps(list(rows), indent=2))
+    elif output_format is OutputFormat.JSONL:
+        for row in rows:
+            print(json.dumps(row))
+    elif rows:
+        from rich.console import Console
+        from rich.table import Table
+
+        table = Table(box=None, pad_edge=False, header_style="bold")
+        for key, value in rows[0].items():
+            table.add_column(
+                key, overflow="fold", justify="right" if isinstance(value, int) else "left"
+            )
+        for row in rows:
+            table.add_row(
+                *(f"{each:,}" if type(each) is int else str(each) for each in row.values())
+            )
+        width = None if sys.stdout.isatty() else _UNWRAPPED
+        Console(highlight=False, emoji=False, markup=False, width=width).print(table)
+
+
+def show_tables(tables: dict[str, list[dict[str, Any]]], output_format: OutputFormat) -> None:
+    """Print several kinds of rows; as JSON they are one object, with an array for each kind."""
+    if output_format is OutputFormat.JSON:
+        print(json.dumps(tables, indent=2))
+    else:
+        for rows in tables.values():
+            show(rows, output_format)
+
+
+def plan(
+    source: Annotated[str, typer.Option("--from", metavar="HOST:PORT", help="Kafka brokers.")],
+    output: Annotated[
+        str,
+        typer.Option(
+            parser=options.optional_path, metavar="FILE", help="Where the plan is written."
+        ),
+    ],
+    brokers: Annotated[
+        str,
+        typer.Option(
+            *("--brokers", "-b"), metavar="HOST:PORT", envvar="STREAMBUS_BROKERS", help="StreamBus."
+        ),
+    ] = "127.0.0.1:9092",
+    source_config: Annotated[
+        str,
+        typer.Option(
+            parser=options.optional_path,
+            metavar="FILE",
+            help="Kafka client properties with TLS and login.",
+        ),
+    ] = "",
+    topics: Annotated[
+        list[str] | None,
+        typer.Option("--topic", "-t", metavar="PATTERN", help="Only such topics, as 'orders.*'."),
+    ] = None,
+    registry: Annotated[
+        str, typer.Option(metavar="URL", help="A schema registry, to count its schemas.")
+    ] = "",
+    watch_s: Annotated[
+        float,
+        typer.Option(
+            "--watch",
+            parser=options.seconds(),
+            metavar="SECONDS",
+            help="How long to measure its rates.",
+        ),
+    ] = 2.0,
+    output_format: Format = OutputFormat.TABLE,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Overwrite the plan.")] = False,
+) -> None:
+    """Inspect a Kafka cluster, and write a migration plan.
+
+    Nothing is changed anywhere. Edit the plan to exclude topics. Users, access rules and quotas are
+    counted, with the command that moves them.
+    """
+    config = os.path.abspath(source_config) if source_config else ""
+
+    async def work() -> int:
+        from streambus_migrate.plan import encode_plan
+        from streambus_migrate.planning import make_plan
+        from streambus_migrate.source.access import read_access
+        from streambus_migrate.source.cluster import KafkaCluster
+
+        async with KafkaCluster(source, read_access(config)) as cluster:
+            made = await make_plan(cluster, source, config, brokers, topics or [], watch_s)
+            others = [*await _others(cluster), _schemas(registry)]
+        write_new(output, encode_plan(made), overwrite=yes)
+        rows = [
+            {
+                "topic": each.name, "moves": "yes" if each.moves else "no",
+                "partitions": each.partitions, "bytes": each.size_bytes,
+                "records/s": each.records_per_s, "remarks": each.reason,
+            }
+            for each in made.topics
+        ]  # fmt: skip
+        show(rows, output_format)
+        size_mb = sum(each.size_bytes for each in made.moving) / 1e6
+        minutes = size_mb / 100 / 60
+        say(
+            f"{output}: {len(made.moving)} topics with {size_mb:,.0f} MB and {len(made.groups)}"
+            f" groups move: about {minutes:,.1f} minutes at 100 MB/s"
+        )
+        for line in others:
+            say(line)
+        return 0
+
+    run(work())
+
+
+async def _others(cluster: KafkaCluster) -> list[str]:
+    """List the resources beside topics and groups, and the commands that move them."""
+    from streambus_migrate.errors import SourceRefusalError, SourceTooOldError
+    from streambus_migrate.source.rights import read_quotas, read_rules, read_users
+
+    lines = []
+    try:
+        if rules := await read_rules(cluster):
+            lines.append(f"{len(rules)} access rules: `streambus migrate acls` grants the same")
+        if users := await read_users(cluster):
+            lines.append(f"{len(users)} users with passwords: `streambus migrate users` lists them")
+        lines += await read_quotas(cluster)
+    except (SourceRefusalError, SourceTooOldError) as error:
+        lines.append(f"users, access rules and quotas are not known: {error}")
+    return lines
+
+
+def _schemas(url: str) -> str:
+    """Say how many schemas a registry has, and which command moves them."""
+    from streambus_migrate.schemas.copying import read_versions
+    from streambus_migrate.schemas.registry import Registry
+
+    found = "schemas are not counted without --registry"
+    if url:
+        with closing(Registry(url)) as registry:
+            versions = read_versions(registry)
+        subjects = {version.subject for version in versions}
+        found = f"{len(versions)} versions of schemas in {len(subjects)} subjects"
+    return f"{found}: `streambus migrate schemas` copies them"
+
+
+def topics(
+    plan_file: PlanFile, only: Topics = None, output_format: Format = OutputFormat.TABLE
+) -> None:
+    """Create the topics of a plan, ready to take copies.
+
+    They have the partitions and the settings of their source, and are read-only until `cutover`.
+    """
+
+    async def work() -> int:
+        from streambus_client import AsyncAdmin
+        from streambus_client.errors import InvalidSettingError, InvalidTopicError
+        from streambus_migrate.plan import read_plan
+        from streambus_migrate.target import create_copy, target_security
+
+        chosen = read_plan(plan_file)
+        rows = []
+        async with AsyncAdmin(chosen.target, security=target_security()) as admin:
+            for topic in chosen.chosen(only or []):
+                try:
+                    done = await create_copy(admin, chosen, topic)
+                except StoppedError as error:
+                    done = f"stopped: {error.reason}"
+                except (InvalidSettingError, InvalidTopicError) as error:
+                    done = f"stopped: {error}"
+                settings = " ".join(f"{key}={value}" for key, value in topic.settings.items())
+                rows.append(
+                    {
+                        "topic": topic.name,
+                        "outcome": done,
+                        "settings": settings,
+                        "not carried": topic.reason,
+                    }
+                )
+        show(rows, output_format)
+        return EXIT_PARTLY if any(row["outcome"].startswith("stopped") for row in rows) else 0
+
+    run(work())
+
+
+def copy(
+    plan_file: PlanFile,
+    only: Topics = None,
+    until_caught_up: Annotated[
+        bool, typer.Option("--until-caught-up", help="End once all present records are copied.")
+    ] = False,
+    rate: Annotated[
+        str, typer.Option(metavar="BYTES", help="Read no faster, as 20MB: for each second.")
+    ] = "",
+) -> None:
+    """Copy records, and follow the source until interrupted.
+
+    Offsets, times, headers and compression stay. It may be killed at any moment: the next run
+    resumes exactly where it was.
+    """
+
+    async def work() -> int:
+        from streambus_migrate.clusters import open_clusters
+        from streambus_migrate.copying.copier import Copier
+        from streambus_migrate.copying.report import Reporter, bytes_of
+        from streambus_migrate.plan import read_plan
+
+        chosen = read_plan(plan_file)
+        async with open_clusters(chosen) as clusters:
+            copier = Copier(
+                clusters, chosen, chosen.chosen(only or []), bytes_per_s=bytes_of(rate), warn=say
+            )
+            async with Reporter(copier, say):
+                await copier.run(until_caught_up=until_caught_up)
+        return EXIT_PARTLY if copier.stopped else 0
+
+    run(work())
+
+
+def verify(
+    plan_file: PlanFile,
+    only: Topics = None,
+    report: Annotated[
+        str,
+        typer.Option(
+            parser=options.optional_path,
+            metavar="FILE",
+            help="Write the findings as JSON, with a seal.",
+        ),
+    ] = "",
+    output_format: Format = OutputFormat.TABLE,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Overwrite the report.")] = False,
+) -> None:
+    """Compare each record of the copies with its source, and the offsets of groups.
+
+    Ends with 8 if a record differs. Copies may be behind meanwhile; then they are compared as far
+    as they go.
+    """
+
+    async def work() -> int:
+        from datetime import UTC, datetime
+
+        from streambus_migrate.checking.groups import compare_groups
+        from streambus_migrate.checking.report import make_report
+        from streambus_migrate.checking.verifier import verify_topic
+        from streambus_migrate.clusters import open_clusters
+        from streambus_migrate.plan import read_plan
+
+        chosen = read_plan(plan_file)
+        chosen_topics = chosen.chosen(only or [])
+        async with open_clusters(chosen) as clusters:
+            proofs = []
+            for topic in chosen_topics:
+                proofs += await verify_topic(clusters, chosen, topic)
+            names = {topic.name for topic in chosen_topics}
+            groups = await compare_groups(clusters.source, clusters.admin, chosen, names)
+        now = datetime.now(UTC).isoformat(timespec="seconds")
+        found = make_report(chosen, proofs, groups, now)
+        if report:
+            write_new(report, json.dumps(found, indent=2) + "\n", overwrite=yes)
+        rows = [
+            {
+                "partition": f"{each.topic}[{each.partition}]", "records": each.records,
+                "hash": each.source_hash[:16],
+                "not copied yet": max(0, each.source_end - each.copy_end),
+                "result": each.result,
+            }
+            for each in proofs
+        ]  # fmt: skip
+        show(rows, output_format)
+        for group in groups:
+            if not group["holds"]:
+                say(f"group {group['group']}: {'; '.join(group['behind'][:3])}")
+        return 0 if found["holds"] else EXIT_CHECK_FAILED
+
+    run(work())

@@ -1,0 +1,246 @@
+"""The commands that change over: groups, status, cutover, dual-write, rollback."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import signal
+import sys
+from itertools import chain
+from typing import Annotated
+
+import typer
+
+from streambus_client.inputs import options
+from streambus_migrate.commands.copy import Format, PlanFile, Topics, run, show, show_tables
+from streambus_migrate.commands.terminal import EXIT_PARTLY, EXIT_USAGE, OutputFormat, say
+from streambus_migrate.errors import MigrateError, StoppedError
+
+_LIVE_S = 2.0
+_CLEAR = "\x1b[H\x1b[2J"
+
+
+def groups(
+    plan_file: PlanFile,
+    only: Annotated[
+        list[str] | None, typer.Option("--group", "-g", metavar="NAME", help="Only this group.")
+    ] = None,
+    output_format: Format = OutputFormat.TABLE,
+) -> None:
+    """Carry the offsets of consumer groups.
+
+    They are the same on both sides. A group that has members on the target is left alone, and none
+    is ever set back; so this may be repeated.
+    """
+
+    async def work() -> int:
+        from streambus_migrate.clusters import open_clusters
+        from streambus_migrate.plan import read_plan
+        from streambus_migrate.switching.groups import ACTIVE, MOVED, move_group
+
+        plan = read_plan(plan_file)
+        names = {topic.name for topic in plan.moving}
+        async with open_clusters(plan) as clusters:
+            rows = [await move_group(clusters, group, names) for group in only or plan.groups]
+        show(rows, output_format)
+        return EXIT_PARTLY if any(row["outcome"] not in {MOVED, ACTIVE} for row in rows) else 0
+
+    run(work())
+
+
+def status(
+    plan_file: PlanFile,
+    live: Annotated[bool, typer.Option("--live", help="Refresh it until interrupted.")] = False,
+    output_format: Format = OutputFormat.TABLE,
+) -> None:
+    """Show how far each topic and each group is."""
+
+    async def work() -> int:
+        from streambus_migrate.clusters import open_clusters
+        from streambus_migrate.plan import read_plan
+        from streambus_migrate.switching.status import group_rows, topic_rows
+
+        plan = read_plan(plan_file)
+        async with open_clusters(plan) as clusters:
+            while True:
+                tables = {
+                    "topics": await topic_rows(clusters, plan),
+                    "groups": await group_rows(clusters, plan),
+                }
+                if live and sys.stdout.isatty():
+                    print(_CLEAR, end="")
+                show_tables(tables, output_format)
+                sys.stdout.flush()
+                if not live:
+                    return 0
+                await asyncio.sleep(_LIVE_S)
+
+    run(work())
+
+
+def cutover(
+    plan_file: PlanFile,
+    only: Topics = None,
+    only_groups: Annotated[
+        list[str] | None,
+        typer.Option("--group", "-g", metavar="NAME", help="Move this group; producers may go on."),
+    ] = None,
+    quiet_s: Annotated[
+        float,
+        typer.Option(
+            "--quiet",
+            parser=options.seconds(),
+            metavar="SECONDS",
+            help="How long nobody may write to the source.",
+        ),
+    ] = 5.0,
+) -> None:
+    """Let producers write to the copies, topic by topic.
+
+    Stop the producers and consumers of a topic before. Then this copies the remaining records,
+    compares each record, moves the groups, and ends the import. Where anything stands in the way,
+    the topic stays a copy. With --group and without --topic, only groups move, after the same
+    comparison.
+    """
+
+    async def work() -> int:
+        from streambus_migrate.clusters import open_clusters
+        from streambus_migrate.plan import read_plan
+        from streambus_migrate.switching.cutover import Cutover
+
+        plan, stopped = read_plan(plan_file), 0
+        topics = () if only_groups and not only else plan.chosen(only or [])
+        async with open_clusters(plan) as clusters:
+            change = Cutover(clusters, plan, say)
+            await change.watch(topics, quiet_s)
+            for step in chain(
+                map(change.switch_group, only_groups or ()), map(change.switch_topic, topics)
+            ):
+                try:
+                    await step
+                except StoppedError as error:
+                    stopped += 1
+                    say(f"{error}; it is not cut over")
+        return EXIT_PARTLY if stopped else 0
+
+    run(work())
+
+
+class _OpenToAllError(MigrateError):
+    """Anybody who reaches the address would write with the rights of the plan."""
+
+    exit_code = EXIT_USAGE
+
+    def __init__(self, host: str) -> None:
+        super().__init__(
+            f"--listen {host} is reachable from other machines, and every caller writes with the"
+            " rights of this plan: listen on 127.0.0.1 beside each producer, or accept it with"
+            " --insecure"
+        )
+
+
+def _is_loopback(host: str) -> bool:
+    if host == "localhost":
+        return True
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return False
+
+
+def dual_write(
+    plan_file: PlanFile,
+    listen: Annotated[
+        str, typer.Option(metavar="HOST:PORT", help="Where producers of Kafka connect.")
+    ],
+    target_kafka: Annotated[
+        str,
+        typer.Option(metavar="HOST:PORT", help="Where StreamBus listens for Kafka's clients."),
+    ],
+    target_config: Annotated[
+        str, typer.Option(metavar="FILE", help="Kafka client properties with TLS and login for it.")
+    ] = "",
+    advertise: Annotated[
+        str, typer.Option(metavar="HOST:PORT", help="The advertised address, if not --listen.")
+    ] = "",
+    insecure: Annotated[
+        bool, typer.Option("--insecure", help="Let other machines write without a login.")
+    ] = False,
+) -> None:
+    """Give producers one address that writes to both clusters.
+
+    Kafka decides about a topic until `cutover`, StreamBus afterwards; the other one follows at the
+    same offsets. `status` shows how far. Stop this during a cutover: producers wait, and continue
+    at its next start.
+    """
+
+    async def work() -> int:
+        from streambus_migrate.dual_write.running import writing_to_both
+        from streambus_migrate.plan import read_plan
+        from streambus_migrate.source.access import read_access
+        from streambus_migrate.source.cluster import KafkaCluster, read_address
+
+        host, port = read_address(listen)
+        if not (insecure or _is_loopback(host)):
+            raise _OpenToAllError(host)
+        told = read_address(advertise) if advertise else None
+        target = KafkaCluster(target_kafka, read_access(target_config))
+        stop = asyncio.Event()
+        for number in (signal.SIGINT, signal.SIGTERM):
+            asyncio.get_running_loop().add_signal_handler(number, stop.set)
+        async with writing_to_both(
+            read_plan(plan_file), target, (host, port), told, tell=say
+        ) as writing:
+            for topic, cluster in writing.decides.items():
+                say(f"{topic}: {cluster} decides, the other one follows")
+            say(f"producers may connect to {writing.address}")
+            stopping = asyncio.create_task(stop.wait())
+            await asyncio.wait({stopping, writing.ended}, return_when=asyncio.FIRST_COMPLETED)
+            stopping.cancel()
+            if writing.ended.done():
+                writing.ended.result()
+        say("every record that was taken is answered")
+        return EXIT_PARTLY if writing.follower.stopped else 0
+
+    run(work())
+
+
+def rollback(
+    plan_file: PlanFile,
+    only: Topics = None,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only say what would be brought back.")
+    ] = False,
+    accept_loss: Annotated[
+        bool, typer.Option("--accept-loss", help="Skip records that the target has deleted.")
+    ] = False,
+    output_format: Format = OutputFormat.TABLE,
+) -> None:
+    """Go back to Kafka, with everything that was written since the cutover.
+
+    Stop producers and consumers before. The topics become read-only here. It may be killed and
+    repeated: each record is brought back once.
+    """
+
+    async def work() -> int:
+        from streambus_migrate.clusters import open_clusters
+        from streambus_migrate.plan import read_plan
+        from streambus_migrate.switching.rollback import MOVED_BACK, Rollback
+
+        plan, rows, stopped = read_plan(plan_file), [], 0
+        async with open_clusters(plan) as clusters:
+            back = Rollback(clusters, plan, dry_run=dry_run, accept_loss=accept_loss)
+            await back.read_groups()
+            for topic in plan.chosen(only or []):
+                try:
+                    rows += await back.take_back(topic)
+                except StoppedError as error:
+                    stopped += 1
+                    say(str(error))
+            moved = await back.move_groups()
+        if not (rows or stopped):
+            say("no topic is cut over: Kafka has every record")
+        show_tables({"partitions": rows, "groups": moved}, output_format)
+        return EXIT_PARTLY if stopped or any(row["outcome"] != MOVED_BACK for row in moved) else 0
+
+    run(work())

@@ -1,0 +1,32 @@
+"""The command that migrates schemas."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import Annotated
+
+import typer
+
+from streambus_migrate.commands.terminal import say
+from streambus_migrate.errors import MigrateError
+
+
+def schemas(
+    source: Annotated[str, typer.Option("--from", metavar="URL", help="The registry to read.")],
+    target: Annotated[str, typer.Option("--to", metavar="URL", help="The registry to write.")],
+) -> None:
+    """Copy schemas between registries with Confluent's REST API.
+
+    Ids, versions, references, rules, metadata, deleted versions and configuration are copied and
+    compared. It may be repeated. Nothing is written if an id means another schema there.
+    """
+    from streambus_migrate.schemas.copying import copy_schemas
+    from streambus_migrate.schemas.registry import Registry
+
+    try:
+        with closing(Registry(source)) as one, closing(Registry(target)) as other:
+            copied, count = copy_schemas(one, other)
+    except MigrateError as error:
+        say(f"streambus migrate: {error}")
+        raise typer.Exit(error.exit_code) from error
+    say(f"{copied} versions of schemas copied; all {count} are the same on both sides")

@@ -1,0 +1,301 @@
+"""Append to Kafka the records that one partition has received since its cutover, each once.
+
+Every batch is announced in the partition's checkpoint, and then sent. Its sequence number follows
+from its offset in Kafka. So Kafka drops a repeated batch, even from a process that was killed.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from dataclasses import replace
+from typing import TYPE_CHECKING, Self
+
+import msgpack
+from xxhash import xxh3_128_hexdigest
+
+from streambus_migrate.checkpoints import Checkpoint
+from streambus_migrate.comparison import Record, records_of
+from streambus_migrate.errors import SourceRefusalError, StoppedError
+from streambus_migrate.source.fetching import fetch_committed
+from streambus_migrate.source.inventory import EARLIEST, offsets_at
+from streambus_migrate.source.producing import new_producer_id, produce
+from streambus_migrate.target import read_batches
+from streambus_protocol import ProducerStamp, decode_columns, iterate_batches, kafka
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Collection, Sequence
+
+    from streambus_client import ImportPosition, TopicPartition
+    from streambus_migrate.clusters import Clusters
+
+_READ_BYTES = 512 * 1024
+_BATCH_RECORDS_MAX = 10_000
+_SEQUENCES = 2**31
+_TOO_LARGE = "is too large: raise max.message.bytes in Kafka"
+_REFUSALS: dict[int, str] = {
+    kafka.KafkaErrorCode.MESSAGE_TOO_LARGE: _TOO_LARGE,
+    kafka.KafkaErrorCode.RECORD_LIST_TOO_LARGE: _TOO_LARGE,
+    kafka.KafkaErrorCode.INVALID_TIMESTAMP: (
+        "has a timestamp that Kafka refuses: raise message.timestamp.after.max.ms or"
+        " message.timestamp.before.max.ms there"
+    ),
+    kafka.KafkaErrorCode.INVALID_RECORD: "is invalid in Kafka, whose compacted topics need keys",
+}
+"""Errors that a single record can cause, each with its explanation."""
+
+
+class WayBack:
+    """One partition on its way back; make it with `open`.
+
+    Attributes:
+        where: The partition, on both sides.
+        checkpoint: How much of it is in Kafka.
+        log: The ends of the target's log when it was last asked.
+    """
+
+    def __init__(
+        self, clusters: Clusters, where: TopicPartition, log: ImportPosition, checkpoint: Checkpoint
+    ) -> None:
+        self._clusters = clusters
+        self._saved = checkpoint
+        self.where = where
+        self.log = log
+        self.checkpoint = checkpoint
+
+    @classmethod
+    async def open(cls, clusters: Clusters, where: TopicPartition, source_end: int) -> Self:
+        """Load the checkpoint, and check Kafka's log against it. Nothing is written.
+
+        Args:
+            clusters: Source and target.
+            where: The partition.
+            source_end: Its high watermark in Kafka.
+
+        Raises:
+            StoppedError: Kafka has lost records, or holds records of another producer.
+            SourceError, ClientError: One of the clusters does not answer.
+        """
+        log = await clusters.importer.position(where)
+        found = await clusters.checkpoints.load(log.topic_id, where.partition)
+        if found is None:
+            await _check_cut(clusters, where, log, source_end)
+            found = Checkpoint(source_end, source_end, source_end)
+        way = cls(clusters, where, log, found)
+        if found.sent_count and source_end > found.source_end and await way._has_arrived():
+            way.checkpoint = found.arrived()
+        expected = way.checkpoint.source_end
+        if source_end < expected:
+            problem = f"the source has lost records: it ends at {source_end}, not at {expected}"
+            raise await way._stopped(problem)
+        if source_end > expected and await way.count_left():
+            raise await way._stopped(_foreign(expected, source_end))
+        return way
+
+    @property
+    def expired(self) -> range:
+        """The offsets that the target has deleted before they were brought back."""
+        return range(self.checkpoint.position, self.log.log_start_offset)
+
+    def check_complete(self) -> None:
+        """Check that the target still has every record that Kafka lacks.
+
+        Raises:
+            StoppedError: The target has deleted some.
+        """
+        if lost := self.expired:
+            raise StoppedError(
+                self.where.topic,
+                f"partition {self.where.partition}: the target has deleted offsets {lost[0]} to"
+                f" {lost[-1]}, which Kafka lacks; `rollback --accept-loss` brings back the rest",
+            )
+
+    async def check_deletions(self) -> None:
+        """Check that a compacted partition still has a record of each key that Kafka has.
+
+        Otherwise compaction has removed the key's tombstone, and Kafka would keep its old value.
+        Cost: reads both logs, and holds the keys of Kafka's partition in memory.
+
+        Raises:
+            StoppedError: Deleted keys would come back.
+            SourceError, ClientError: One of the clusters does not answer.
+        """
+        if self.log.next_offset == self.checkpoint.cut:  # a compaction would have left its mark
+            return
+        source, where, stop = self._clusters.source, self.where, self.checkpoint.source_end
+        # Kafka's offsets are never the larger ones, so retention explains no key from here on.
+        start = max(self.log.log_start_offset, (await offsets_at(source, [where], EARLIEST))[where])
+        living: dict[bytes | None, int] = {}
+        while start < stop:
+            found = await fetch_committed(source, where, start, stop)
+            start = found.next_offset
+            for batch in found.batches:
+                for record in records_of(kafka.decode_record_batch(batch)):
+                    living.pop(record.key, None)
+                    if record.key is not None and record.value is not None:
+                        living[record.key] = record.offset
+        async for records, _, _ in self._read(0):
+            for record in records:
+                living.pop(record.key, None)
+        for key, offset in living.items():
+            raise StoppedError(
+                where.topic,
+                f"partition {where.partition}: Kafka still has {len(living):,} keys that were"
+                f" deleted on the target, first {key!r:.80} at offset {offset}; their tombstones"
+                " are gone, so `rollback --accept-loss` leaves their old values in Kafka",
+            )
+
+    async def count_left(self) -> int:
+        """Count the committed records that only the target has. Cost: reads all of them."""
+        return sum([len(found) async for found, _, _ in self._read(self.checkpoint.position)])
+
+    async def bring_back(self, *, accept_loss: bool = False) -> int:
+        """Append the committed records that only the target has; give their number.
+
+        Args:
+            accept_loss: Skip offsets that the target has deleted, instead of stopping.
+
+        Raises:
+            StoppedError: Another producer writes to Kafka, or a record is deleted or refused.
+            SourceError, ClientError: One of the clusters does not answer; `open` finds the place.
+        """
+        self.log = await self._clusters.importer.position(self.where)
+        if self.expired and accept_loss:
+            self.checkpoint = replace(self.checkpoint, position=self.expired.stop)
+        self.check_complete()
+        before = self.checkpoint.source_end
+        async for records, codec, reached in self._read(self.checkpoint.position):
+            while records:  # an announced batch may be in flight: repeat it with the same size
+                count = self.checkpoint.sent_count or _BATCH_RECORDS_MAX
+                await self._send(records[:count], codec)
+                del records[:count]
+            self.checkpoint = replace(self.checkpoint, position=reached)
+        await self._save()
+        return self.checkpoint.source_end - before
+
+    async def translate(self, offsets: Collection[int]) -> dict[int, int]:
+        """Give Kafka's offset for each of the target's, after `bring_back`.
+
+        Where the target has deleted records since they were brought back, a result may be too
+        small. It is never too large: a group may read a record again, but skips none.
+        """
+        cut, shift = self.checkpoint.cut, self.checkpoint.shift
+        counted = {offset: min(offset, cut) for offset in offsets}
+        if shift and any(cut < offset < self.checkpoint.position for offset in offsets):
+            async for records, _, _ in self._read(cut):
+                for offset in counted:
+                    counted[offset] += bisect_left(records, offset, key=lambda each: each.offset)
+        end = self.checkpoint.source_end
+        return {offset: min(end, max(found, offset - shift)) for offset, found in counted.items()}
+
+    async def _read(self, start: int) -> AsyncIterator[tuple[list[Record], int, int]]:
+        """Yield the target's committed records in portions, with a codec and the next offset."""
+        start, stop = max(start, self.log.log_start_offset), self.log.next_offset
+        importer = self._clusters.importer
+        async for batches, reached in read_batches(importer, self.where, start, stop, _READ_BYTES):
+            records = [
+                record
+                for _, batch in batches
+                for record in records_of(decode_columns(batch, verify=False))
+                if record.offset >= start
+            ]
+            yield records, max((header.codec for header, _ in batches), default=0), reached
+
+    async def _send(self, records: list[Record], codec: int) -> None:
+        """Announce one batch and append it; halve it if Kafka refuses its size or a record."""
+        source, before = self._clusters.source, self.checkpoint
+        producer_id = before.producer_id
+        if producer_id < 0:
+            producer_id = await new_producer_id(source)
+        self.checkpoint = replace(
+            before,
+            producer_id=producer_id,
+            sent_count=len(records),
+            sent_position=records[-1].offset + 1,
+            sent_hash=_hash(records),
+        )
+        await self._save()
+        stamp = ProducerStamp(producer_id, 0, (before.source_end - before.cut) % _SEQUENCES)
+        try:
+            offset = await produce(source, self.where, _encode(records, codec, stamp))
+        except SourceRefusalError as error:
+            if error.code not in _REFUSALS:
+                raise
+            if len(records) == 1:
+                problem = f"offset {records[0].offset} {_REFUSALS[error.code]}"
+                raise await self._stopped(problem) from error
+            half = len(records) // 2
+            await self._send(records[:half], codec)
+            await self._send(records[half:], codec)
+            return
+        self.checkpoint = self.checkpoint.arrived()
+        if offset != before.source_end:
+            raise await self._stopped(_foreign(before.source_end, offset))
+
+    async def _save(self) -> None:
+        if self.checkpoint != self._saved:
+            partition = self.where.partition
+            await self._clusters.checkpoints.save(self.log.topic_id, partition, self.checkpoint)
+            self._saved = self.checkpoint
+
+    async def _has_arrived(self) -> bool:
+        """Report whether the next batch in Kafka is the announced one."""
+        source, offset = self._clusters.source, self.checkpoint.source_end
+        found = await fetch_committed(source, self.where, offset, offset + 1)
+        records = [
+            record
+            for batch in found.batches
+            for record in records_of(kafka.decode_record_batch(batch))
+        ]
+        return _hash(records) == self.checkpoint.sent_hash
+
+    async def _stopped(self, problem: str) -> StoppedError:
+        """Make the error for a problem, with the records that going back now would lose."""
+        left = f"{await self.count_left():,} records from offset {self.checkpoint.position} on"
+        reason = f"partition {self.where.partition}: {problem}; {left} are only on the target"
+        return StoppedError(self.where.topic, reason)
+
+
+async def _check_cut(
+    clusters: Clusters, where: TopicPartition, log: ImportPosition, source_end: int
+) -> None:
+    """Check a partition without a checkpoint: its imported batches must end where Kafka's log does.
+
+    Such a partition was added after the cutover, or its import was ended by hand.
+    """
+    imported_end = 0
+    if log.log_start_offset < source_end <= log.next_offset:
+        found = await clusters.importer.read(where, source_end - 1)
+        for header, _ in iterate_batches(found.batches):
+            if header.source_epoch >= 0:
+                imported_end = header.next_offset
+    if imported_end != source_end:
+        raise StoppedError(
+            where.topic,
+            f"partition {where.partition} was not cut over by `migrate cutover`, and its imported"
+            f" records do not end at {source_end} as Kafka's do: its new records cannot be told",
+        )
+
+
+def _foreign(start: int, stop: int) -> str:
+    return (
+        f"another producer wrote offsets {start} to {stop - 1} to Kafka after the cutover,"
+        " and two histories cannot be joined"
+    )
+
+
+def _hash(records: Sequence[Record]) -> str:
+    """Hash records without their timestamps, which Kafka replaces under LogAppendTime."""
+    return xxh3_128_hexdigest(msgpack.packb([(one.key, one.value, one.headers) for one in records]))
+
+
+def _encode(records: Sequence[Record], codec: int, stamp: ProducerStamp) -> bytes:
+    _, times_ms, keys, values, headers = map(list, zip(*records, strict=True))
+    return kafka.encode_record_batch(
+        values,
+        keys,
+        base_timestamp_ms=times_ms[0],
+        timestamp_deltas=[each - times_ms[0] for each in times_ms],
+        flat_headers=headers,
+        codec=codec,
+        producer=stamp,
+    )

@@ -1,0 +1,346 @@
+"""The messages of operating a cluster at length: copies and their progress, plans, comparisons."""
+
+from typing import Annotated
+
+from streambus_protocol._messages.cluster import TopicPartition
+from streambus_protocol._tuples import NamedTuple
+from streambus_protocol._wire.shape import Int32, Int64, Since, UInt16, UInt32
+
+# --- Replicas ------------------------------------------------------------------------------------
+
+
+class DescribeReplicasRequest(NamedTuple):
+    """Ask a broker about the replicas of the partitions that it leads.
+
+    ``partitions``: which; None for those with a replica that is not in sync, or that is moved.
+    """
+
+    partitions: tuple[TopicPartition, ...] | None
+
+
+class ReplicaProgress(NamedTuple):
+    """How far one replica is, as its leader knows it.
+
+    ``state``: ``in_sync``, ``copying``, or ``waiting`` (it does not fetch). ``offset``: up to where
+    it has everything on disk, -1 where that is not known. ``copied_bytes`` of ``total_bytes`` are
+    there. ``bytes_per_s``: of late.
+    """
+
+    broker_id: Int32
+    state: str
+    offset: Int64
+    copied_bytes: Int64
+    total_bytes: Int64
+    bytes_per_s: Int64
+
+
+class PartitionReplicas(NamedTuple):
+    """The replicas of one partition, the leader's own included.
+
+    ``adding`` and ``removing``: by a reassignment that is in progress.
+    """
+
+    topic: str
+    partition: Int32
+    leader: Int32
+    replicas: tuple[ReplicaProgress, ...]
+    adding: tuple[Int32, ...]
+    removing: tuple[Int32, ...]
+
+
+class DescribeReplicasResponse(NamedTuple):
+    """The requested partitions that this broker leads; a throttle of -1 means none."""
+
+    error: UInt16
+    detail: str | None
+    throttle_bytes_per_s: Int64
+    partitions: tuple[PartitionReplicas, ...]
+
+
+class ReplicaDigestRequest(NamedTuple):
+    """Ask a broker what its own replica holds between two offsets, committed or not.
+
+    Both are boundaries of batches. Reads ``bytes_max`` and at least one batch; none where the
+    offsets are equal.
+    """
+
+    topic: str
+    partition: Int32
+    start_offset: Int64
+    stop_offset: Int64
+    bytes_max: UInt32
+
+
+class EpochStart(NamedTuple):
+    """A leader epoch, and the offset of its first record."""
+
+    leader_epoch: Int32
+    start_offset: Int64
+
+
+class ReplicaDigestResponse(NamedTuple):
+    """The replica's ends and epochs, and a digest of the batches before ``next_offset``.
+
+    ``digest``: XXH3-64 over the batches as they are stored, as 8 bytes, most significant first.
+    """
+
+    error: UInt16
+    detail: str | None
+    log_start_offset: Int64
+    high_watermark: Int64
+    log_end_offset: Int64
+    epochs: tuple[EpochStart, ...]
+    next_offset: Int64
+    batches: Int64
+    size_bytes: Int64
+    digest: bytes
+
+
+# --- Plans ---------------------------------------------------------------------------------------
+
+
+class PlannedMove(NamedTuple):
+    """The replicas of a partition before and after, the preferred leader first."""
+
+    topic: str
+    partition: Int32
+    before: tuple[Int32, ...]
+    after: tuple[Int32, ...]
+
+
+class RebalanceRequest(NamedTuple):
+    """Spread replicas and preferred leaders evenly, with as few moves as possible.
+
+    ``dry_run``: only say how. ``leaders_only``: move no replica.
+    """
+
+    dry_run: bool
+    leaders_only: bool
+
+
+class RebalanceResponse(NamedTuple):
+    """The plan, begun unless it was a dry run; how many partitions have another leader already."""
+
+    error: UInt16
+    detail: str | None
+    moves: tuple[PlannedMove, ...]
+    elected: Int32
+
+
+class ReplaceBrokerRequest(NamedTuple):
+    """Move all duties of one broker to another, then remove the old broker.
+
+    ``action``: ``begin``, ``plan`` (only say how) or ``cancel`` (``new_id`` is not looked at).
+    """
+
+    action: str
+    old_id: Int32
+    new_id: Int32
+
+
+class ReplaceBrokerResponse(NamedTuple):
+    """The moves that are planned, begun or cancelled."""
+
+    error: UInt16
+    detail: str | None
+    moves: tuple[PlannedMove, ...]
+
+
+# --- Settings of the cluster ---------------------------------------------------------------------
+
+
+class AlterClusterRequest(NamedTuple):
+    """Set settings of the whole cluster; None as a value takes one back. Empty: only ask."""
+
+    settings: dict[str, str | None]
+
+
+class ClusterSetting(NamedTuple):
+    """A setting in force. ``source``: ``cluster`` or ``broker`` (the answering broker)."""
+
+    key: str
+    value: str
+    source: str
+
+
+class AlterClusterResponse(NamedTuple):
+    """All the settings of the cluster, as they are now."""
+
+    error: UInt16
+    detail: str | None
+    settings: tuple[ClusterSetting, ...]
+
+
+# --- Grants --------------------------------------------------------------------------------------
+
+
+class AlterGrantsRequest(NamedTuple):
+    """Change what a user was granted, all at once. Both empty: only ask.
+
+    A grant is ``RIGHT`` or ``RIGHT [KIND:]PATTERN``, as in ``write orders.*``, or ``role:NAME``.
+    The grants of a role are those of the user ``role:NAME``.
+    """
+
+    user: str
+    add: tuple[str, ...]
+    remove: tuple[str, ...]
+
+
+class AlterGrantsResponse(NamedTuple):
+    """All grants as they are now, by user."""
+
+    error: UInt16
+    detail: str | None
+    grants: dict[str, tuple[str, ...]]
+
+
+# --- Quotas --------------------------------------------------------------------------------------
+
+
+class AlterQuotaRequest(NamedTuple):
+    """Change limits of a user, of ``role:NAME``, or of everybody else (``*``). Empty: only ask.
+
+    None as a value takes a limit back.
+    """
+
+    holder: str
+    limits: dict[str, str | None]
+
+
+class AlterQuotaResponse(NamedTuple):
+    """All limits as they are now, by holder; -1 for no limit."""
+
+    error: UInt16
+    detail: str | None
+    quotas: dict[str, dict[str, Int64]]
+
+
+# --- Certificates --------------------------------------------------------------------------------
+
+
+class RenewCertificateRequest(NamedTuple):
+    """Certify a new key for the owner of the caller's certificate.
+
+    ``request``: a PKCS #10 signing request as PEM; empty to ask for the authorities alone.
+    """
+
+    request: bytes
+
+
+class RenewCertificateResponse(NamedTuple):
+    """The certificate, and the authorities that everybody has to trust from now on; both as PEM."""
+
+    error: UInt16
+    detail: str | None
+    certificate: bytes
+    authorities: bytes
+
+
+class RevokeCertificatesRequest(NamedTuple):
+    """Revoke all of an owner's current certificates. ``kind``: ``user`` or ``broker``."""
+
+    kind: str
+    name: str
+
+
+class RevokeCertificatesResponse(NamedTuple):
+    """Whether they are refused from now on."""
+
+    error: UInt16
+    detail: str | None
+
+
+# --- Audit ---------------------------------------------------------------------------------------
+
+
+class ReadAuditRequest(NamedTuple):
+    """Read a broker's own audit log from an entry on; ``start`` below 0 counts from the end."""
+
+    start: Int64
+    bytes_max: UInt32
+
+
+class AuditHead(NamedTuple):
+    """The newest entry of a broker that the cluster remembers, and its hash."""
+
+    broker_id: Int32
+    number: Int64
+    seal: str
+
+
+class ReadAuditResponse(NamedTuple):
+    """Whole lines, the next entry's number, and the cluster's record of all audit logs."""
+
+    error: UInt16
+    detail: str | None
+    broker_id: Int32
+    lines: bytes
+    next: Int64
+    heads: tuple[AuditHead, ...]
+
+
+# --- Schemas -------------------------------------------------------------------------------------
+
+
+class SchemasRequest(NamedTuple):
+    """Put a request to the schema registry.
+
+    ``method``, ``path`` (with the query string) and ``body``: as over HTTP.
+    """
+
+    method: str
+    path: str
+    body: bytes
+
+
+class SchemasResponse(NamedTuple):
+    """The schema registry's response. ``status`` and ``body``: as over HTTP; the body is JSON."""
+
+    error: UInt16
+    detail: str | None
+    status: UInt16
+    body: bytes
+
+
+# --- Imports -------------------------------------------------------------------------------------
+
+
+class ImportRequest(NamedTuple):
+    """Append batches that have their offsets already, or ask how far an import is.
+
+    ``topic_id``: the topic's id; empty for any of this name. ``start_offset``: where the log has to
+    end now; -1 only asks. ``end_offset``: where it ends afterwards, behind the last batch or later.
+    ``log_start_offset``: drop the records before it; -1 drops nothing. ``source_epoch``: the leader
+    epoch in the source before ``end_offset``; -1 for none. ``batches``: concatenated, each with its
+    own ``base_offset`` and without a producer. ``verbatim``: the batches are those of a backup, and
+    keep producer, transaction and epoch.
+
+    Without ``sync``, a partition with one replica answers before it has synced, and drops no
+    records. A later request with ``sync`` does both.
+    """
+
+    topic: str
+    topic_id: bytes
+    partition: Int32
+    start_offset: Int64
+    end_offset: Int64
+    log_start_offset: Int64
+    source_epoch: Int32
+    batches: bytes
+    timeout_ms: UInt32
+    verbatim: Annotated[bool, Since(1)] = False
+    sync: Annotated[bool, Since(2)] = True
+
+
+class ImportResponse(NamedTuple):
+    """Where the log begins and ends now, also beside most errors; -1 where that is not known.
+
+    ``source_epoch``: the leader epoch that its last record had in the source; -1 for none.
+    """
+
+    error: UInt16
+    detail: str | None
+    topic_id: bytes
+    log_start_offset: Int64
+    next_offset: Int64
+    source_epoch: Int32

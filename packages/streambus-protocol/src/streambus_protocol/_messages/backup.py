@@ -1,0 +1,196 @@
+"""The messages of backup and restore.
+
+The controller asks every leader where its partitions end, and has it save the new records.
+Operators send `BackupRequest` and `RestoreRequest`.
+"""
+
+from typing import Annotated
+
+from streambus_protocol._messages.admin import EpochStart
+from streambus_protocol._tuples import NamedTuple
+from streambus_protocol._wire.shape import Int32, Int64, Since, UInt16, UInt32
+
+
+class PartitionEnds(NamedTuple):
+    """Where a partition begins and ends at its leader.
+
+    ``next_offset``: the end of the log, committed or not. ``epochs``: the log's leader epochs,
+    ascending; None if they are those of the answer with the request's token. ``forgetting_to``:
+    below this offset compaction may have removed tombstones and markers.
+    """
+
+    partition_id: Int64
+    leader_epoch: Int32
+    log_start_offset: Int64
+    high_watermark: Int64
+    next_offset: Int64
+    epochs: tuple[EpochStart, ...] | None
+    forgetting_to: Int64 = 0
+
+
+class BackupEndsRequest(NamedTuple):
+    """Ask a broker where the partitions end that it leads.
+
+    ``broker_id``: the sender. ``token``: the token of the last answer; 0 asks for all partitions.
+    """
+
+    broker_id: Int32
+    token: Int64
+
+
+class BackupEndsResponse(NamedTuple):
+    """The partitions whose ends are others than in the answer with the request's token.
+
+    If the broker does not know that token, it lists all partitions that it leads.
+    """
+
+    error: UInt16
+    detail: str | None
+    token: Int64
+    ends: tuple[PartitionEnds, ...]
+
+
+class BackupPauseRequest(NamedTuple):
+    """Ask a broker to decide no commit of a transaction for a while, and to finish earlier ones.
+
+    ``broker_id``: the sender. ``duration_ms``: the pause ends by itself after that; 0 ends it now.
+    """
+
+    broker_id: Int32
+    duration_ms: UInt32
+
+
+class BackupPauseResponse(NamedTuple):
+    """Without an error, the partitions have committed the markers of the earlier commits."""
+
+    error: UInt16
+    detail: str | None
+
+
+class BackupSpan(NamedTuple):
+    """A part of a partition's log to save; the saved piece may end earlier."""
+
+    partition_id: Int64
+    start_offset: Int64
+    stop_offset: Int64
+
+
+class BackupSaveRequest(NamedTuple):
+    """Ask a leader to save committed batches as one object.
+
+    ``broker_id``: the sender. ``url``: the backup's location. ``bytes_max``: stop before a batch
+    that would exceed it; the first one always comes.
+    """
+
+    broker_id: Int32
+    url: str
+    spans: tuple[BackupSpan, ...]
+    bytes_max: UInt32
+
+
+class SavedPiece(NamedTuple):
+    """Batches of one partition within an object, from ``position`` on, ``length`` bytes long.
+
+    ``last_epoch``: the leader epoch of the offset before ``next_offset``.
+    """
+
+    partition_id: Int64
+    base_offset: Int64
+    next_offset: Int64
+    position: Int64
+    length: Int64
+    last_epoch: Int32
+
+
+class SavedObject(NamedTuple):
+    """An object of a backup. ``digest``: XXH3-128 of its bytes behind the head."""
+
+    name: str
+    size_bytes: Int64
+    digest: bytes
+    pieces: tuple[SavedPiece, ...]
+
+
+class BackupSaveResponse(NamedTuple):
+    """The saved objects; none if there was nothing to save."""
+
+    error: UInt16
+    detail: str | None
+    objects: tuple[SavedObject, ...]
+
+
+class BackupCheckRequest(NamedTuple):
+    """Ask a leader to read saved pieces back, and compare them with its logs."""
+
+    broker_id: Int32
+    url: str
+    saved: SavedObject
+
+
+class BackupCheckResponse(NamedTuple):
+    """``compared_bytes``: batches that are the same in the backup and in the log."""
+
+    error: UInt16
+    detail: str | None
+    compared_bytes: Int64
+
+
+class BackupRequest(NamedTuple):
+    """``action``: ``start``, ``stop``, or ``status``, which only asks.
+
+    The others are for ``start``. ``keep_ms`` -1 deletes nothing; ``throttle_bytes_per_s`` is for
+    each broker, -1 for no limit.
+    """
+
+    action: str
+    url: str
+    keep_ms: Int64
+    throttle_bytes_per_s: Int64
+
+
+class BackupTopic(NamedTuple):
+    """How far a topic is saved. ``behind_records``: committed, and not in the backup yet."""
+
+    topic: str
+    partitions: Int32
+    behind_records: Int64
+
+
+class BackupResponse(NamedTuple):
+    """The backup of the cluster. ``url`` is empty where there is none.
+
+    Times are milliseconds since 1970, -1 where there is none. ``first_ms`` and ``last_ms``: the
+    oldest and the newest moment that can be restored. ``verified_ms``: the newest moment of which
+    the brokers have read a part back. ``problem``: why the backup is blocked.
+    ``restored_ms``: the newest moment that the controller has restored as a rehearsal.
+    ``exact_ms``: the newest moment with whole transactions only; -2 where it is not told.
+    """
+
+    error: UInt16
+    detail: str | None
+    url: str
+    keep_ms: Int64
+    first_ms: Int64
+    last_ms: Int64
+    verified_ms: Int64
+    problem: str | None
+    topics: tuple[BackupTopic, ...]
+    restored_ms: Annotated[Int64, Since(1)] = -1
+    exact_ms: Annotated[Int64, Since(2)] = -2
+
+
+class RestoreRequest(NamedTuple):
+    """Give an empty cluster the metadata of a backup, or open its topics for everybody.
+
+    ``action``: ``begin``, or ``end`` once all records are there. ``metadata``: the saved state.
+    """
+
+    action: str
+    metadata: bytes
+
+
+class RestoreResponse(NamedTuple):
+    """Whether that is done."""
+
+    error: UInt16
+    detail: str | None

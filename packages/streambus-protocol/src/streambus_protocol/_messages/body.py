@@ -1,0 +1,72 @@
+"""From a message to its body and back.
+
+A message is a NamedTuple; its body is the msgpack array of its fields in their order, so that
+encoding is one C call. A field added in a later version stands at the end, has a default and is
+annotated with ``Since(version)``. A body of an earlier version ends before it, on the wire in both
+directions and at every depth.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Any, TypeVar
+
+import msgpack
+
+from streambus_protocol._messages.apis import APIS
+from streambus_protocol._wire.budget import (
+    ANSWER_ELEMENTS_MAX,
+    ELEMENTS_MAX,
+    SMALL_BYTES,
+    check_budget,
+)
+from streambus_protocol._wire.decoder import MismatchError, compiled_decoder
+from streambus_protocol._wire.diagnosis import find_fault
+from streambus_protocol._wire.packing import pack_value
+from streambus_protocol._wire.shape import downgrade, message_shape, newest_version
+from streambus_protocol.errors import MalformedMessageError
+
+_MessageT = TypeVar("_MessageT", bound=tuple[Any, ...])
+_ANSWERS = frozenset(api.response for api in APIS.values())
+
+
+def encode_message(message: tuple[Any, ...], version: int) -> bytes:
+    """Encode a message's body as ``version`` has it: later fields are left out."""
+    message_type = type(message)
+    content: Any = message
+    if version < _newest(message_type):
+        content = downgrade(message_shape(message_type), message, version)
+    return pack_value(content)
+
+
+def decode_message(message_type: type[_MessageT], body: bytes, version: int) -> _MessageT:
+    """Decode and check a body.
+
+    Raises:
+        MalformedMessageError: the body is not msgpack, has too many objects, or has the wrong
+            number of fields for the version. Or a field has a wrong type or range; the error names
+            the field.
+    """
+    entries_max = ELEMENTS_MAX
+    try:
+        if len(body) > SMALL_BYTES:
+            if message_type in _ANSWERS:
+                entries_max = ANSWER_ELEMENTS_MAX
+                check_budget(body, ANSWER_ELEMENTS_MAX)
+            else:
+                check_budget(body)
+        fields = msgpack.unpackb(body, max_array_len=entries_max, max_map_len=entries_max)
+    except (ValueError, MemoryError, msgpack.UnpackException) as error:
+        raise MalformedMessageError(message_type.__name__, "", f"not msgpack: {error}") from error
+    try:
+        message: _MessageT = compiled_decoder(message_type, version)(fields)
+    except MismatchError:
+        fault = find_fault(message_shape(message_type), fields, version)
+        assert fault is not None, "decoder and fault finder disagree"
+        raise MalformedMessageError(message_type.__name__, *fault) from None
+    return message
+
+
+@cache
+def _newest(message_type: type[tuple[Any, ...]]) -> int:
+    return newest_version(message_shape(message_type))

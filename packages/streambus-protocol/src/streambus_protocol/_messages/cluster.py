@@ -1,0 +1,353 @@
+"""The messages of a cluster: brokers among themselves, its operation, and idempotent producers.
+
+Requests between brokers name the sender with the epoch of its registration and its incarnation
+(random bytes that only brokers know). So a client cannot pretend to be a replica.
+"""
+
+from typing import Annotated
+
+from streambus_protocol._tuples import NamedTuple
+from streambus_protocol._wire.shape import Int32, Int64, Since, UInt16, UInt32
+
+
+class NoResponse(NamedTuple):
+    """The request is not answered."""
+
+
+# --- Idempotent producers ------------------------------------------------------------------------
+
+
+class InitProducerIdRequest(NamedTuple):
+    """Ask for a producer id. With an id and epoch of before: for the next epoch of that id."""
+
+    producer_id: Int64
+    producer_epoch: Int32
+
+
+class InitProducerIdResponse(NamedTuple):
+    """A producer id that nobody else has, and the epoch to begin with."""
+
+    error: UInt16
+    detail: str | None
+    producer_id: Int64
+    producer_epoch: Int32
+
+
+class EpochQuery(NamedTuple):
+    """Where does ``leader_epoch`` end in this partition?"""
+
+    topic: str
+    partition: Int32
+    leader_epoch: Int32
+
+
+class OffsetForLeaderEpochRequest(NamedTuple):
+    """Ask leaders where epochs end, to find out whether a log was truncated."""
+
+    partitions: tuple[EpochQuery, ...]
+
+
+class EpochEndOffset(NamedTuple):
+    """The largest epoch at or below the one asked for, and its end; both -1 for none."""
+
+    error: UInt16
+    detail: str | None
+    leader_epoch: Int32
+    end_offset: Int64
+
+
+class OffsetForLeaderEpochResponse(NamedTuple):
+    """The answers, in the request's order."""
+
+    partitions: tuple[EpochEndOffset, ...]
+
+
+# --- Operating a cluster -------------------------------------------------------------------------
+
+
+class DescribeClusterRequest(NamedTuple):
+    """Ask for members, the metadata quorum and the partitions that need attention."""
+
+
+class ClusterMember(NamedTuple):
+    """A broker. ``state``: ``alive``, ``fenced``, ``leaving``, ``maintenance`` or ``read_only``.
+
+    ``role`` in the metadata quorum: ``voter``, ``learner`` or ``none``. ``metadata_lag``: entries
+    of the metadata that it lacks, -1 where the answering broker does not know. ``pending``: a
+    pending change of its role, and what that waits for. ``replaced_by``: the broker that takes over
+    from it. ``level_min`` and ``level_max``: the levels of metadata that its release takes part in.
+    """
+
+    broker_id: Int32
+    host: str
+    port: UInt16
+    rack: str | None
+    epoch: Int64
+    state: str
+    role: str
+    leaders: Int32
+    replicas: Int32
+    metadata_lag: Annotated[Int64, Since(1)] = -1
+    pending: Annotated[str | None, Since(1)] = None
+    replaced_by: Annotated[Int32, Since(1)] = -1
+    level_min: Annotated[Int32, Since(2)] = -1
+    level_max: Annotated[Int32, Since(2)] = -1
+
+
+class PartitionTrouble(NamedTuple):
+    """A partition that needs attention.
+
+    ``problem``: ``offline``, ``under_min_in_sync``, ``under_replicated`` or ``reassigning``.
+    """
+
+    topic: str
+    partition: Int32
+    problem: str
+    leader: Int32
+    replicas: tuple[Int32, ...]
+    in_sync: tuple[Int32, ...]
+    adding: tuple[Int32, ...]
+    removing: tuple[Int32, ...]
+
+
+class DescribeClusterResponse(NamedTuple):
+    """The cluster as this broker knows it; ``controller`` is -1 while it knows none.
+
+    ``raft_group`` names the metadata quorum; a broker that joins has to know it. ``level`` is the
+    cluster's level.
+    """
+
+    error: UInt16
+    detail: str | None
+    cluster_id: str
+    raft_group: str
+    controller: Int32
+    term: Int64
+    applied: Int64
+    members: tuple[ClusterMember, ...]
+    partitions: Int32
+    trouble: tuple[PartitionTrouble, ...]
+    level: Annotated[Int32, Since(2)] = -1
+
+
+class AlterMemberRequest(NamedTuple):
+    """Change a member.
+
+    ``action`` is one of:
+
+    - ``add``: add the broker to the metadata quorum, as a learner at ``host`` and ``port``.
+    - ``moved``: a member that cannot be reached listens at ``host`` and ``port`` now.
+    - ``promote``: make it a voter as soon as it has caught up.
+    - ``transfer``: make it the controller.
+    - ``restart``: restart its process cleanly.
+    - ``demote``, ``remove``, ``maintenance_on``, ``maintenance_off``.
+    """
+
+    action: str
+    broker_id: Int32
+    host: str
+    port: UInt16
+
+
+class AlterMemberResponse(NamedTuple):
+    """The outcome of the change."""
+
+    error: UInt16
+    detail: str | None
+
+
+class PartitionMove(NamedTuple):
+    """A partition's target replicas; None cancels a move in progress."""
+
+    topic: str
+    partition: Int32
+    replicas: tuple[Int32, ...] | None
+
+
+class ReassignRequest(NamedTuple):
+    """Move partitions in the background, all or none."""
+
+    moves: tuple[PartitionMove, ...]
+
+
+class ReassignResponse(NamedTuple):
+    """Whether the reassignment has begun."""
+
+    error: UInt16
+    detail: str | None
+
+
+class SetReplicationFactorRequest(NamedTuple):
+    """Give every partition of a topic so many replicas; the cluster chooses where."""
+
+    topic: str
+    replication_factor: Int32
+
+
+class SetReplicationFactorResponse(NamedTuple):
+    """Whether the change has begun."""
+
+    error: UInt16
+    detail: str | None
+
+
+class TopicPartition(NamedTuple):
+    """A partition by name."""
+
+    topic: str
+    partition: Int32
+
+
+class ElectLeadersRequest(NamedTuple):
+    """Elect preferred leaders; with ``unclean`` any live replica, which may lose records."""
+
+    partitions: tuple[TopicPartition, ...] | None
+    unclean: bool
+
+
+class ElectLeadersResponse(NamedTuple):
+    """How many partitions have another leader now, and warnings for the operator."""
+
+    error: UInt16
+    detail: str | None
+    elected: Int32
+    warnings: tuple[str, ...]
+
+
+# --- Between brokers -----------------------------------------------------------------------------
+
+
+class ReplicaPosition(NamedTuple):
+    """Where a follower's log of one partition stands.
+
+    ``offset``: its end; ``last_epoch``: of its last record, -1 for none; ``durable``: up to where
+    it is synced.
+    """
+
+    partition_id: Int64
+    leader_epoch: Int32
+    offset: Int64
+    last_epoch: Int32
+    durable: Int64
+
+
+class ReplicaFetchRequest(NamedTuple):
+    """A follower's fetch: the partitions with a new position, and the dropped partitions.
+
+    The others of the fetch session (one for each connection) stay as they are. Waits until there is
+    something, at most ``wait_max_ms``. ``metadata_index``: the last command of the metadata log
+    that the follower has applied; -1 where it does not say.
+    """
+
+    broker_id: Int32
+    broker_epoch: Int64
+    incarnation: bytes
+    wait_max_ms: UInt32
+    bytes_max: UInt32
+    partitions: tuple[ReplicaPosition, ...]
+    forgotten: tuple[Int64, ...]
+    metadata_index: Annotated[Int64, Since(1)] = -1
+
+
+class ReplicaData(NamedTuple):
+    """The new records and the watermarks of one partition.
+
+    A ``diverging_end`` of 0 or more means that the logs differ. It is the leader's end offset of
+    ``diverging_epoch``, and the answer then holds nothing else.
+    """
+
+    partition_id: Int64
+    error: UInt16
+    leader_epoch: Int32
+    high_watermark: Int64
+    log_start_offset: Int64
+    diverging_epoch: Int32
+    diverging_end: Int64
+    batches: bytes
+
+
+class ReplicaFetchResponse(NamedTuple):
+    """The partitions that have something new; none where the wait ran out."""
+
+    error: UInt16
+    detail: str | None
+    partitions: tuple[ReplicaData, ...]
+
+
+class ReplicaDurable(NamedTuple):
+    """A follower has synced a partition up to there.
+
+    ``log_start_offset``: the leader's log start, once the follower has applied it durably; -1 if
+    not reported.
+    """
+
+    partition_id: Int64
+    leader_epoch: Int32
+    durable: Int64
+    log_start_offset: Annotated[Int64, Since(1)] = -1
+
+
+class ReplicaProgressRequest(NamedTuple):
+    """A follower's newly synced offsets; sent on the fetch connection, and not answered."""
+
+    partitions: tuple[ReplicaDurable, ...]
+
+
+class ReplicaEndsRequest(NamedTuple):
+    """A broker asks where another broker's replicas end, to compare the logs for an election.
+
+    ``metadata_index``: the receiver applies the metadata up to this index before it answers.
+    """
+
+    broker_id: Int32
+    metadata_index: Int64
+    partition_ids: tuple[Int64, ...]
+
+
+class ReplicaEndsResponse(NamedTuple):
+    """An offset for each partition, in the request's order; -1 where the broker has no replica.
+
+    A leader names its high watermark, or its log end at its election if that is higher. Any other
+    replica names its log end offset.
+
+    ``last_epochs``: the leader epoch of the record before each offset; -1 for none.
+    """
+
+    error: UInt16
+    detail: str | None
+    end_offsets: tuple[Int64, ...]
+    last_epochs: tuple[Int32, ...]
+
+
+class KeepaliveRequest(NamedTuple):
+    """A broker lives; to the controller.
+
+    ``time_ms``: the broker's time, in milliseconds since 1970; -1 if not reported.
+    """
+
+    broker_id: Int32
+    broker_epoch: Int64
+    incarnation: bytes
+    applied: Int64
+    time_ms: Annotated[Int64, Since(2)] = -1
+
+
+class KeepaliveResponse(NamedTuple):
+    """The keepalive's acknowledgement, or the reason why the registration is over.
+
+    ``lease_ms``: for how long after it sent the request the broker may act as a leader. The value
+    -1 means its whole timeout. ``time_ms``: the time according to a majority of brokers; -1 where
+    that is not known.
+    """
+
+    error: UInt16
+    detail: str | None
+    lease_ms: Annotated[Int32, Since(1)] = -1
+    time_ms: Annotated[Int64, Since(2)] = -1
+
+
+class RaftMessagesRequest(NamedTuple):
+    """Messages of the metadata quorum, each as its library encodes it; not answered."""
+
+    sender: Int32
+    messages: tuple[bytes, ...]

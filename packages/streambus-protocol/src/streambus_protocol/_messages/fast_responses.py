@@ -1,0 +1,181 @@
+"""The usual answers in one step: one partition, and nothing out of the ordinary.
+
+A client that produces or fetches one record at a time waits for every step between two sockets. So
+the answer that nearly all of them get is packed, and read, by one struct. The bytes match the
+general message in the same version, except that offsets always take eight bytes. Either side may
+use the general codec instead, and a reader uses it for all other answers.
+"""
+
+from __future__ import annotations
+
+import struct
+from functools import cache
+from typing import NamedTuple
+
+from streambus_protocol._messages.apis import ApiKey
+from streambus_protocol._messages.body import encode_message
+from streambus_protocol._messages.data import (
+    FetchedPartition,
+    FetchResponse,
+    ProducedPartition,
+    ProduceResponse,
+)
+from streambus_protocol._wire.frame import FrameFlags
+
+_PRODUCE, _FETCH = int(ApiKey.PRODUCE), int(ApiKey.FETCH)
+_RESPONSE = int(FrameFlags.RESPONSE)
+_UNCOUNTED_BYTES = 4  # a frame's length field
+_UINT_64, _BIN_32 = b"\xcf", b"\xc6"
+_OFFSETS = (2**62 + 1, 2**62 + 2)  # nothing else in a message looks like these
+_BATCHES = b"\x00the batches' place\x00"
+_KIND = struct.Struct(">HBB")  # of a frame: API, version and flags
+
+
+class PlainProduced:
+    """The answer to a produce request of one partition where all went well, in one version."""
+
+    __slots__ = ("_before_base", "_before_start", "_behind", "_head", "_struct")
+
+    def __init__(self, version: int) -> None:
+        base, start = _OFFSETS
+        answer = ProduceResponse(0, (ProducedPartition(0, None, base, -1, start),))
+        before, between, behind = _divided(encode_message(answer, version))
+        self._before_base, self._before_start, self._behind = before, between, behind
+        self._struct = struct.Struct(f">8sI{len(before)}sq{len(between)}sq{len(behind)}s")
+        length = self._struct.size - _UNCOUNTED_BYTES
+        self._head = length.to_bytes(4, "big") + _KIND.pack(_PRODUCE, version, _RESPONSE)
+
+    def frame(self, correlation_id: int, base_offset: int, log_start_offset: int) -> bytes:
+        """Put the whole frame together; offsets are 0 or more."""
+        return self._struct.pack(
+            self._head,
+            correlation_id,
+            self._before_base,
+            base_offset,
+            self._before_start,
+            log_start_offset,
+            self._behind,
+        )
+
+    def read(self, frame: bytes, correlation_id: int) -> int | None:
+        """Give the base offset; None where anything is out of the ordinary.
+
+        Args:
+            frame: The bytes of one ``recv``.
+            correlation_id: The request's correlation id.
+        """
+        try:
+            head, answered_id, before, offset, between, start, behind = self._struct.unpack(frame)
+        except struct.error:  # another length
+            return None
+        if (
+            answered_id == correlation_id
+            and head == self._head
+            and before == self._before_base
+            and between == self._before_start
+            and behind == self._behind
+            and offset >= 0 <= start
+        ):
+            base_offset: int = offset
+            return base_offset
+        return None
+
+
+class Fetched(NamedTuple):
+    """A successful fetch of one partition: its high watermark, and whole batches."""
+
+    high_watermark: int
+    batches: bytes
+
+
+class PlainFetched:
+    """The answer to a fetch of one partition where all went well, in one version."""
+
+    __slots__ = (
+        "_before_batches",
+        "_before_start",
+        "_before_watermark",
+        "_behind",
+        "_head_bytes",
+        "_kind",
+        "_length",
+        "_struct",
+    )
+
+    def __init__(self, version: int) -> None:
+        watermark, start = _OFFSETS
+        part = FetchedPartition(0, None, watermark, start, _BATCHES)
+        message = encode_message(FetchResponse(0, (part,)), version)
+        before, between, rest = _divided(message)
+        mark = bytes((0xC4, len(_BATCHES))) + _BATCHES
+        head, found, self._behind = rest.partition(mark)
+        assert found, "a fetch response holds its batches"
+        self._before_watermark, self._before_start = before, between
+        self._before_batches = head + _BIN_32
+        self._struct = struct.Struct(
+            f">I4sI{len(before)}sq{len(between)}sq{len(self._before_batches)}sI"
+        )
+        self._head_bytes = self._struct.size
+        self._length = self._head_bytes + len(self._behind) - _UNCOUNTED_BYTES
+        self._kind = _KIND.pack(_FETCH, version, _RESPONSE)
+
+    def frame(
+        self, correlation_id: int, high_watermark: int, log_start_offset: int, batches: bytes
+    ) -> bytes:
+        """Put the whole frame together; offsets are 0 or more."""
+        size = len(batches)
+        head = self._struct.pack(
+            self._length + size,
+            self._kind,
+            correlation_id,
+            self._before_watermark,
+            high_watermark,
+            self._before_start,
+            log_start_offset,
+            self._before_batches,
+            size,
+        )
+        return b"".join((head, batches, self._behind)) if self._behind else head + batches
+
+    def read(self, frame: bytes, correlation_id: int) -> Fetched | None:
+        """Give the high watermark and the batches; None where anything is out of the ordinary.
+
+        Args:
+            frame: The bytes of one ``recv``.
+            correlation_id: The request's correlation id.
+        """
+        try:
+            length, kind, answered_id, before, watermark, between, start, mark, size = (
+                self._struct.unpack_from(frame)
+            )
+        except struct.error:  # too short
+            return None
+        if (
+            answered_id == correlation_id
+            and kind == self._kind
+            and before == self._before_watermark
+            and between == self._before_start
+            and mark == self._before_batches
+            and length == self._length + size == len(frame) - _UNCOUNTED_BYTES
+            and watermark >= 0 <= start
+            and frame.endswith(self._behind)
+        ):
+            batches = frame[self._head_bytes : self._head_bytes + size]
+            return tuple.__new__(Fetched, (watermark, batches))
+        return None
+
+
+plain_produced = cache(PlainProduced)
+"""Give the plain answer to a produce request of a version; made once."""
+plain_fetched = cache(PlainFetched)
+"""Give the plain answer to a fetch of a version; made once."""
+
+
+def _divided(message: bytes) -> tuple[bytes, bytes, bytes]:
+    """Cut a message at its two offsets, their marks left in front of them."""
+    first, second = (_UINT_64 + offset.to_bytes(8, "big") for offset in _OFFSETS)
+    before, found, rest = message.partition(first)
+    assert found, "the message holds its first offset"
+    between, found, behind = rest.partition(second)
+    assert found, "the message holds its second offset, behind the first"
+    return before + _UINT_64, between + _UINT_64, behind

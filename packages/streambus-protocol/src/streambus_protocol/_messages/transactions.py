@@ -1,0 +1,205 @@
+"""The messages of transactions: ending them, adding partitions, and writing markers.
+
+A transaction has an id that is never used again; its records carry it as their producer id. The id
+names its coordinator, too: see `transaction_coordinator`.
+"""
+
+from typing import Annotated
+
+from streambus_protocol._messages.coordination import COORDINATION_PARTITIONS
+from streambus_protocol._messages.groups import ClaimOffset
+from streambus_protocol._tuples import NamedTuple
+from streambus_protocol._wire.shape import Int16, Int32, Int64, Since, UInt16
+
+_SLOT_BITS = 32
+TRANSACTIONS_PER_PRODUCER = 2**26
+"""So many transactions may begin under one producer id; then the producer takes a new one."""
+
+
+def transaction_coordinator(transaction_id: int) -> int:
+    """The partition of the coordination log whose leader coordinates a transaction."""
+    return transaction_id % COORDINATION_PARTITIONS
+
+
+def transaction_producer(transaction_id: int) -> int:
+    """The part of the id that all transactions of one producer share."""
+    return transaction_id >> _SLOT_BITS
+
+
+def transaction_id(producer_id: int, number: int, coordinator: int) -> int:
+    """The id of a producer's transaction; later ones have larger ids.
+
+    Args:
+        producer_id: Given by the cluster to this producer alone.
+        number: Counts its transactions, from 0 to below `TRANSACTIONS_PER_PRODUCER`.
+        coordinator: The partition of the coordination log that it belongs to.
+    """
+    slots = 1 << _SLOT_BITS
+    first = producer_id % (slots // 2) // COORDINATION_PARTITIONS  # keeps ids hard to guess
+    slot = (first + number) * COORDINATION_PARTITIONS + coordinator
+    return transaction_producer(producer_id) * slots + slot
+
+
+class EndTransactionRequest(NamedTuple):
+    """Commit a transaction or abort it. A retry gets the first answer.
+
+    ``wrote``: whether it has written records. With a ``group``, ``claims`` say how far its member
+    is; they are stored together with the commit, all of them or none.
+    """
+
+    transaction_id: Int64
+    commit: bool
+    wrote: bool
+    group: str
+    member_id: str
+    claims: tuple[ClaimOffset, ...]
+
+
+class EndTransactionResponse(NamedTuple):
+    """Whether it has ended so."""
+
+    error: UInt16
+    detail: str | None
+
+
+class DescribeTransactionsRequest(NamedTuple):
+    """Ask a broker about transactions that it coordinates; None for all."""
+
+    transaction_ids: tuple[Int64, ...] | None
+
+
+class TransactionPartition(NamedTuple):
+    """A partition that takes part in a transaction."""
+
+    topic: str
+    partition: Int32
+
+
+class TransactionDescription(NamedTuple):
+    """One transaction. ``state``: ``open``, ``committed`` or ``aborted``.
+
+    ``client``: the address that its first records came from. ``partitions``: the partitions that it
+    has written to; after its end, the partitions that still lack the marker. ``expires_ms``: how
+    long until it is aborted, -1 once it has ended.
+    """
+
+    transaction_id: Int64
+    state: str
+    client: str
+    began_ms: Int64
+    expires_ms: Int64
+    partitions: tuple[TransactionPartition, ...]
+
+
+class DescribeTransactionsResponse(NamedTuple):
+    """The transactions, in the order of their ids."""
+
+    error: UInt16
+    detail: str | None
+    transactions: tuple[TransactionDescription, ...]
+
+
+class AbortTransactionRequest(NamedTuple):
+    """An operator's order to abort a transaction whose program does not end it."""
+
+    transaction_id: Int64
+
+
+class AbortTransactionResponse(NamedTuple):
+    """Whether it is aborted."""
+
+    error: UInt16
+    detail: str | None
+
+
+class Enlistment(NamedTuple):
+    """A partition into which a transaction is about to write for the first time.
+
+    ``reused``: the producer is a client of Kafka's, which has one id for all its transactions.
+    ``user``: whose grants the coordinator checks; empty where the writer needs none.
+    ``leader_epoch``: the epoch in which the sender leads the partition; -1 where it is not told.
+    """
+
+    transaction_id: Int64
+    epoch: Int16
+    partition_id: Int64
+    topic: str
+    partition: Int32
+    client: str
+    reused: bool
+    user: Annotated[str, Since(1)] = ""
+    leader_epoch: Annotated[Int32, Since(2)] = -1
+
+
+class EnlistRequest(NamedTuple):
+    """A partition's leader announces transactions to their coordinator before it takes records."""
+
+    broker_id: Int32
+    partitions: tuple[Enlistment, ...]
+
+
+class PartitionAnswer(NamedTuple):
+    """The outcome for one partition of the request."""
+
+    error: UInt16
+    detail: str | None
+
+
+class EnlistResponse(NamedTuple):
+    """Whether each transaction is open, and its coordinator knows the partition."""
+
+    partitions: tuple[PartitionAnswer, ...]
+
+
+class TransactionMarker(NamedTuple):
+    """The outcome of a transaction, for one partition of it.
+
+    ``reused``: other transactions will follow under the same id, as with Kafka's clients.
+    ``coordinator_epoch``: the sender's leader epoch in the coordination log; -1 where not told.
+    """
+
+    partition_id: Int64
+    transaction_id: Int64
+    epoch: Int16
+    commit: bool
+    reused: bool
+    coordinator_epoch: Annotated[Int32, Since(1)] = -1
+
+
+class WriteMarkersRequest(NamedTuple):
+    """A coordinator tells leaders of partitions how transactions have ended."""
+
+    broker_id: Int32
+    markers: tuple[TransactionMarker, ...]
+
+
+class WriteMarkersResponse(NamedTuple):
+    """Whether each marker is committed in its partition, in the request's order."""
+
+    partitions: tuple[PartitionAnswer, ...]
+
+
+class OpenTransaction(NamedTuple):
+    """A transaction that is open in a partition. ``epoch``: the producer epoch of its records."""
+
+    transaction_id: Int64
+    epoch: Int16
+    partition_id: Int64
+    topic: str
+    partition: Int32
+
+
+class CheckTransactionsRequest(NamedTuple):
+    """A partition's leader asks one coordinator about transactions that stay open."""
+
+    broker_id: Int32
+    transactions: tuple[OpenTransaction, ...]
+
+
+class CheckTransactionsResponse(NamedTuple):
+    """For each transaction ``open`` if the coordinator will send a marker.
+
+    Otherwise ``committed`` or ``aborted``: the leader has to write this marker itself.
+    """
+
+    states: tuple[str, ...]

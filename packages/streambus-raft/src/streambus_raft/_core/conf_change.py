@@ -1,0 +1,97 @@
+"""Changing the members, in one step or through a joint configuration (paper, section 6).
+
+Rules:
+
+- A leader changes the members only after it has committed an entry of its own term, and makes one
+  change at a time. Otherwise two leaders could each remove a different node, and both find a
+  majority (the bug of 2015 in single-server changes).
+- Exactly one more entry ends a joint configuration. The leader appends it once the joint
+  configuration is committed; a new leader that finds it committed does so, too.
+- A leader that the new configuration leaves out stays until it is committed. It does not count for
+  the majority meanwhile, and then hands over.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_raft._core.leader_transfer import abdicate
+from streambus_raft._core.replication import advance_commit, append_as_leader, broadcast_appends
+from streambus_raft._model.entry import Entry, EntryKind
+from streambus_raft._model.membership import change_membership, leave_joint, take_changes
+from streambus_raft.errors import MembershipPendingError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_raft._core.state import Node
+    from streambus_raft._model.membership import Change, Membership
+    from streambus_raft._types import Index
+
+
+def is_pending(node: Node) -> bool:
+    """Whether a change is in progress."""
+    return node.track.index > node.commit or node.track.current.is_joint
+
+
+def propose_changes(node: Node, changes: Iterable[Change]) -> Index:
+    """Append the next configuration and return its index.
+
+    Raises:
+        MembershipPendingError: a change is in progress, or nothing of this term is committed yet.
+        MembershipError, InvalidTypeError: the changes make no sense.
+    """
+    if not node.committed_in_term():
+        raise MembershipPendingError("this leader has not committed an entry of its term yet")
+    if is_pending(node):
+        raise MembershipPendingError(f"the change at {node.track.index} is under way")
+    changes = take_changes(changes)
+    after = change_membership(node.track.current, changes)
+    renewed = {change.node for change in changes}
+    # Forget the storage of a new learner: it may come with another one from now on.
+    storages = tuple(
+        (member, storage_id)
+        for member, storage_id in after.storages
+        if member not in renewed or after.is_voter(member)
+    )
+    return _append(node, after._replace(storages=storages))
+
+
+def _append(node: Node, membership: Membership) -> Index:
+    index = node.log.last + 1
+    append_as_leader(node, [Entry(index, node.term, EntryKind.MEMBERSHIP, membership.encode())])
+    broadcast_appends(node)
+    # The new configuration may need fewer voters for entries that are in the log already.
+    advance_commit(node)
+    return index
+
+
+def after_commit(node: Node) -> None:
+    """After a commit, end a joint configuration, or step down if this leader is no voter."""
+    if not node.committed_in_term() or node.track.index > node.commit:
+        return
+    current = node.track.current
+    if current.is_joint:
+        _append(node, leave_joint(current))
+    elif not current.is_voter(node.id):
+        abdicate(node)
+
+
+def register_storages(node: Node) -> None:
+    """Write the identity of each member's storage into the configuration, once it has answered."""
+    if not node.committed_in_term() or is_pending(node):
+        return
+    current = node.track.current
+    found = {
+        member: each.storage_id
+        for member, each in node.progress.items()
+        if each.storage_id and not each.foreign
+    }
+    found[node.id] = node.storage_id
+    news = {
+        member: storage_id
+        for member, storage_id in found.items()
+        if current.storage_of(member) is None and member in current.members()
+    }
+    if news:
+        _append(node, current.with_storages(news))

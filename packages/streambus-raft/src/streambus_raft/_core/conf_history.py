@@ -1,0 +1,70 @@
+"""The configurations in a node's log: the one in force now, and the one at an index."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from streambus_raft._model.membership import Membership
+    from streambus_raft._types import Index, NodeId
+
+
+class MembershipTrack:
+    """The configuration of the snapshot and each later one in the log, in ascending order.
+
+    The last one is in force, committed or not. When its entry is truncated, the one before it is in
+    force again (paper, section 6).
+    """
+
+    def __init__(self, index: Index, membership: Membership) -> None:
+        self._history: list[tuple[Index, Membership]] = [(index, membership)]
+
+    @property
+    def current(self) -> Membership:
+        """The configuration in force."""
+        return self._history[-1][1]
+
+    @property
+    def index(self) -> Index:
+        """Where the configuration in force stands in the log."""
+        return self._history[-1][0]
+
+    def append(self, index: Index, membership: Membership) -> None:
+        """Add the configuration of a new entry."""
+        self._history.append((index, membership))
+
+    def truncate(self, start: Index) -> bool:
+        """Drop the configurations from ``start`` on; return whether another one is in force now."""
+        before = len(self._history)
+        while len(self._history) > 1 and self._history[-1][0] >= start:
+            self._history.pop()
+        return len(self._history) != before
+
+    def restore(self, index: Index, membership: Membership) -> None:
+        """Start again with the configuration of a snapshot, which replaces the log."""
+        self._history = [(index, membership)]
+
+    def at(self, index: Index) -> Membership:
+        """The configuration in force at ``index``, which is not compacted."""
+        for start, membership in reversed(self._history):
+            if start <= index:
+                return membership
+        return self._history[0][1]
+
+    def compact(self, index: Index) -> None:
+        """Drop the configurations that were in force only before ``index``."""
+        while len(self._history) > 1 and self._history[1][0] <= index:
+            self._history.pop(0)
+
+    def may_campaign(self, node: NodeId, commit: Index) -> bool:
+        """Whether ``node`` is a voter now, or would be if uncommitted entries were truncated.
+
+        A leader that removes itself and crashes may be the only node that holds that entry. It must
+        campaign so that the others can continue (thesis, section 4.2.2).
+        """
+        for index, membership in reversed(self._history):
+            if membership.is_voter(node):
+                return True
+            if index <= commit:
+                return False
+        return False

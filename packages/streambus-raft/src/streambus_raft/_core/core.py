@@ -1,0 +1,554 @@
+"""The algorithm's interface: the owner's calls, and the owner's duties.
+
+This package revolves around ``RaftCore``. It has no clock, socket, thread, file, log or randomness.
+Time comes in as ticks, and randomness is injected. A ``Ready`` lists the owner's duties; ``_ready``
+describes their order. The theory of operation is in ``docs/design/raft.md``.
+
+Call it from one thread at a time. No method waits for anything.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_raft._arguments import BytesLike, take_command, take_commands, take_node
+from streambus_raft._core import (
+    conf_change,
+    election,
+    identity,
+    leader_transfer,
+    replication,
+    snapshots,
+)
+from streambus_raft._core import read_index as _reads
+from streambus_raft._core.dispatch import step_message
+from streambus_raft._core.progress import ProgressState
+from streambus_raft._core.quiet import quiet_ticks
+from streambus_raft._core.quorum import has_quorum
+from streambus_raft._core.ready import Ready, Standing
+from streambus_raft._core.restart import open_node
+from streambus_raft._core.roles import become_follower
+from streambus_raft._core.status import Status, status_of
+from streambus_raft._model.entry import ENTRY_OVERHEAD_BYTES, EntryKind, entries_bytes, make_entries
+from streambus_raft._model.hard_state import HardState
+from streambus_raft._model.storage import Write
+from streambus_raft._types import NO_NODE, Dice, Index, NodeId, Role, Term
+from streambus_raft.errors import (
+    BusyError,
+    InvalidArgumentError,
+    MembershipError,
+    MessageMisdirectedError,
+    NotLeaderError,
+    ProposalTooLargeError,
+    QuarantinedError,
+    TransferPendingError,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_raft._core.config import Config
+    from streambus_raft._model.entry import Entry
+    from streambus_raft._model.membership import Change, Membership
+    from streambus_raft._model.messages import Message
+    from streambus_raft._model.storage import LogReader, SnapshotMeta
+
+
+class Proposal(NamedTuple):
+    """Where a proposal stands in the log.
+
+    When an entry with another term is applied at ``index``, the proposal is certainly lost. Until
+    an entry is applied there, the outcome is unknown.
+    """
+
+    index: Index  # type: ignore[assignment]  # hides tuple.index on purpose
+    """For several commands, the first command's index."""
+    term: Term
+
+
+class RaftCore:
+    """One node.
+
+    Args:
+        config: this node's settings.
+        storage: the durable log; the core reads it, and never writes.
+        random: chooses election timeouts and the first ticket; nothing else is random.
+        applied: the last entry that the state machine has applied already. With None the
+            storage's snapshot is handed out first.
+
+    If the storage has lost entries, the node starts in quarantine. It takes no part, and tells
+    the reason in ``status()`` and to its peers.
+    """
+
+    def __init__(
+        self, config: Config, storage: LogReader, random: Dice, applied: Index | None = None
+    ) -> None:
+        node = self._node = open_node(config, storage, random, applied)
+        if node.quarantine is None and election.is_time_out(node):  # it is the only voter
+            election.time_out(node)
+
+    # Time
+
+    def tick(self, now_seconds: float) -> None:
+        """Tell the core that ``tick_seconds`` have passed.
+
+        Args:
+            now_seconds: the time by a clock that never goes back; for leases alone.
+        """
+        node = self._node
+        node.ticks += 1
+        _reads.set_clock(node, now_seconds)
+        if node.quarantine is not None:
+            return
+        node.elapsed_ticks += 1
+        if node.ticks % node.config.election_ticks == 0:
+            node.writes.hint_wanted = True
+        if node.role == Role.LEADER:
+            self._tick_leader()
+        else:
+            _reads.expire_forwarded(node)
+            if node.elapsed_ticks >= node.config.election_ticks:
+                node.grace = False
+            if election.is_time_out(node):
+                election.time_out(node)
+        self._settle()
+
+    def quiet_ticks(self) -> int:
+        """Return how many of the next ticks certainly do nothing but count."""
+        return quiet_ticks(self._node)
+
+    @property
+    def leads(self) -> bool:
+        """Whether this node is the leader of its term."""
+        return self._node.role == Role.LEADER
+
+    def _tick_leader(self) -> None:
+        node, config = self._node, self._node.config
+        if leader_transfer.should_abdicate(node):
+            leader_transfer.abdicate(node)
+            return
+        for progress in node.progress.values():
+            snapshots.count_idle_tick(progress)
+        if node.elapsed_ticks >= config.election_ticks:
+            node.elapsed_ticks = 0
+            if config.check_quorum and self._has_lost_quorum():
+                become_follower(node, node.term, NO_NODE)
+                return
+            conf_change.register_storages(node)
+        leader_transfer.tick_transfer(node)
+        node.heartbeat_elapsed_ticks += 1
+        if node.heartbeat_elapsed_ticks >= config.heartbeat_ticks:
+            node.heartbeat_elapsed_ticks = 0
+            replication.send_heartbeats(node, _reads.begin_round(node))
+
+    def _has_lost_quorum(self) -> bool:
+        node = self._node
+        alive = {member: each.active for member, each in node.progress.items()}
+        alive[node.id] = True
+        for progress in node.progress.values():
+            progress.active = False
+        heard = has_quorum(node.track.current, alive)
+        node.unheard_ticks = 0 if heard else node.unheard_ticks + node.config.election_ticks
+        return not heard and node.unheard_ticks >= node.config.quorum_ticks
+
+    # Inputs
+
+    def step(self, message: Message) -> None:
+        """Process a message; an outdated message, or one from an unknown node, has no effect.
+
+        Raises:
+            MessageMisdirectedError: it is for another node, or claims to come from this one.
+        """
+        node = self._node
+        if message.to != node.id or message.sender == node.id:
+            raise MessageMisdirectedError(message.sender, message.to, node.id)
+        step_message(node, message)
+        self._settle()
+
+    def propose(self, data: BytesLike) -> Proposal:
+        """Append one command. Raises as :meth:`propose_many`."""
+        if type(data) is not bytes:
+            data = take_command(data)
+        node, config = self._node, self._node.config
+        self._check_can_propose()
+        size = len(data)
+        if size > config.command_bytes_max:
+            raise ProposalTooLargeError(size, config.command_bytes_max)
+        size += ENTRY_OVERHEAD_BYTES
+        if node.proposed.bytes and node.proposed.bytes + size > config.uncommitted_bytes_max:
+            raise BusyError(node.proposed.bytes, config.uncommitted_bytes_max, "uncommitted bytes")
+        index = node.log.append_command(node.term, data)
+        node.proposed.add(index, size)
+        return Proposal(index, node.term)
+
+    def propose_many(self, payloads: Iterable[BytesLike]) -> Proposal:
+        """Append commands at consecutive indexes: all of them, or none after an error.
+
+        Args:
+            payloads: one or more, each up to ``command_bytes_max``.
+
+        Raises:
+            InvalidTypeError: one of them is not bytes-like.
+            InvalidArgumentError: there is none.
+            NotLeaderError: this node does not lead, or is handing over.
+            BusyError: too many proposed bytes are not yet committed.
+            ProposalTooLargeError: one of them exceeds the limit.
+            QuarantinedError: this node takes no part.
+        """
+        node, config = self._node, self._node.config
+        self._check_can_propose()
+        commands = take_commands(payloads)
+        if not commands:
+            raise InvalidArgumentError("no command is proposed")
+        largest = max(map(len, commands))
+        if largest > config.command_bytes_max:
+            raise ProposalTooLargeError(largest, config.command_bytes_max)
+        size = sum(map(len, commands)) + ENTRY_OVERHEAD_BYTES * len(commands)
+        if node.proposed.bytes and node.proposed.bytes + size > config.uncommitted_bytes_max:
+            raise BusyError(node.proposed.bytes, config.uncommitted_bytes_max, "uncommitted bytes")
+        first = node.log.last + 1
+        entries = make_entries(first, node.term, EntryKind.COMMAND, commands)
+        replication.append_as_leader(node, entries)
+        node.proposed.add(node.log.last, size)
+        return Proposal(first, node.term)
+
+    def propose_membership(self, changes: Iterable[Change]) -> Proposal:
+        """Append the configuration that follows from ``changes``; it is in force at once.
+
+        If more than one voter changes, this is a joint configuration. The leader ends it by
+        itself.
+
+        Raises:
+            NotLeaderError, QuarantinedError: as for ``propose_many``.
+            MembershipPendingError: a change is in progress, or the leader is too new.
+            TransferPendingError: leadership is being handed over.
+            MembershipError, InvalidTypeError: the changes make no sense.
+        """
+        if self._node.transfer.target != NO_NODE:
+            raise TransferPendingError(self._node.transfer.target)
+        self._check_can_propose()
+        index = conf_change.propose_changes(self._node, changes)
+        self._settle()
+        return Proposal(index, self._node.term)
+
+    def _check_can_propose(self) -> None:
+        node = self._node
+        if node.role != Role.LEADER:
+            self._check_not_quarantined()
+            raise NotLeaderError(node.leader or None)
+        if node.transfer.target != NO_NODE:
+            raise NotLeaderError(node.transfer.target, "leadership is being handed over")
+        if node.is_leaving:
+            raise NotLeaderError(None, "the leader is leaving the cluster")
+
+    def _check_not_quarantined(self) -> None:
+        if self._node.quarantine is not None:
+            raise QuarantinedError(self._node.quarantine)
+
+    def read_index(self) -> int:
+        """Begin a linearizable read, at any node.
+
+        Returns:
+            A ticket. It comes back once, in ``Ready.reads`` or ``Ready.reads_failed``.
+
+        Raises:
+            BusyError: ``pending_reads_max`` reads wait already.
+            QuarantinedError: this node takes no part.
+        """
+        node = self._node
+        self._check_not_quarantined()
+        pending = _reads.pending_reads(node)
+        if pending >= node.config.pending_reads_max:
+            raise BusyError(pending, node.config.pending_reads_max, "reads")
+        return _reads.start_read(node)
+
+    def read_lease(self, now_seconds: float) -> Index | None:
+        """Return the index at which a read is linearizable now, without a message.
+
+        Args:
+            now_seconds: the clock of ``tick``, now; not the last tick's.
+
+        Returns:
+            An index: answer the read once it is applied. None if no lease holds, because this
+            node does not lead, is out of touch, tried a transfer, or its clock jumped. Use
+            ``read_index`` then.
+        """
+        if self._node.quarantine is not None:
+            return None
+        return _reads.lease_index(self._node, now_seconds)
+
+    def confirmed_at(self, term: int, now_seconds: float | None = None) -> float | None:
+        """Return the last time at which this node certainly led in ``term``.
+
+        A quorum has answered the heartbeats that the leader sent at that time, so no other node was
+        elected before it. For the only voter it is ``now_seconds``.
+
+        Args:
+            term: The term in question.
+            now_seconds: the clock of ``tick``, now. None stands for the last tick's time.
+
+        Returns:
+            A time by the clock of ``tick``. None where this node does not lead in ``term``, or has
+            not committed an entry of it yet.
+        """
+        node = self._node
+        if node.quarantine is not None or node.term != term:
+            return None
+        return _reads.confirmed_at(node, node.now if now_seconds is None else now_seconds)
+
+    def transfer_leadership(self, target: NodeId) -> None:
+        """Hand over to ``target``; given up if it does not take over within ``election_ticks``.
+
+        Another call redirects the transfer. This node as the target takes it back. A target that
+        was told to campaign before that may still win.
+
+        Raises:
+            NotLeaderError, QuarantinedError: as for ``propose_many``.
+            TransferError: it is no voter, or takes no part; an earlier transfer continues.
+            InvalidTypeError, InvalidArgumentError: it is no node id.
+        """
+        node, target = self._node, take_node(target)
+        self._check_not_quarantined()
+        if node.role != Role.LEADER:
+            raise NotLeaderError(node.leader or None)
+        leader_transfer.start_transfer(node, target)
+
+    def campaign(self) -> None:
+        """Try to become leader now; without effect if this node leads or may not campaign."""
+        if self._node.quarantine is None:
+            election.campaign(self._node)
+            self._settle()
+
+    def leader_gone(self, leader: NodeId) -> None:
+        """Report that a leader's process has ended: elect another one without a timeout.
+
+        Without effect if this node does not follow ``leader``. A wrong call harms lease reads
+        alone: a leader that still lives may go on to answer them after its successor was
+        elected. Do not use both if the source of this knowledge may be wrong.
+        """
+        if self._node.quarantine is None:
+            election.leader_gone(self._node, leader)
+            self._settle()
+
+    def report_unreachable(self, member: NodeId) -> None:
+        """Tell that messages to ``member`` were lost: send again from its last acknowledgement."""
+        progress = self._node.progress.get(member)
+        if progress is not None and progress.state == ProgressState.REPLICATE:
+            progress.become_probe()
+
+    # The owner's completed work
+
+    def persisted(self, sequence: int) -> None:
+        """Report that every write up to ``sequence`` is durable."""
+        node = self._node
+        while node.writes.under_way and node.writes.under_way[0][0] <= sequence:
+            done, began_ticks = node.writes.under_way.popleft()
+            if done == node.writes.vote_sequence:
+                election.vote_persisted(node, node.ticks - began_ticks)
+            installed = node.writes.installing.pop(done, None)
+            if installed is not None and not node.writes.installing:
+                node.restore = installed
+        node.log.persisted(sequence)
+        while node.writes.gated and node.writes.gated[0][0] <= sequence:
+            message = node.writes.gated.popleft()[1]
+            if message.to != node.id:
+                node.messages.append(message)
+            elif node.quarantine is None:
+                step_message(node, message)
+        if node.role == Role.LEADER:
+            replication.advance_commit(node)
+        self._settle()
+
+    def applied(self, index: Index) -> None:
+        """Report that the state machine holds the effects of all entries up to ``index``.
+
+        Raises:
+            InvalidArgumentError: no ready has handed out that entry.
+        """
+        node = self._node
+        if index > node.handed_out:
+            raise InvalidArgumentError(f"{index} is not applied: only {node.handed_out} was given")
+        node.applied = max(node.applied, index)
+        node.applying.release(index)
+
+    def storage_failed(self, reason: str) -> None:
+        """Report a storage failure: the node stops participating, and tells its peers why."""
+        identity.enter_quarantine(self._node, reason)
+
+    def resign(self) -> None:
+        """Step down without a successor, because this node cannot act as a leader for some time."""
+        node = self._node
+        if node.role == Role.LEADER:
+            become_follower(node, node.term, NO_NODE)
+
+    def compacted(self) -> None:
+        """Report that the storage dropped entries, and drop the configurations before them."""
+        self._node.track.compact(self._node.storage.first_index() - 1)
+
+    def _settle(self) -> None:
+        """Act on a new commit index or a confirmed heartbeat round."""
+        node = self._node
+        while node.commit_moved:
+            node.commit_moved = False
+            if node.role == Role.LEADER:
+                _reads.enqueue_deferred(node)
+                conf_change.after_commit(node)
+        if node.role == Role.LEADER:
+            leader_transfer.finish_if_caught_up(node)
+            _reads.release_reads(node)
+
+    # The owner's pending work
+
+    def has_ready(self) -> bool:
+        """Whether ``ready`` has work for the owner."""
+        node = self._node
+        # The likely and cheap questions come first, because owners ask after every event.
+        if node.messages or node.reads.answered or node.reads.failed or node.reads.round_wanted:
+            return True
+        if node.is_dirty() or (node.commit > node.handed_out and self._can_apply()):
+            return True
+        if node.restore is not None or (node.writes.hint_wanted and self._hint_is_due()):
+            return True
+        if node.standing != (node.role, node.term, node.leader):
+            return True
+        if node.quarantine is not None and not node.quarantine_told:
+            return True
+        return node.role == Role.LEADER and self._has_to_send()
+
+    def _can_apply(self) -> bool:
+        node = self._node
+        return (
+            node.quarantine is None
+            and self._applicable() > node.handed_out
+            and node.applying.bytes < node.config.apply_bytes_max
+            and not node.writes.installing
+            and node.writes.install is None
+        )
+
+    def _applicable(self) -> Index:
+        """The last entry that may be applied: committed, and durable here."""
+        return min(self._node.commit, self._node.log.stable)
+
+    def _has_to_send(self) -> bool:
+        node = self._node
+        last, commit = node.log.last, node.commit
+        for progress in node.progress.values():
+            if progress.next <= last and not progress.is_paused:
+                return True
+            if (
+                progress.commit_sent < commit
+                and progress.commit_sent < progress.match
+                and progress.state == ProgressState.REPLICATE
+            ):
+                return True
+        return False
+
+    def ready(self) -> Ready:
+        """Return the owner's next duties."""
+        node = self._node
+        if node.role == Role.LEADER:
+            replication.broadcast_appends(node)
+            if node.reads.round_wanted:
+                replication.send_heartbeats(node, _reads.begin_round(node))
+                _reads.release_reads(node)
+            else:
+                replication.send_heartbeats(node, 0)
+        changed = None
+        if node.standing != (node.role, node.term, node.leader):
+            changed = node.standing = Standing(node.role, node.term, node.leader)
+        write = None
+        if node.is_dirty():
+            write = self._take_write(must_sync=True)
+        elif self._hint_is_due():
+            write = self._take_write(must_sync=False)
+        restore = self._take_restore()
+        result = Ready(
+            write,
+            node.messages,
+            restore,
+            self._take_committed(),
+            node.reads.answered,
+            node.reads.failed,
+            changed,
+            self._take_quarantine(),
+        )
+        node.messages, node.reads.answered, node.reads.failed = [], [], []
+        return result
+
+    def _take_quarantine(self) -> str | None:
+        node = self._node
+        if node.quarantine is None or node.quarantine_told:
+            return None
+        node.quarantine_told = True
+        return node.quarantine
+
+    def _hint_is_due(self) -> bool:
+        """Whether the written commit is behind, and no other write will update it."""
+        node = self._node
+        if not node.writes.hint_wanted or node.quarantine is not None:
+            return False
+        return node.writes.hard_state.commit < min(node.commit, node.log.stable)
+
+    def _take_write(self, *, must_sync: bool) -> Write:
+        node = self._node
+        node.writes.sequence += 1
+        hard_state = HardState(node.term, node.vote, min(node.commit, node.log.stable))
+        entries = node.log.take_unwritten(node.writes.sequence)
+        write = Write(
+            node.writes.sequence,
+            hard_state if hard_state != node.writes.hard_state else None,
+            tuple(node.writes.pieces),
+            node.writes.install,
+            entries,
+            must_sync=must_sync,
+        )
+        node.writes.hint_wanted = False
+        if hard_state[:2] != node.writes.hard_state[:2]:
+            node.writes.vote_sequence = node.writes.sequence
+        node.writes.hard_state = hard_state
+        if node.writes.install is not None:
+            node.writes.installing[node.writes.sequence] = node.writes.install
+        node.writes.pieces, node.writes.install = [], None
+        node.writes.under_way.append((node.writes.sequence, node.ticks))
+        return write
+
+    def _take_restore(self) -> SnapshotMeta | None:
+        node = self._node
+        meta, node.restore = node.restore, None
+        if meta is not None:
+            node.handed_out = meta.index
+        return meta
+
+    def _take_committed(self) -> list[Entry]:
+        node = self._node
+        if not self._can_apply():
+            return []
+        stop = self._applicable() + 1
+        room = node.config.apply_bytes_max - node.applying.bytes
+        entries = node.log.entries(node.handed_out + 1, stop, room)
+        node.handed_out = entries[-1].index
+        size = entries_bytes(entries)
+        node.applying.add(node.handed_out, size)
+        return entries
+
+    # Queries
+
+    def membership(self) -> Membership:
+        """Return the newest configuration in the log; it may be uncommitted."""
+        return self._node.track.current
+
+    def membership_at(self, index: Index) -> Membership:
+        """Return the configuration in force at ``index``; a snapshot there has to hold it.
+
+        Raises:
+            MembershipError: this node joined later, and does not know it. No snapshot is
+                possible yet.
+        """
+        membership = self._node.track.at(index)
+        if not membership.voters:
+            raise MembershipError(f"the configuration at {index} is not known here")
+        return membership
+
+    def status(self) -> Status:
+        """Return a copy of everything worth watching."""
+        return status_of(self._node)

@@ -1,0 +1,180 @@
+"""Messages: first their term is judged, then their kind."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_raft._core import election, read_index, replication, snapshots
+from streambus_raft._core.identity import admit_reply, enter_quarantine, refuse
+from streambus_raft._core.roles import become_follower
+from streambus_raft._model.messages import (
+    AppendReply,
+    AppendRequest,
+    Heartbeat,
+    HeartbeatReply,
+    Message,
+    ReadReply,
+    ReadRequest,
+    Refusal,
+    SnapshotChunk,
+    SnapshotReply,
+    TimeoutNow,
+    VoteReply,
+    VoteRequest,
+)
+from streambus_raft._types import NO_NODE, NUMBER_MAX, Role
+
+if TYPE_CHECKING:
+    from streambus_raft._core.state import Node
+
+_FROM_LEADER = (AppendRequest, Heartbeat, SnapshotChunk)
+_TO_LEADER = (AppendReply, HeartbeatReply, SnapshotReply)
+
+
+def step_message(node: Node, message: Message) -> None:
+    """Take in one message."""
+    if node.quarantine is not None:
+        refuse(node, message)
+        return
+    if isinstance(message, Refusal):
+        _note_refusal(node, message)
+        return
+    if message.term > node.term:
+        if not _enter_higher_term(node, message):
+            return
+    elif message.term < node.term:
+        _answer_lower_term(node, message)
+        return
+    if isinstance(message, _FROM_LEADER):
+        _from_leader(node, message)
+    elif isinstance(message, _TO_LEADER):
+        _to_leader(node, message)
+    elif isinstance(message, VoteRequest):
+        election.handle_vote_request(node, message)
+    elif isinstance(message, VoteReply):
+        election.handle_vote_reply(node, message)
+    elif isinstance(message, ReadRequest):
+        read_index.handle_read_request(node, message)
+    elif isinstance(message, ReadReply):
+        read_index.handle_read_reply(node, message)
+    else:
+        _timeout_now(node, message)
+
+
+def _enter_higher_term(node: Node, message: Message) -> bool:
+    """Enter the message's higher term if it is valid; return whether to handle the message."""
+    if message.term >= NUMBER_MAX:
+        # No cluster reaches this term. A node that entered it could never campaign again.
+        node.ignored += 1
+        return False
+    if isinstance(message, VoteRequest):
+        if not message.transfer and node.protects_leader():
+            node.ignored += 1
+            return False
+        if message.pre_vote:
+            return True
+    elif isinstance(message, VoteReply) and message.pre_vote and message.granted:
+        return True
+    leader = message.sender if isinstance(message, _FROM_LEADER) else NO_NODE
+    become_follower(node, message.term, leader)
+    return True
+
+
+def _answer_lower_term(node: Node, message: Message) -> None:
+    """Tell a leader or candidate of an earlier term the present one; ignore other messages.
+
+    Without an answer a leader could continue for ever beside a node of a later term. Because of
+    pre-vote and the protection of the leader, that node could never win (etcd issue 5468).
+    """
+    if isinstance(message, _FROM_LEADER):
+        node.send(
+            AppendReply(
+                node.id,
+                message.sender,
+                node.term,
+                message.session,
+                rejected=True,
+                index=0,
+                hint_index=0,
+                hint_term=node.term,
+                storage_id=node.storage_id,
+            )
+        )
+    elif isinstance(message, VoteRequest):
+        node.send(
+            VoteReply(
+                node.id,
+                message.sender,
+                node.term,
+                message.pre_vote,
+                granted=False,
+                storage_id=node.storage_id,
+            )
+        )
+    elif isinstance(message, ReadReply):
+        # The answer still holds: the leader was confirmed after the read began.
+        read_index.handle_read_reply(node, message)
+    elif isinstance(message, ReadRequest):
+        # The reader asks a former leader. This answer tells it the new term, so it asks the next
+        # one.
+        read_index.refuse_read(node, message)
+    else:
+        node.ignored += 1
+
+
+def _from_leader(node: Node, message: AppendRequest | Heartbeat | SnapshotChunk) -> None:
+    if node.role == Role.LEADER:
+        # A term has one leader, which is this node: the message is a forgery or a fault.
+        node.ignored += 1
+        return
+    if node.role != Role.FOLLOWER or node.leader != message.sender:
+        become_follower(node, message.term, message.sender)
+    node.elapsed_ticks = 0
+    node.grace = False
+    reason = None
+    if isinstance(message, AppendRequest):
+        reason = replication.handle_append(node, message)
+    elif isinstance(message, Heartbeat):
+        reason = replication.handle_heartbeat(node, message)
+    else:
+        snapshots.handle_chunk(node, message)
+    if reason is not None:
+        enter_quarantine(node, reason)
+        refuse(node, message)
+
+
+def _to_leader(node: Node, message: AppendReply | HeartbeatReply | SnapshotReply) -> None:
+    progress = node.progress.get(message.sender)
+    if node.role != Role.LEADER or progress is None or message.session != progress.session:
+        node.ignored += 1
+        return
+    if not admit_reply(node, message.sender, progress, message.storage_id):
+        node.ignored += 1
+        return
+    progress.refusal = None
+    progress.active = not progress.foreign
+    if isinstance(message, AppendReply):
+        replication.handle_append_reply(node, message, progress)
+    elif isinstance(message, HeartbeatReply):
+        if not progress.foreign:
+            read_index.acknowledge_round(node, message.sender, message.round)
+        replication.handle_heartbeat_reply(node, message, progress)
+    elif snapshots.handle_snapshot_reply(node, message, progress):
+        replication.advance_commit(node)
+        replication.send_appends(node, message.sender, progress)
+
+
+def _note_refusal(node: Node, message: Refusal) -> None:
+    progress = node.progress.get(message.sender)
+    if progress is None:
+        node.ignored += 1
+    else:
+        progress.refusal = message.reason
+
+
+def _timeout_now(node: Node, message: TimeoutNow) -> None:
+    """Campaign at once, because the leader hands over; the voters do not protect it then."""
+    if node.role == Role.LEADER or message.sender != node.leader:
+        node.ignored += 1
+        return
+    election.campaign(node, transfer=True)

@@ -1,0 +1,201 @@
+"""Elections: asking for votes, giving them, and becoming leader.
+
+Rules:
+
+- A vote is durable before another node hears of it. A candidate's own vote counts only then, too
+  (paper, figure 2).
+- A pre-vote changes nothing at the voter. It only decides whether the asking node campaigns
+  (thesis, section 9.6).
+- A node that has heard from a leader within ``election_ticks`` ignores candidates and their terms.
+  The exception is a leadership transfer (thesis, section 4.2.3).
+- A node votes by its log and its earlier vote alone. It ignores its own configuration, which may
+  be older than the candidate's. The candidate counts only the voters and storages that its own
+  log names.
+- An election waits for slow disks. A node does not time out while it persists its vote, and then
+  allows the others as much time for theirs. A candidate that times out waits longer next time.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_raft._core.quorum import VoteResult, vote_result
+from streambus_raft._core.replication import append_as_leader, broadcast_appends, reconcile_progress
+from streambus_raft._core.roles import become_candidate, become_follower, become_pre_candidate
+from streambus_raft._model.entry import Entry, EntryKind
+from streambus_raft._model.messages import VoteReply, VoteRequest
+from streambus_raft._types import NO_NODE, Role, Term
+
+if TYPE_CHECKING:
+    from streambus_raft._core.state import Node
+    from streambus_raft._types import NodeId
+
+_TURN_TICKS = 2
+"""The head start of each voter over the next one, after a leader's process has ended."""
+_SYNCS_AWAITED = 3
+"""After its own slow sync a node waits this many more: a voter's sync may queue behind another."""
+_DOUBLINGS_MAX = 3
+
+
+def may_campaign(node: Node) -> bool:
+    """Whether this node is a voter, and its storage is the known one and keeps up."""
+    return (
+        node.quarantine is None
+        and node.track.may_campaign(node.id, node.commit)
+        and not node.is_other_storage()
+        and not node.is_stalled()
+        and node.log.base is None
+    )
+
+
+def is_time_out(node: Node) -> bool:
+    """Whether this follower or candidate has waited long enough for a leader.
+
+    An only voter waits for nobody. As a candidate it waits for its own vote to become durable.
+    """
+    if node.leader == NO_NODE and node.is_only_voter():
+        return node.role == Role.FOLLOWER
+    return node.elapsed_ticks >= node.timeout_ticks and not _is_persisting_vote(node)
+
+
+def _is_persisting_vote(node: Node) -> bool:
+    under_way = node.writes.under_way
+    is_pending = bool(under_way) and under_way[0][0] <= node.writes.vote_sequence
+    return is_pending and node.leader == NO_NODE
+
+
+def vote_persisted(node: Node, took_ticks: int) -> None:
+    """Extend the wait for an election's result after a sync that was slower than a heartbeat."""
+    if node.leader == NO_NODE and took_ticks > node.config.heartbeat_ticks:
+        node.timeout_ticks += (1 + _SYNCS_AWAITED) * took_ticks
+
+
+def time_out(node: Node) -> None:
+    """Campaign after a timeout, or stop following the silent leader.
+
+    A node that may not campaign stops following, too. Otherwise it would continue refusing votes to
+    a successor, to protect a leader that is gone.
+    """
+    if node.role == Role.CANDIDATE and node.config.pre_vote:  # a majority was reachable
+        node.lost_campaigns = min(node.lost_campaigns + 1, _DOUBLINGS_MAX)
+    if node.config.priority and may_campaign(node):
+        campaign(node)
+    else:
+        become_follower(node, node.term, NO_NODE)
+        node.draw_timeout()
+
+
+def leader_gone(node: Node, leader: NodeId) -> None:
+    """Stop following a leader whose process has ended, and campaign soon.
+
+    The voters campaign one after another, by id, two ticks apart. If all of them campaigned at
+    once, none would win. A voter that hears of the end late has protected the dead leader until
+    then.
+    """
+    if node.role == Role.LEADER or node.leader != leader:
+        return
+    become_follower(node, node.term, NO_NODE)
+    current = node.track.current
+    rank = sum(1 for each in current.voters if each < node.id and each != leader)
+    node.timeout_ticks = min(node.timeout_ticks, node.elapsed_ticks + 1 + _TURN_TICKS * rank)
+
+
+def campaign(node: Node, *, transfer: bool = False) -> None:
+    """Try to become leader. With pre-vote, first ask the others whether this node could win."""
+    if node.role == Role.LEADER or not may_campaign(node):
+        return
+    if node.config.pre_vote and not transfer:
+        become_pre_candidate(node)
+        _request_votes(node, Term(node.term + 1), pre_vote=True, transfer=False)
+        _count(node, node.id, granted=True)
+    else:
+        become_candidate(node)
+        _request_votes(node, node.term, pre_vote=False, transfer=transfer)
+
+
+def _request_votes(node: Node, term: Term, *, pre_vote: bool, transfer: bool) -> None:
+    current = node.track.current
+    for voter in sorted({*current.voters, *current.outgoing}):
+        if voter == node.id:
+            continue
+        request = VoteRequest(
+            node.id, voter, term, node.log.last, node.log.last_term, pre_vote, transfer
+        )
+        if pre_vote:
+            node.send(request)
+        else:
+            node.send_durable(request)
+
+
+def handle_vote_request(node: Node, message: VoteRequest) -> None:
+    """Grant or refuse a vote. This node has already entered the term of a real request."""
+    fits = node.log.is_up_to_date(message.last_index, message.last_term)
+    free = node.leader == NO_NODE and node.vote in (NO_NODE, message.sender)
+    if message.pre_vote:
+        granted = fits and (message.term > node.term or (message.term == node.term and free))
+    else:
+        voted = node.vote == message.sender
+        granted = message.term == node.term and fits and (voted or free)
+    if granted and not message.pre_vote:
+        node.vote = message.sender
+        node.elapsed_ticks = 0
+    node.send_durable(
+        VoteReply(
+            node.id,
+            message.sender,
+            message.term if granted else node.term,
+            message.pre_vote,
+            granted,
+            node.storage_id,
+        )
+    )
+
+
+def handle_vote_reply(node: Node, message: VoteReply) -> None:
+    """Count an answer to the present campaign; ignore an answer to an earlier one."""
+    if message.pre_vote:
+        asked = Term(node.term + 1) if message.granted else node.term
+        expected = node.role == Role.PRE_CANDIDATE and message.term <= asked
+        if message.granted and message.term != asked:
+            expected = False
+    else:
+        expected = node.role == Role.CANDIDATE and message.term == node.term
+    known = node.track.current.storage_of(message.sender)
+    if not expected or (known is not None and known != message.storage_id):
+        node.ignored += 1
+        return
+    _count(node, message.sender, granted=message.granted)
+
+
+def _count(node: Node, voter: int, *, granted: bool) -> None:
+    node.votes.setdefault(voter, granted)  # type: ignore[arg-type]  # a sender is a NodeId
+    result = vote_result(node.track.current, node.votes)
+    if result == VoteResult.PENDING:
+        return
+    if result == VoteResult.LOST:
+        become_follower(node, node.term, NO_NODE)
+    elif node.role == Role.PRE_CANDIDATE:
+        become_candidate(node)
+        _request_votes(node, node.term, pre_vote=False, transfer=False)
+    else:
+        _become_leader(node)
+
+
+def _become_leader(node: Node) -> None:
+    """Become leader, and open the term with an empty entry: its commit commits all before it."""
+    node.role = Role.LEADER
+    node.leader = node.id
+    node.lost_campaigns = 0
+    node.votes = {}
+    node.elapsed_ticks = node.unheard_ticks = 0
+    node.heartbeat_elapsed_ticks = 0
+    node.lease_forfeited = False
+    node.reads.round = 0
+    node.sessions = 0
+    node.term_start = node.log.last + 1
+    append_as_leader(node, [Entry(node.term_start, node.term, EntryKind.NOOP, b"")])
+    for member in node.track.current.members():
+        if member != node.id:
+            node.progress[member] = node.new_progress(node.term_start)
+    reconcile_progress(node)
+    broadcast_appends(node)

@@ -1,0 +1,95 @@
+"""Telling a member's storage from another storage with the same node id.
+
+A member that lost its disk has forgotten its votes and acknowledgements. If it simply went on, a
+majority could decide twice. So each storage draws an identity when it is created. Every answer
+names it, and the configuration in the log remembers it.
+
+A voter with another storage does not count, vote or campaign. It still receives the log. It
+comes back by a demotion to learner (``ChangeKind.LEARNER``) and a promotion.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_raft._core.roles import become_follower
+from streambus_raft._model.messages import (
+    AppendRequest,
+    Heartbeat,
+    Message,
+    Refusal,
+    SnapshotChunk,
+    VoteRequest,
+)
+from streambus_raft._types import NO_NODE
+
+if TYPE_CHECKING:
+    from streambus_raft._core.progress import Progress
+    from streambus_raft._core.state import Node
+    from streambus_raft._model.membership import Membership
+    from streambus_raft._types import NodeId
+
+REASON_CHARACTERS_MAX = 1000
+"""Longest reason that a message carries."""
+
+
+def judge_storages(node: Node) -> None:
+    """After a change of the configuration, recheck which members have a known storage."""
+    current = node.track.current
+    for member, progress in node.progress.items():
+        known = current.storage_of(member)
+        if known is not None and progress.storage_id:
+            progress.foreign = known != progress.storage_id
+        elif not current.is_voter(member):
+            progress.foreign = False
+
+
+def renew_sessions(node: Node, before: Membership) -> None:
+    """Begin new sessions with members whose storage the configuration no longer names.
+
+    Otherwise the leader would register the lost disk again, and the new disk would never count.
+    """
+    after = node.track.current
+    for member in node.progress:
+        if before.storage_of(member) is not None and after.storage_of(member) is None:
+            node.progress[member] = node.new_progress(node.log.last)
+            node.reads.rounds_acked.pop(member, None)
+
+
+def admit_reply(node: Node, member: NodeId, progress: Progress, storage_id: int) -> bool:
+    """Whether a reply comes from the storage that this session began with.
+
+    If another storage answers, a new session begins. So a late answer of the old storage cannot
+    count for the new one.
+    """
+    if progress.storage_id == storage_id:
+        return True
+    known = node.track.current.storage_of(member)
+    if not progress.storage_id:
+        progress.storage_id = storage_id
+        progress.foreign = known is not None and known != storage_id
+        return True
+    fresh = node.new_progress(node.log.last + 1)
+    fresh.storage_id = storage_id
+    if node.track.current.is_voter(member):
+        fresh.foreign = storage_id != (progress.storage_id if known is None else known)
+    node.progress[member] = fresh
+    node.reads.rounds_acked.pop(member, None)
+    return False
+
+
+def enter_quarantine(node: Node, reason: str) -> None:
+    """Take no part from now on: write nothing, and send nothing but refusals."""
+    if node.quarantine is not None:
+        return
+    become_follower(node, node.term, NO_NODE)
+    node.quarantine = reason
+    node.writes.gated.clear()
+    node.messages.clear()
+
+
+def refuse(node: Node, message: Message) -> None:
+    """Answer a leader or candidate with the reason for the quarantine."""
+    if isinstance(message, AppendRequest | Heartbeat | SnapshotChunk | VoteRequest):
+        reason = (node.quarantine or "")[:REASON_CHARACTERS_MAX]
+        node.messages.append(Refusal(node.id, message.sender, node.term, node.storage_id, reason))

@@ -1,0 +1,97 @@
+"""A leader gives up its office: to a chosen successor, or because its own disk is too slow."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_raft._core.replication import send_appends
+from streambus_raft._core.roles import become_follower
+from streambus_raft._model.messages import TimeoutNow
+from streambus_raft._types import NO_NODE, NodeId
+from streambus_raft.errors import TransferError
+
+if TYPE_CHECKING:
+    from streambus_raft._core.state import Node
+
+
+def start_transfer(node: Node, target: NodeId) -> None:
+    """Bring ``target`` up to date and tell it to campaign; proposals are refused meanwhile.
+
+    A second call replaces the target. The leader itself as the target ends the transfer. A call
+    that names the same target again changes nothing, so its time is not extended.
+
+    Raises:
+        TransferError: the target is no voter, or takes no part. An earlier transfer continues.
+    """
+    if target == node.id:
+        node.transfer.target = NO_NODE
+        return
+    progress = node.progress.get(target)
+    if progress is None or target not in node.track.current.voters:
+        raise TransferError(f"node {target} is no voter")
+    if progress.foreign or progress.refusal is not None:
+        raise TransferError(f"node {target} takes no part")
+    if node.transfer.target == target:
+        return
+    node.transfer.target = target
+    node.transfer.ticks = 0
+    node.transfer.told = False
+    send_appends(node, target, progress)
+    finish_if_caught_up(node)
+
+
+def finish_if_caught_up(node: Node) -> None:
+    """Tell the target to campaign as soon as it holds the whole log."""
+    target = node.transfer.target
+    if target == NO_NODE or node.transfer.told:
+        return
+    progress = node.progress.get(target)
+    if progress is None or target not in node.track.current.voters:
+        node.transfer.target = NO_NODE
+    elif progress.match == node.log.last:
+        node.transfer.told = True
+        _send_timeout_now(node, target)
+
+
+def _send_timeout_now(node: Node, target: NodeId) -> None:
+    # The receiver's campaign ignores leases, however late this message arrives. So no lease holds
+    # in this term any more.
+    node.lease_forfeited = True
+    node.send(TimeoutNow(node.id, target, node.term))
+
+
+def tick_transfer(node: Node) -> None:
+    """Give up a target that does not take over within an election timeout."""
+    if node.transfer.target == NO_NODE:
+        return
+    node.transfer.ticks += 1
+    if node.transfer.ticks >= node.config.election_ticks:
+        node.transfer.target = NO_NODE
+    elif node.transfer.ticks % node.config.heartbeat_ticks == 0:
+        node.transfer.told = False  # the message may have been lost
+        finish_if_caught_up(node)
+
+
+def abdicate(node: Node) -> None:
+    """Step down at once, and tell the voter with the most complete log to campaign."""
+    current = node.track.current
+    candidates = [
+        (each.match, member)
+        for member, each in node.progress.items()
+        if member in current.voters and each.active and not each.foreign and each.refusal is None
+    ]
+    if candidates:
+        _send_timeout_now(node, max(candidates)[1])
+    become_follower(node, node.term, NO_NODE)
+
+
+def should_abdicate(node: Node) -> bool:
+    """Whether this leader's own disk is too slow, and another voter's is not.
+
+    The other voter has made entries durable that this node has not. If the disks of all nodes hang,
+    as on one shared machine, no other leader would do better, and elections would add writes.
+    """
+    voters, stable = node.track.current.voters, node.log.stable
+    return node.is_stalled() and any(
+        each.match > stable for member, each in node.progress.items() if member in voters
+    )

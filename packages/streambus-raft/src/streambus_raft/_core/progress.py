@@ -1,0 +1,173 @@
+"""A leader's view of one member's progress, and flow control towards that member.
+
+::
+
+                    accepted                     compacted away
+      PROBE ────────────────────► REPLICATE ─────────────────────┐
+        ▲  ▲     rejected, lost        │                         ▼
+        │  └───────────────────────────┘                      SNAPSHOT
+        └──────────────── installed, or caught up otherwise ─────┘
+
+PROBE: one append travels at a time, until the leader knows where the logs meet. REPLICATE: appends
+follow each other without waiting, within a window. SNAPSHOT: one piece of a snapshot travels at a
+time, and no entries.
+
+Invariants: ``match < next``; ``match`` only grows within a session; in REPLICATE every entry from
+``match + 1`` to ``next - 1`` was sent in this session.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import TYPE_CHECKING
+
+from streambus_raft._core.backlog import Backlog
+
+if TYPE_CHECKING:
+    from streambus_raft._model.storage import SnapshotMeta
+    from streambus_raft._types import Index
+
+
+class ProgressState(IntEnum):
+    """How a member is being brought up to date."""
+
+    PROBE = 0
+    REPLICATE = 1
+    SNAPSHOT = 2
+
+
+class Window:
+    """Appends that were sent and not yet answered, bounded in number and bytes.
+
+    The number adapts as TCP's window does: a rejection halves it, each success adds one. A network
+    that reorders makes the follower reject each append that overtakes another. With a fixed window
+    each of these rejections would cause a whole window of new appends, and so on without end.
+    """
+
+    __slots__ = ("appends_max", "bytes_max", "limit", "sent")
+
+    def __init__(self, appends_max: int, bytes_max: int) -> None:
+        self.appends_max = appends_max
+        self.bytes_max = bytes_max
+        self.limit = appends_max
+        """Appends that may be in flight at present; 1 to ``appends_max``."""
+        self.sent = Backlog()
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the next append has to wait for an answer."""
+        return len(self.sent.groups) >= self.limit or self.sent.bytes >= self.bytes_max
+
+    def grow(self) -> None:
+        """Note that a member accepted something new."""
+        self.limit = min(self.limit + 1, self.appends_max)
+
+    def shrink(self) -> None:
+        """Note that a member rejected an append."""
+        self.limit = max(self.limit // 2, 1)
+
+
+class Progress:
+    """One member as its leader sees it; mutable, owned by the leader's state."""
+
+    __slots__ = (
+        "active",
+        "commit_sent",
+        "foreign",
+        "match",
+        "next",
+        "probe_sent",
+        "refusal",
+        "session",
+        "snapshot",
+        "snapshot_idle_ticks",
+        "snapshot_offset",
+        "state",
+        "storage_id",
+        "window",
+    )
+
+    def __init__(self, next_index: Index, session: int, window: Window) -> None:
+        self.match: Index = 0
+        """The last index that is durable at the member. Quorums count it."""
+        self.next: Index = next_index
+        """The index of the next entry to send."""
+        self.state = ProgressState.PROBE
+        self.session = session
+        self.window = window
+        self.probe_sent = False
+        """In PROBE: an append is in flight. Its answer, or a heartbeat's, allows the next one."""
+        self.active = False
+        """The leader has heard from this member since its last check for a quorum."""
+        self.commit_sent: Index = 0
+        """The highest commit that was sent."""
+        self.storage_id = 0
+        """The identity of the storage that answers; 0 while it is unknown."""
+        self.foreign = False
+        """The member answers with another storage than the configuration names, so it does not
+        count."""
+        self.refusal: str | None = None
+        """The member's own reason for taking no part; None while it takes part."""
+        self.snapshot: SnapshotMeta | None = None
+        self.snapshot_offset = 0
+        """The byte offset of the snapshot piece in flight."""
+        self.snapshot_idle_ticks = 0
+        """Ticks since that piece was sent."""
+
+    def become_probe(self) -> None:
+        """Search for the place where the logs meet, from the known match on."""
+        self.state = ProgressState.PROBE
+        self.next = self.match + 1
+        self.probe_sent = False
+        self.snapshot = None
+        self.window.sent.clear()
+
+    def become_replicate(self) -> None:
+        """Send entries without waiting for answers, because the logs meet."""
+        self.state = ProgressState.REPLICATE
+        self.next = self.match + 1
+        self.snapshot = None
+        self.window.sent.clear()
+
+    def become_snapshot(self, meta: SnapshotMeta) -> None:
+        """Send the snapshot ``meta`` first, because the entries were compacted away."""
+        self.state = ProgressState.SNAPSHOT
+        self.snapshot = meta
+        self.snapshot_offset = 0
+        self.snapshot_idle_ticks = 0
+        self.window.sent.clear()
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether no append may be sent now."""
+        if self.state == ProgressState.REPLICATE:
+            return self.window.is_full
+        return self.state == ProgressState.SNAPSHOT or self.probe_sent
+
+    def accepted(self, index: Index) -> bool:
+        """Note that the member holds everything up to ``index``; return whether that is new."""
+        self.window.sent.release(index)
+        if index <= self.match:
+            return False
+        self.window.grow()
+        self.match = index
+        self.next = max(self.next, index + 1)
+        return True
+
+    def rejected(self, index: Index, hint: Index) -> bool:
+        """Note that the entry at ``index`` does not match; return whether that is new.
+
+        The next append follows the entry at ``hint``.
+        """
+        if self.state == ProgressState.REPLICATE:
+            # An append from before the last restart of the search says nothing new.
+            if not self.match < index < self.next:
+                return False
+            self.become_probe()
+            self.window.shrink()
+            return True
+        if self.state != ProgressState.PROBE or index != self.next - 1:
+            return False
+        self.next = max(min(index, hint + 1), self.match + 1)
+        self.probe_sent = False
+        return True

@@ -1,0 +1,162 @@
+"""Linearizable reads without writing to the log (thesis, section 6.4).
+
+A read gets the commit index at its arrival. It may be answered when a quorum has answered a
+round of heartbeats that began *after* that: then this leader still led. A new leader does not
+know the true commit before it has committed an entry of its own term. Until then its reads wait.
+
+A lease saves the round. For some time after a quorum has answered, none of its members votes for
+another candidate, so no other node can lead. A lease rests on clocks that run about equally
+fast. It ends for the rest of the term when a member was told to campaign.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_raft._core.quorum import quorum_value
+from streambus_raft._core.ready import ReadState
+from streambus_raft._model.messages import ReadReply, ReadRequest
+from streambus_raft._types import NO_NODE, Index, NodeId, Role
+
+if TYPE_CHECKING:
+    from streambus_raft._core.state import Node
+
+
+def start_read(node: Node) -> int:
+    """Begin a read of this node's own; its ticket comes back in a ready, answered or failed."""
+    ticket = node.reads.next_ticket
+    node.reads.next_ticket += 1
+    if node.role == Role.LEADER:
+        _enqueue(node, node.id, ticket)
+    elif node.leader != NO_NODE:
+        node.reads.forwarded[ticket] = node.ticks
+        node.send(ReadRequest(node.id, node.leader, node.term, ticket))
+    else:
+        node.reads.failed.append(ticket)
+    return ticket
+
+
+def pending_reads(node: Node) -> int:
+    """Count the reads that are neither answered nor failed."""
+    return len(node.reads.deferred) + len(node.reads.waiting) + len(node.reads.forwarded)
+
+
+def handle_read_request(node: Node, message: ReadRequest) -> None:
+    """Take in a follower's read, or refuse it."""
+    known = message.sender in node.progress
+    if node.role != Role.LEADER or not known or _is_full(node):
+        refuse_read(node, message)
+        return
+    _enqueue(node, message.sender, message.ticket)
+
+
+def refuse_read(node: Node, message: ReadRequest) -> None:
+    """Tell a reader to ask again, perhaps another node."""
+    node.send(ReadReply(node.id, message.sender, node.term, message.ticket, 0))
+
+
+def _is_full(node: Node) -> bool:
+    return pending_reads(node) >= node.config.pending_reads_max
+
+
+def handle_read_reply(node: Node, message: ReadReply) -> None:
+    """Take in the leader's answer to a forwarded read."""
+    if node.reads.forwarded.pop(message.ticket, None) is None:
+        node.ignored += 1
+    elif message.index:
+        node.reads.answered.append(ReadState(message.ticket, message.index))
+    else:
+        node.reads.failed.append(message.ticket)
+
+
+def _enqueue(node: Node, origin: NodeId, ticket: int) -> None:
+    if not node.committed_in_term():
+        node.reads.deferred.append((origin, ticket))
+        return
+    node.reads.waiting.append((node.reads.round + 1, node.commit, origin, ticket))
+    node.reads.round_wanted = True
+
+
+def enqueue_deferred(node: Node) -> None:
+    """Let the reads continue that waited for the first commit of this term."""
+    deferred, node.reads.deferred = node.reads.deferred, []
+    for origin, ticket in deferred:
+        _enqueue(node, origin, ticket)
+
+
+def begin_round(node: Node) -> int:
+    """Begin a round of heartbeats and return its number. It counts as begun at the last tick."""
+    node.reads.round += 1
+    node.reads.round_wanted = False
+    node.reads.round_times.append((node.reads.round, node.now))
+    return node.reads.round
+
+
+def acknowledge_round(node: Node, member: NodeId, number: int) -> None:
+    """Note that a member has answered a round."""
+    if number > node.reads.round:
+        node.ignored += 1
+    elif number > node.reads.rounds_acked.get(member, 0):
+        node.reads.rounds_acked[member] = number
+
+
+def _confirmed_round(node: Node) -> int:
+    """The last round that a quorum has answered."""
+    return quorum_value(node.track.current, {**node.reads.rounds_acked, node.id: node.reads.round})
+
+
+def release_reads(node: Node) -> None:
+    """Answer the reads whose round a quorum has answered."""
+    if not node.reads.waiting and len(node.reads.round_times) < 2:
+        return
+    confirmed = _confirmed_round(node)
+    while node.reads.waiting and node.reads.waiting[0][0] <= confirmed:
+        _, index, origin, ticket = node.reads.waiting.popleft()
+        if origin == node.id:
+            node.reads.answered.append(ReadState(ticket, index))
+        else:
+            node.send(ReadReply(node.id, origin, node.term, ticket, index))
+    while len(node.reads.round_times) > 1 and node.reads.round_times[1][0] <= confirmed:
+        node.reads.round_times.popleft()
+
+
+def expire_forwarded(node: Node) -> None:
+    """Fail the forwarded reads that have waited for too long: a message was lost."""
+    if not node.reads.forwarded:
+        return
+    limit = node.ticks - node.config.election_ticks
+    late = [ticket for ticket, since in node.reads.forwarded.items() if since <= limit]
+    for ticket in late:
+        del node.reads.forwarded[ticket]
+    node.reads.failed.extend(late)
+
+
+def set_clock(node: Node, now_seconds: float) -> None:
+    """Note the time of a tick. If it went back, the times of earlier rounds prove nothing."""
+    if now_seconds < node.now:
+        node.reads.round_times.clear()
+    node.now = now_seconds
+
+
+def confirmed_at(node: Node, now_seconds: float) -> float | None:
+    """When the last round began that a quorum has answered; None if there is none."""
+    if not node.committed_in_term():
+        return None
+    if node.is_only_voter():
+        return now_seconds
+    if not node.reads.round_times:
+        return None
+    number, started = node.reads.round_times[0]
+    return started if number <= _confirmed_round(node) else None
+
+
+def lease_index(node: Node, now_seconds: float) -> Index | None:
+    """The commit, if no other node can lead at ``now_seconds``; else None."""
+    if node.is_only_voter():
+        return node.commit if node.committed_in_term() else None
+    if not node.config.check_quorum or node.lease_forfeited or now_seconds < node.now:
+        return None
+    started = confirmed_at(node, now_seconds)
+    if started is None:
+        return None
+    return node.commit if now_seconds < started + node.config.lease_seconds else None

@@ -1,0 +1,256 @@
+"""Everything one node knows, and the few operations that every part of the algorithm needs.
+
+The parts (``_roles``, ``_election``, ``_replication``, ``_reads``, ``_changes``, ``_snapshots``,
+``_handover``) are functions over one ``Node``. ``RaftCore`` in ``_core`` is the door to them.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING
+
+from streambus_raft._core.backlog import Backlog
+from streambus_raft._core.conf_history import MembershipTrack
+from streambus_raft._core.config import PRIORITY_MAX
+from streambus_raft._core.log import Log
+from streambus_raft._core.progress import Progress, Window
+from streambus_raft._core.ready import Standing
+from streambus_raft._model.hard_state import HardState
+from streambus_raft._types import NO_NODE, NUMBER_MAX, Dice, Index, NodeId, Role, Term
+
+if TYPE_CHECKING:
+    from streambus_raft._core.config import Config
+    from streambus_raft._core.ready import ReadState
+    from streambus_raft._model.messages import Message
+    from streambus_raft._model.storage import LogReader, SnapshotMeta, SnapshotPiece
+
+
+ROUNDS_MAX = 1024
+"""Rounds of heartbeats whose time is remembered. Without the time of its round a lease ends."""
+
+
+class Reads:
+    """Linearizable reads on their way, and the heartbeat rounds that confirm them (``_reads``)."""
+
+    def __init__(self, random: Dice) -> None:
+        self.round = 0
+        """The leader's latest round of heartbeats."""
+        self.round_wanted = False
+        """A read waits for a new round."""
+        self.rounds_acked: dict[NodeId, int] = {}
+        """The latest round that each member has answered."""
+        self.round_times: deque[tuple[int, float]] = deque(maxlen=ROUNDS_MAX)
+        """(round, clock at its start), from the last confirmed round on."""
+        self.deferred: list[tuple[NodeId, int]] = []
+        """(origin, ticket). They wait for the first commit of this leader's term."""
+        self.waiting: deque[tuple[int, Index, NodeId, int]] = deque()
+        """(round, index, origin, ticket). They wait until a quorum has answered the round."""
+        self.forwarded: dict[int, int] = {}
+        """Ticket to the tick at which a follower asked the leader."""
+        self.next_ticket = random.randrange(1, NUMBER_MAX // 2)
+        """Starts at random, so that an answer to an earlier life of this node matches no ticket."""
+        self.answered: list[ReadState] = []
+        """Confirmed reads, for the next ready."""
+        self.failed: list[int] = []
+        """Failed reads, for the next ready."""
+
+
+class Writes:
+    """Pending storage writes, and the messages that wait until they are durable."""
+
+    def __init__(self, hard_state: HardState) -> None:
+        self.sequence = 0
+        """The sequence number of the latest write."""
+        self.hard_state = hard_state
+        """The hard state of the latest write."""
+        self.hint_wanted = False
+        """The next ready shall write the commit down, even if it writes nothing else."""
+        self.pieces: list[SnapshotPiece] = []
+        """For the next write: parts of a snapshot that arrived."""
+        self.install: SnapshotMeta | None = None
+        """For the next write: a snapshot that is complete."""
+        self.installing: dict[int, SnapshotMeta] = {}
+        """Sequence of a write to the snapshot that it installs."""
+        self.under_way: deque[tuple[int, int]] = deque()
+        """Writes that are not yet durable: (sequence, tick at which it was handed out)."""
+        self.vote_sequence = 0
+        """The sequence number of the latest write that changed the term or the vote."""
+        self.gated: deque[tuple[int, Message]] = deque()
+        """(sequence, message): the message leaves when the write is durable."""
+
+
+class Transfer:
+    """A leader hands over (``_handover``)."""
+
+    def __init__(self) -> None:
+        self.target: NodeId = NO_NODE
+        """``NO_NODE`` while no transfer is in progress."""
+        self.ticks = 0
+        """Since the transfer began."""
+        self.told = False
+        """The target was told to campaign, since the last heartbeat."""
+
+
+class Node:
+    """The state of one node; each function that changes it keeps the invariants noted here."""
+
+    def __init__(self, config: Config, storage: LogReader, random: Dice) -> None:
+        state = storage.state()
+        self.config = config
+        self.random = random
+        self.id = config.node_id
+        self.storage = storage
+        self.storage_id = state.storage_id
+        self.log = Log(storage)
+        self.track = MembershipTrack(state.snapshot.index, state.snapshot.membership)
+
+        self.term: Term = state.hard_state.term
+        self.vote: NodeId = state.hard_state.vote
+        self.role = Role.FOLLOWER
+        self.leader: NodeId = NO_NODE
+        self.votes: dict[NodeId, bool] = {}
+        """Answers to this node's present campaign."""
+        self.quarantine: str | None = None
+        """Why this node takes no part. Final."""
+        self.quarantine_told = False
+        self.standing = Standing(self.role, self.term, self.leader)
+        """The standing that the latest ready reported."""
+
+        # Commit and application: applied <= handed_out <= commit, and handed_out <= log.stable.
+        self.commit: Index = state.snapshot.index
+        self.commit_moved = False
+        self.handed_out: Index = state.snapshot.index
+        self.applied: Index = state.snapshot.index
+        self.applying = Backlog()
+        """Handed out and not yet applied."""
+        self.restore: SnapshotMeta | None = None
+        """A durable snapshot that the next ready gives to the state machine."""
+
+        # Time, in ticks.
+        self.ticks = 0
+        self.now = 0.0
+        """The clock at the last tick; for leases alone."""
+        self.elapsed_ticks = 0
+        """Follower: since it heard the leader, or gave a vote. Leader: since the last check."""
+        self.unheard_ticks = 0
+        """Leader: for how long it has heard no quorum, in whole election timeouts."""
+        self.timeout_ticks = 0
+        self.lost_campaigns = 0
+        """Campaigns in a row that timed out; each doubles the wait of the next one."""
+        self.heartbeat_elapsed_ticks = 0
+        self.grace = state.hard_state.term > 0
+        """After a restart: this node may have promised, before, to protect a leader for a while."""
+
+        # Leadership. All of it is empty while this node does not lead.
+        self.progress: dict[NodeId, Progress] = {}
+        self.sessions = 0
+        """Sessions with members begun in this term."""
+        self.term_start: Index = 0
+        """The entry that opened this leader's term."""
+        self.proposed = Backlog()
+        """Proposed in this term and not yet committed."""
+        self.is_leaving = False
+        """The configuration in force leaves this leader out."""
+        self.transfer = Transfer()
+        self.lease_forfeited = False
+        """A member was told to campaign at once, so no lease protects this term any more."""
+
+        self.reads = Reads(random)
+        self.writes = Writes(HardState(self.term, self.vote, state.hard_state.commit))
+        self.messages: list[Message] = []
+        """Outgoing messages, for the next ready."""
+        self.partial: SnapshotMeta | None = state.partial
+        """The snapshot that is being received."""
+        self.partial_bytes = state.partial_bytes
+        self.ignored = 0
+        """Messages without effect: out of date, or from a stranger."""
+
+    # Configuration
+
+    def is_voter(self) -> bool:
+        """Whether this node counts in the configuration in force."""
+        return self.track.current.is_voter(self.id)
+
+    def is_only_voter(self) -> bool:
+        """Whether no other node can be elected: each election needs this node's vote."""
+        current = self.track.current
+        return current.voters == (self.id,) and not current.outgoing
+
+    def is_other_storage(self) -> bool:
+        """Whether the configuration knows this node by another storage.
+
+        This storage then lacks the votes and acknowledgements that the other one gave.
+        """
+        known = self.track.current.storage_of(self.id)
+        return known is not None and known != self.storage_id
+
+    # Durability
+
+    def is_dirty(self) -> bool:
+        """Whether the next ready has a write that messages or members may depend on."""
+        writes, written = self.writes, self.writes.hard_state
+        return self.quarantine is None and (
+            self.log.handed < self.log.last
+            or self.term != written.term
+            or self.vote != written.vote
+            or writes.install is not None
+            or bool(writes.pieces)
+        )
+
+    def is_stalled(self) -> bool:
+        """Whether a write has been in progress for longer than a leader may wait."""
+        under_way = self.writes.under_way
+        return bool(under_way) and self.ticks - under_way[0][1] > self.config.storage_stall_ticks
+
+    def send(self, message: Message) -> None:
+        """Send a message that claims nothing about this node's storage, at once."""
+        self.messages.append(message)
+
+    def send_durable(self, message: Message) -> None:
+        """Send a message when everything that this node has decided until now is durable."""
+        writes = self.writes
+        if self.is_dirty():
+            writes.gated.append((writes.sequence + 1, message))
+        elif writes.under_way:
+            writes.gated.append((writes.under_way[-1][0], message))
+        else:
+            self.messages.append(message)
+
+    # Timers
+
+    def draw_timeout(self, *, again: bool = False) -> None:
+        """Draw the time to wait for a leader; a node with a lower priority waits longer.
+
+        Args:
+            again: this node campaigns already, and its priority delays it no more. The nodes with a
+                higher priority have had their chance. A quicker candidate that cannot win would
+                otherwise always be a term ahead, and keep this one from winning.
+        """
+        ticks = self.config.election_ticks
+        handicap = 0 if again else (PRIORITY_MAX - self.config.priority) * 2 * ticks // PRIORITY_MAX
+        self.timeout_ticks = ticks + self.random.randrange(0, ticks) + handicap
+        self.elapsed_ticks = 0
+
+    def protects_leader(self) -> bool:
+        """Whether this node must ignore candidates, because a live leader relies on it."""
+        if not self.config.check_quorum or self.elapsed_ticks >= self.config.election_ticks:
+            return False
+        return self.leader != NO_NODE or self.grace
+
+    # Leadership
+
+    def new_progress(self, next_index: Index) -> Progress:
+        """Begin a session with a member."""
+        self.sessions += 1
+        window = Window(self.config.inflight_appends_max, self.config.inflight_bytes_max)
+        return Progress(next_index, self.sessions, window)
+
+    def matches(self) -> dict[NodeId, int]:
+        """Map each member that counts to the last index that it holds durably."""
+        found = {node: each.match for node, each in self.progress.items() if not each.foreign}
+        found[self.id] = self.log.stable
+        return found
+
+    def committed_in_term(self) -> bool:
+        """Whether this leader knows every entry that earlier leaders committed."""
+        return self.role == Role.LEADER and self.commit >= self.term_start

@@ -1,0 +1,106 @@
+"""A copy of a node's state, for people and metrics."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_raft._compat import also_dataclass
+from streambus_raft._core.read_index import pending_reads
+
+if TYPE_CHECKING:
+    from streambus_raft._core.progress import ProgressState
+    from streambus_raft._core.state import Node
+    from streambus_raft._model.membership import Membership
+    from streambus_raft._types import Index, NodeId, Role, Term
+
+
+@also_dataclass
+class MemberStatus(NamedTuple):
+    """One member as its leader sees it."""
+
+    match: Index
+    """The last index that is durable at the member."""
+    next: Index
+    state: ProgressState
+    active: bool
+    """The leader has heard from it since the last check for a quorum."""
+    foreign: bool
+    """It answers with another storage than the configuration names, so it does not count. Demote
+    it to learner, and promote it when it has caught up."""
+    refusal: str | None
+    """The member's own reason for taking no part."""
+    snapshot_offset: int
+    """While a snapshot is being sent: the bytes of it that the member is known to hold."""
+    inflight_bytes: int
+
+
+@also_dataclass
+class Status(NamedTuple):
+    """One node at one moment; a copy."""
+
+    node_id: NodeId
+    storage_id: int
+    role: Role
+    term: Term
+    vote: NodeId
+    leader: NodeId
+    """``NO_NODE`` while no leader is known."""
+    first: Index
+    last: Index
+    stable: Index
+    """The last index that is durable at this node."""
+    commit: Index
+    applied: Index
+    membership: Membership
+    """The configuration in force, committed or not."""
+    membership_index: Index
+    membership_pending: bool
+    """The configuration is not committed, or joint."""
+    quarantine: str | None
+    """Why this node takes no part."""
+    uncommitted_bytes: int
+    pending_reads: int
+    transfer_target: NodeId
+    ignored: int
+    """Messages without effect: out of date, or from a stranger."""
+    members: dict[NodeId, MemberStatus]
+    """All other members, at the leader; empty at a follower."""
+
+
+def status_of(node: Node) -> Status:
+    """Copy a node's state."""
+    track = node.track
+    return Status(
+        node_id=node.id,
+        storage_id=node.storage_id,
+        role=node.role,
+        term=node.term,
+        vote=node.vote,
+        leader=node.leader,
+        first=node.log.first(),
+        last=node.log.last,
+        stable=node.log.stable,
+        commit=node.commit,
+        applied=node.applied,
+        membership=track.current,
+        membership_index=track.index,
+        membership_pending=track.index > node.commit or track.current.is_joint,
+        quarantine=node.quarantine,
+        uncommitted_bytes=node.proposed.bytes,
+        pending_reads=pending_reads(node),
+        transfer_target=node.transfer.target,
+        ignored=node.ignored,
+        members={
+            member: MemberStatus(
+                match=each.match,
+                next=each.next,
+                state=each.state,
+                active=each.active,
+                foreign=each.foreign,
+                refusal=each.refusal,
+                snapshot_offset=each.snapshot_offset,
+                inflight_bytes=each.window.sent.bytes,
+            )
+            for member, each in node.progress.items()
+        },
+    )

@@ -1,0 +1,137 @@
+"""The content of a command entry: the proposals of one event-loop turn, as msgpack columns.
+
+Core, log and wire work once for each entry, so one entry holds many proposals. The entry names
+its origin. So the node that took the proposals finds its waiting callers again, even if another
+node appended the entry.
+
+Grammar (msgpack): ``[version, node, ticket, commands]``, or ``[version, node, ticket, commands,
+requests]`` if a command belongs to a client session. ``requests[i]`` is ``nil`` or ``[session,
+sequence, acknowledged_below]``. A command of its own opens a session: it is empty, and
+``requests[i] = [0, expire_after_entries, 0]``.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgpack
+
+from streambus_raft._arguments import take_number
+from streambus_raft._model.membership import UNPACK_ERRORS
+from streambus_raft._types import NUMBER_MAX
+from streambus_raft.errors import EnvelopeError, EnvelopeVersionError, InvalidTypeError
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+VERSION: Final = 1
+OPEN_SESSION: Final = 0
+"""In place of a session's number: the request opens a session."""
+
+
+class SessionRequest(NamedTuple):
+    """The session and the request that a command belongs to.
+
+    Attributes:
+        session: The number that opening the session returned, from 1.
+        sequence: The number of the request within its session, from 1. A retry repeats it.
+        acknowledged_below: The client has the answers of all requests below this number, so no
+            node needs to keep them. At most ``sequence``.
+    """
+
+    session: int
+    sequence: int
+    acknowledged_below: int
+
+
+def take_request(request: object) -> SessionRequest:
+    """Return a caller's session request, checked.
+
+    Raises:
+        InvalidTypeError: it is no triple of whole numbers.
+        InvalidArgumentError: a number is out of range.
+    """
+    if not isinstance(request, tuple) or len(request) != 3:
+        raise InvalidTypeError(f"a session request is a SessionRequest, not {request!r:.60}")
+    session, sequence, acknowledged_below = request
+    sequence = take_number("a request's sequence", sequence, 1)
+    return SessionRequest(
+        take_number("a request's session", session, OPEN_SESSION),
+        sequence,
+        take_number("a request's acknowledged_below", acknowledged_below, 0, sequence),
+    )
+
+
+class Envelope(NamedTuple):
+    """The proposals of one entry.
+
+    Attributes:
+        node: The node whose callers wait for the answers.
+        ticket: That node's number for this group of proposals; 0 if no caller waits.
+        commands: The commands, in the order in which they are applied.
+        requests: For each command its session request or None; None if no command has one.
+    """
+
+    node: int
+    ticket: int
+    commands: Sequence[bytes]
+    requests: Sequence[SessionRequest | None] | None
+
+
+def encode_envelope(envelope: Envelope) -> bytes:
+    """Encode for the log. Cost: one copy of the commands."""
+    parts = envelope[:3] if envelope.requests is None else envelope
+    packer = msgpack.Packer(buf_size=256 * (len(envelope.commands) + 1))  # it grows as needed
+    packed: bytes = packer.pack((VERSION, *parts))
+    return packed
+
+
+def decode_envelope(data: bytes) -> Envelope:
+    """Decode an entry's content.
+
+    Every node, of every later version too, must come to the same verdict about the same bytes.
+    Otherwise one node would apply an entry that another skips.
+
+    Raises:
+        EnvelopeVersionError: a newer version of this library wrote it.
+        EnvelopeError: it is no envelope.
+    """
+    try:
+        fields = msgpack.unpackb(data, raw=False, use_list=True)
+    except UNPACK_ERRORS as exc:
+        raise EnvelopeError(f"a committed entry is no msgpack: {exc}") from exc
+    if not isinstance(fields, list) or not fields or type(fields[0]) is not int:
+        raise EnvelopeError("a committed entry does not begin with a version")
+    if fields[0] > VERSION:
+        raise EnvelopeVersionError(fields[0])
+    if fields[0] != VERSION:
+        raise EnvelopeError(f"a committed entry has the unknown envelope version {fields[0]}")
+    if len(fields) not in (4, 5):
+        raise EnvelopeError(f"an envelope has {len(fields)} fields")
+    node, ticket, commands = fields[1:4]
+    if not _is_number(node) or not _is_number(ticket) or not _all_bytes(commands):
+        raise EnvelopeError("an envelope's field has a wrong type")
+    requests = _requests(fields[4], len(commands)) if len(fields) == 5 else None
+    return Envelope(node, ticket, commands, requests)
+
+
+def _requests(column: object, count: int) -> list[SessionRequest | None]:
+    if not isinstance(column, list) or len(column) != count:
+        raise EnvelopeError("an envelope's requests do not match its commands")
+    requests: list[SessionRequest | None] = []
+    for fields in column:
+        if fields is None:
+            requests.append(None)
+        elif isinstance(fields, list) and len(fields) == 3 and all(map(_is_number, fields)):
+            requests.append(SessionRequest._make(fields))
+        else:
+            raise EnvelopeError("a session request is malformed")
+    return requests
+
+
+def _is_number(value: object) -> bool:
+    return type(value) is int and 0 <= value <= NUMBER_MAX
+
+
+def _all_bytes(values: object) -> bool:
+    return isinstance(values, list) and set(map(type, values)) <= {bytes}

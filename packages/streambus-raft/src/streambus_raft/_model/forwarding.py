@@ -1,0 +1,104 @@
+"""Messages between servers beside the core's: proposals on their way to the leader.
+
+A follower sends its callers' commands to the leader, which appends them with their origin. The
+leader does not answer that. The follower finds its callers again when it applies the entry. The
+leader only answers a refusal, and then it certainly appended nothing.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple, TypeAlias
+
+import msgpack
+
+from streambus_raft._model.envelope import decode_envelope
+from streambus_raft._model.membership import UNPACK_ERRORS
+from streambus_raft._model.messages import Message
+from streambus_raft._types import NUMBER_MAX, NodeId
+from streambus_raft.errors import EnvelopeError, MessageMalformedError
+
+NOT_LEADER: Final = 0
+BUSY: Final = 1
+TOO_LARGE: Final = 2
+_FORWARD: Final = 1
+_REFUSED: Final = 2
+
+
+class Forward(NamedTuple):
+    """A request to append proposals.
+
+    Attributes:
+        sender: The node whose callers wait.
+        to: The leader, as far as the sender knows.
+        data: An encoded envelope whose node is ``sender``.
+    """
+
+    sender: NodeId
+    to: NodeId
+    data: bytes
+
+
+class ForwardRefused(NamedTuple):
+    """The leader has not appended a group of proposals, and will not.
+
+    Attributes:
+        sender: The node that refuses.
+        to: The node that asked.
+        ticket: The envelope's ticket.
+        reason: ``NOT_LEADER``, ``BUSY`` or ``TOO_LARGE``.
+        leader: The node to ask instead; 0 if it is unknown.
+    """
+
+    sender: NodeId
+    to: NodeId
+    ticket: int
+    reason: int
+    leader: int
+
+
+ForwardMessage: TypeAlias = Forward | ForwardRefused
+"""Messages about proposals on their way."""
+
+PeerMessage: TypeAlias = Message | ForwardMessage
+"""All messages between servers."""
+
+
+def encode_forward(message: ForwardMessage) -> bytes:
+    """Encode for the wire: a number for the class, then its fields, as one array."""
+    kind = _FORWARD if isinstance(message, Forward) else _REFUSED
+    packed: bytes = msgpack.packb((kind, *message))
+    return packed
+
+
+def decode_forward(data: bytes | memoryview) -> ForwardMessage:
+    """Decode a message from the wire.
+
+    Raises:
+        MessageMalformedError: it is no such message, or its envelope is malformed.
+    """
+    try:
+        fields = msgpack.unpackb(data, use_list=False)
+    except UNPACK_ERRORS as exc:
+        raise MessageMalformedError(f"a forward is no msgpack: {exc}") from exc
+    if not isinstance(fields, tuple) or not fields:
+        raise MessageMalformedError("a forward is no array")
+    kind, *rest = fields
+    if kind == _FORWARD and len(rest) == 3 and type(rest[2]) is bytes:
+        _check_numbers(rest[:2])
+        try:
+            origin = decode_envelope(rest[2]).node
+        except EnvelopeError as exc:
+            raise MessageMalformedError(str(exc)) from exc
+        if origin != rest[0]:
+            raise MessageMalformedError(f"node {rest[0]} forwards in the name of node {origin}")
+        return Forward._make(rest)
+    if kind == _REFUSED and len(rest) == 5:
+        _check_numbers(rest)
+        return ForwardRefused._make(rest)
+    raise MessageMalformedError("a forward of unknown kind or shape")
+
+
+def _check_numbers(values: list[object]) -> None:
+    for value in values:
+        if type(value) is not int or not 0 <= value <= NUMBER_MAX:
+            raise MessageMalformedError("a forward's number is out of range")

@@ -1,0 +1,186 @@
+"""The messages between cores. Pure data; ``_codec`` makes bytes of them.
+
+Every message begins with ``sender``, ``to`` and ``term``. The term is the sender's; in a
+pre-vote it is the term that the candidate would enter. A network may lose, repeat, delay and
+reorder messages, so each one can be judged alone.
+
+A leader numbers its *sessions* with members, and replies repeat the number. A new session begins
+when a node was removed and added again. Replies of an earlier session do not count.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+
+if TYPE_CHECKING:
+    from streambus_raft._model.entry import Entry
+    from streambus_raft._model.storage import SnapshotMeta
+    from streambus_raft._types import Index, NodeId, Term
+
+
+class VoteRequest(NamedTuple):
+    """A candidate asks for a vote; with ``pre_vote``, whether it would get one."""
+
+    sender: NodeId
+    to: NodeId
+    term: Term
+    last_index: Index
+    last_term: Term
+    pre_vote: bool
+    transfer: bool
+    """The leader itself asked for this election, so voters do not protect it."""
+
+
+class VoteReply(NamedTuple):
+    """A voter's answer. A granted vote was durable before this message left.
+
+    ``term`` is the request's if the vote is granted, else the voter's own.
+    """
+
+    sender: NodeId
+    to: NodeId
+    term: Term
+    pre_vote: bool
+    granted: bool
+    storage_id: int
+
+
+class AppendRequest(NamedTuple):
+    """Entries after ``prev_index``; without entries, a question whether the logs match there."""
+
+    sender: NodeId
+    to: NodeId
+    term: Term
+    session: int
+    prev_index: Index
+    prev_term: Term
+    commit: Index
+    entries: list[Entry]
+
+
+class AppendReply(NamedTuple):
+    """A follower's answer to an append.
+
+    Accepted: everything up to ``index`` matches the leader's log and is durable. ``rejected``:
+    the follower appended nothing. Its entry at ``index``, the request's ``prev_index``, is
+    missing or has another term. The logs may match at ``hint_index``, whose term is
+    ``hint_term``.
+    """
+
+    sender: NodeId
+    to: NodeId
+    term: Term
+    session: int
+    rejected: bool
+    index: Index  # type: ignore[assignment]  # hides tuple.index on purpose
+    hint_index: Index
+    hint_term: Term
+    storage_id: int
+
+
+class Heartbeat(NamedTuple):
+    """The leader's regular sign of life.
+
+    ``commit`` never exceeds the index that the storage ``storage_id`` has acknowledged in this
+    session. So a follower with that storage and a shorter log has lost entries.
+    """
+
+    sender: NodeId
+    to: NodeId
+    term: Term
+    session: int
+    commit: Index
+    round: int
+    """The number of the leader's round. An answer proves that it led when the round began. 0
+    only carries ``commit``, and has no answer."""
+    storage_id: int
+    """0 while it is unknown."""
+
+
+class HeartbeatReply(NamedTuple):
+    """A member's answer to a heartbeat."""
+
+    sender: NodeId
+    to: NodeId
+    term: Term
+    session: int
+    round: int
+    storage_id: int
+
+
+class SnapshotChunk(NamedTuple):
+    """A piece of a snapshot; only one is in flight at a time."""
+
+    sender: NodeId
+    to: NodeId
+    term: Term
+    session: int
+    meta: SnapshotMeta
+    offset: int
+    data: bytes
+
+
+class SnapshotReply(NamedTuple):
+    """How much of the snapshot at ``index`` is durable; ``done`` once it is installed."""
+
+    sender: NodeId
+    to: NodeId
+    term: Term
+    session: int
+    index: Index  # type: ignore[assignment]  # hides tuple.index on purpose
+    offset: int
+    done: bool
+    storage_id: int
+
+
+class TimeoutNow(NamedTuple):
+    """The leader hands over: the receiver shall campaign at once (thesis, section 3.10)."""
+
+    sender: NodeId
+    to: NodeId
+    term: Term
+
+
+class ReadRequest(NamedTuple):
+    """A follower asks the leader for an index at which a read is linearizable."""
+
+    sender: NodeId
+    to: NodeId
+    term: Term
+    ticket: int
+
+
+class ReadReply(NamedTuple):
+    """The reader may read at ``index``, once that is applied; 0 if this node cannot serve it."""
+
+    sender: NodeId
+    to: NodeId
+    term: Term
+    ticket: int
+    index: Index  # type: ignore[assignment]  # hides tuple.index on purpose
+
+
+class Refusal(NamedTuple):
+    """The sender takes no part, and says why: it is in quarantine."""
+
+    sender: NodeId
+    to: NodeId
+    term: Term
+    storage_id: int
+    reason: str
+
+
+Message: TypeAlias = (
+    VoteRequest
+    | VoteReply
+    | AppendRequest
+    | AppendReply
+    | Heartbeat
+    | HeartbeatReply
+    | SnapshotChunk
+    | SnapshotReply
+    | TimeoutNow
+    | ReadRequest
+    | ReadReply
+    | Refusal
+)

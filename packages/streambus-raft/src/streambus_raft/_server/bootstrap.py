@@ -1,0 +1,57 @@
+"""How a node's log begins: the node founds a cluster, waits to join one, or does not start.
+
+An empty storage belongs to a new node, or to a member that lost its disk. The node cannot tell. If
+every founder with an empty storage founded its cluster again, a lost disk could make a second
+cluster. A single founder would always do so. So the caller has to order it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_raft._model.hard_state import HardState
+from streambus_raft._model.storage import SnapshotPiece, Write, bootstrap_snapshot
+from streambus_raft.errors import StorageEmptyError
+
+if TYPE_CHECKING:
+    from streambus_raft._model.membership import Membership
+    from streambus_raft._model.storage import LogStorage
+    from streambus_raft._types import NodeId
+
+
+def begin_log(
+    storage: LogStorage, node_id: NodeId, founders: Membership, *, bootstrap: bool, join: bool
+) -> None:
+    """Begin an empty log as ordered; leave any other log alone. Blocks for the disk.
+
+    Args:
+        storage: Open, and not in use yet.
+        node_id: The node that owns it.
+        founders: The first configuration.
+        bootstrap: Found the cluster.
+        join: Leave the log without a configuration.
+
+    Raises:
+        StorageEmptyError: it is empty, and neither ``bootstrap`` nor ``join`` is True.
+        StorageError: the storage failed.
+    """
+    if not is_empty(storage) or join:
+        return
+    if not bootstrap:
+        raise StorageEmptyError(node_id)
+    meta = bootstrap_snapshot(founders)
+    piece = SnapshotPiece(meta, 0, b"")
+    storage.write(Write(0, None, (piece,), meta, [], must_sync=True))
+    storage.sync()
+
+
+def is_empty(storage: LogStorage) -> bool:
+    """Whether a storage has never held a vote, an entry or a configuration."""
+    state = storage.state()
+    return (
+        state.hard_state == HardState()
+        and state.snapshot.index == 0
+        and not state.snapshot.membership.voters
+        and storage.last_index() == 0
+        and state.loss is None
+    )

@@ -1,0 +1,185 @@
+"""The tasks and threads of a running server.
+
+Callers leave their proposals and reads in the bookkeeping, and wait. One task runs
+``Driver.turn``, at most once for each turn of the event loop; it does everything that does not
+block. Beside it there are the task that ticks, the transport's tasks, and perhaps a thread that
+syncs the storage. Now and then a thread writes or restores a snapshot. All the rest runs on the
+event loop's thread, so it needs no locks.
+"""
+
+from __future__ import annotations
+
+import random as random_module
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+import anyio
+
+from streambus_raft._core.core import RaftCore
+from streambus_raft._event_loop import Signal, run_blocking, running_event_loop
+from streambus_raft._server.driver import Driver
+from streambus_raft._server.persister import Persister
+from streambus_raft._server.proposals import Proposals
+from streambus_raft._server.replica import Replica
+from streambus_raft._server.snapshotter import Snapshotting
+from streambus_raft._server.ticker import Ticker
+from streambus_raft._types import NUMBER_MAX, NodeId, Role
+from streambus_raft.errors import StoppedError, TransferError
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable
+    from random import Random
+
+    from streambus_raft._core.config import Config
+    from streambus_raft._event_loop import Tasks
+    from streambus_raft._model.storage import LogStorage, SnapshotMeta
+    from streambus_raft._server.state_machine import StateMachine
+    from streambus_raft._server.watch import Watch
+    from streambus_raft._transport.interface import Transport
+    from streambus_raft.errors import RaftError
+
+
+class Engine:
+    """One run of one node. Make it on the event loop that it will run on.
+
+    Args:
+        config: The core's settings.
+        state_machine: The replicated state machine.
+        storage: The log; it has a beginning.
+        transport: The network.
+        watch: The tasks that watch this node.
+        random: Seeds the randomness of this run.
+        forward: Whether proposals are sent on to the leader.
+        snapshot_log_bytes: Bytes of applied entries after which a snapshot is taken; 0 for
+            never.
+        keep_entries: Entries before a snapshot that stay in the log.
+        patience_ticks: How long a forwarded proposal waits, and a read without a leader.
+        clock: The clock of leases; None for the event loop's.
+
+    Attributes:
+        loop: The event loop.
+        clock: The clock of leases, in seconds.
+        signal: Set it when the driver has something to do.
+        driver: The core, and what surrounds it.
+        proposals: The callers that wait.
+        replica: The state.
+        snapshotting: The snapshots.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        state_machine: StateMachine,
+        storage: LogStorage,
+        transport: Transport,
+        watch: Watch,
+        random: Random,
+        *,
+        forward: bool,
+        snapshot_log_bytes: int,
+        keep_entries: int,
+        patience_ticks: int,
+        clock: Callable[[], float] | None,
+    ) -> None:
+        # Two runs of a node must not draw equal numbers, even from one seed. Otherwise an entry or
+        # an answer for the earlier run could find a caller of this one.
+        self.loop = running_event_loop()
+        life = f"{random.getrandbits(64)} {self.loop.time()}"
+        chance = random_module.Random(life)  # noqa: S311 - election timeouts and tickets, no secret
+        self.clock = clock or self.loop.time
+        self.signal = Signal(self.loop)
+        self.replica = Replica(state_machine)
+        first_ticket = chance.randrange(1, NUMBER_MAX // 2)
+        self.proposals = Proposals(config.node_id, first_ticket, config.command_bytes_max)
+        self.driver = Driver(
+            RaftCore(config, storage, chance),
+            storage,
+            transport,
+            self.replica,
+            self.proposals,
+            self.signal,
+            forward=forward,
+            patience_ticks=patience_ticks,
+            sent_on_bytes_max=config.uncommitted_bytes_max,
+            on_standing=watch.note,
+            on_restore=self._begin_restore,
+        )
+        self._ticker = Ticker(self.driver, self.loop, self.clock, config.tick_seconds)
+        self.driver.catch_up = self._ticker.catch_up
+        self.snapshotting = Snapshotting(self.driver, self.replica, storage, keep_entries)
+        self._storage = storage
+        self._transport = transport
+        self._watch = watch
+        self._tick_seconds = config.tick_seconds
+        self._election_ticks = config.election_ticks
+        self._snapshot_log_bytes = snapshot_log_bytes
+        self._tasks: Tasks
+        self._is_running = False
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Run until the context is left; callers that still wait get an error then."""
+        persister = Persister(self._storage, self.loop, self.driver.persisted)
+        self.driver.persister = persister
+        try:
+            carrying = self._transport.running(self.driver)
+            async with carrying, self.loop.tasks() as tasks:
+                self._tasks = tasks
+                self._is_running = True
+                tasks.start_soon(self._drive)
+                tasks.start_soon(self._ticker.run)
+                try:
+                    yield
+                finally:
+                    self._is_running = False
+                    self.driver.release_all("it was stopped")
+                    self._watch.wake()
+                    tasks.cancel()
+        finally:
+            await run_blocking(persister.stop)
+
+    async def transfer_leadership(self, target: NodeId) -> None:
+        """See ``RaftServer.transfer_leadership``."""
+        driver, core = self.driver, self.driver.core
+        driver.catch_up()
+        core.transfer_leadership(target)
+        self.signal.set()
+        deadline = self.loop.time() + 2 * self._election_ticks * self._tick_seconds
+        with self._watch.watcher(self.loop) as watcher:
+            while (leader := self._watch.leadership.leader) != target:
+                status = core.status()
+                if driver.failure is not None:
+                    raise StoppedError(str(driver.failure)) from driver.failure
+                if not self._is_running:
+                    raise StoppedError("it was stopped")
+                if status.role == Role.LEADER and status.transfer_target != target:
+                    raise TransferError(f"the transfer to node {target} was redirected or ended")
+                if leader not in (None, status.node_id):
+                    raise TransferError(f"node {leader} took over, not node {target}")
+                if self.loop.time() >= deadline:
+                    raise TransferError(f"node {target} did not take over in time")
+                with anyio.move_on_after(self._tick_seconds):
+                    await watcher.wait()
+
+    async def wait_for_end(self) -> RaftError | None:
+        """Wait until this node has failed or is stopped; return the failure, if there is one."""
+        with self._watch.watcher(self.loop) as watcher:
+            while self._is_running and self.driver.failure is None:
+                await watcher.wait()
+        return self.driver.failure
+
+    async def _drive(self) -> None:
+        """Run the driver's turns, one after another."""
+        driver, signal, snapshotting = self.driver, self.signal, self.snapshotting
+        limit = self._snapshot_log_bytes
+        while True:
+            driver.turn()
+            self._ticker.look()
+            if driver.failure is not None:  # even if this node's standing is as before
+                self._watch.wake()
+            if limit and driver.applied_bytes >= limit and not snapshotting.is_busy:
+                self._tasks.start_soon(snapshotting.save_quietly)
+            await signal.wait()
+
+    def _begin_restore(self, meta: SnapshotMeta) -> None:
+        self._tasks.start_soon(self.snapshotting.restore, meta)

@@ -1,0 +1,65 @@
+"""A server's description of itself."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_raft._compat import also_dataclass, without_entries_unreadable
+
+if TYPE_CHECKING:
+    from streambus_raft._core.status import Status
+    from streambus_raft._transport.interface import TransportMetrics
+
+
+class Leadership(NamedTuple):
+    """The leader, as far as a node knows.
+
+    Attributes:
+        leader: The leader's node id; None while it is unknown.
+        term: The node's term.
+        is_leader: Whether the node itself leads.
+    """
+
+    leader: int | None
+    term: int
+    is_leader: bool
+
+
+@also_dataclass
+class ServerMetrics(NamedTuple):
+    """One server at one moment.
+
+    Attributes:
+        status: The core's state: role, term, indexes, membership, and at the leader its members.
+        applied_index: The last entry that the state machine has applied.
+        commands_applied: Commands applied since the start of the server.
+        proposals_pending: Groups of proposals without an answer.
+        reads_pending: Reads without an answer.
+        sessions: Open client sessions.
+        snapshots_saved: Snapshots written since the start.
+        snapshots_failed: Snapshots that this node failed to write.
+        snapshots_restored: Snapshots that the state machine restored since the start.
+        messages_rejected: Invalid messages, which had no effect.
+        entries_unreadable: Committed entries that were passed over (``EnvelopeError``).
+        failure: Why the node takes no part any more; None while it does.
+        full: Why the node stands still; None while its storage has room.
+        transport: The transport's numbers, if it counts.
+    """
+
+    status: Status
+    applied_index: int
+    commands_applied: int
+    proposals_pending: int
+    reads_pending: int
+    sessions: int
+    snapshots_saved: int
+    snapshots_failed: int
+    snapshots_restored: int
+    messages_rejected: int
+    entries_unreadable: int
+    failure: str | None
+    full: str | None
+    transport: TransportMetrics | None
+
+
+without_entries_unreadable(ServerMetrics)

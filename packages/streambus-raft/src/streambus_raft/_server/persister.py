@@ -1,0 +1,105 @@
+"""Makes writes durable in a thread, with one sync for all writes that wait."""
+
+from __future__ import annotations
+
+import threading
+from queue import Empty, SimpleQueue
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
+
+from streambus_raft.errors import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_raft._event_loop import EventLoop
+    from streambus_raft._model.storage import LogStorage
+
+    Done = Callable[[int, StorageError | None], None]
+
+
+@runtime_checkable
+class SelfSyncing(Protocol):
+    """A ``LogStorage`` that syncs by itself, so that the server needs no thread for it."""
+
+    def sync_soon(self, done: Callable[[StorageError | None], None]) -> None:
+        """Make all writes so far durable, then call ``done`` exactly once.
+
+        ``done`` gets None, or the failure. Call it from any thread, or before this method
+        returns. Keep the order of the calls.
+        """
+
+
+class Persister:
+    """Syncs a storage on request.
+
+    Args:
+        storage: The storage to sync.
+        loop: The event loop that gets the reports.
+        done: Called on the loop's thread with the number of the latest durable write, and the
+            failure or None. It may be called before :meth:`request` returns.
+    """
+
+    def __init__(self, storage: LogStorage, loop: EventLoop, done: Done) -> None:
+        self._storage = storage
+        self._loop = loop
+        self._done = done
+        self._sync_soon = storage.sync_soon if isinstance(storage, SelfSyncing) else None
+        self._requests: SimpleQueue[int | None] = SimpleQueue()
+        self._thread: threading.Thread | None = None
+        self._home = threading.get_ident()
+        if self._sync_soon is None:
+            self._thread = threading.Thread(target=self._run, name="raft-persister", daemon=True)
+            self._thread.start()
+
+    def request(self, sequence: int) -> None:
+        """Make all writes up to ``sequence``, the latest one, durable."""
+        if self._sync_soon is None:
+            self._requests.put(sequence)
+        else:
+            self._sync_soon(_Report(self, sequence))
+
+    def stop(self) -> None:
+        """End the thread after the requests that it has; blocks until then."""
+        if self._thread is not None:
+            self._requests.put(None)
+            self._thread.join()
+
+    def _run(self) -> None:
+        while True:
+            sequence = self._requests.get()
+            while True:  # requests that came meanwhile share the sync
+                if sequence is None:
+                    return
+                try:
+                    sequence, last = self._requests.get_nowait(), sequence
+                except Empty:
+                    break
+                if sequence is None:
+                    self._requests.put(None)
+                    sequence = last
+                    break
+            failure: StorageError | None = None
+            try:
+                self._storage.sync()
+            except StorageError as exc:
+                failure = exc
+            except Exception as exc:  # noqa: BLE001 - a storage of somebody else's
+                failure = StorageError(f"sync failed: {exc!r}")
+            self._loop.call_soon_threadsafe(self._done, sequence, failure)
+
+
+class _Report:
+    """Reports the end of a sync on the loop's thread."""
+
+    __slots__ = ("_persister", "_sequence")
+
+    def __init__(self, persister: Persister, sequence: int) -> None:
+        self._persister = persister
+        self._sequence = sequence
+
+    def __call__(self, failure: StorageError | None) -> None:
+        persister = self._persister
+        if threading.get_ident() == persister._home:
+            persister._done(self._sequence, failure)
+        else:
+            persister._loop.call_soon_threadsafe(persister._done, self._sequence, failure)

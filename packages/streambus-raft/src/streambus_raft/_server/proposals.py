@@ -1,0 +1,251 @@
+"""Proposals on their way, and the callers that wait for their answers.
+
+Pure bookkeeping. A *group* is the proposals of one event-loop turn, up to a size; one entry
+holds it. Each group has a ticket, and the entry carries it. So the node that applies the entry
+finds the group again.
+
+How a group ends:
+
+- Its own entry is applied. Each waiter gets its answer.
+- An entry of a later term is applied first. The group is certainly *dropped*. The leader of that
+  term had another log there, and no later leader can commit an older term's entry after it.
+- A leader refuses a forwarded group. This node sends it again, there or to another leader.
+- None of that happens in time, or a snapshot replaces its place in the log. Its end is
+  *unknown*.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
+
+from streambus_raft._model.envelope import Envelope, encode_envelope
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from streambus_raft._event_loop import Waiter
+    from streambus_raft._model.envelope import SessionRequest
+
+GROUP_BYTES: Final = 256 * 1024
+"""An entry gets no more commands after this size, so that the leader can split appends."""
+GROUP_COMMANDS: Final = 4096
+TURN_BYTES: Final = 4 << 20
+_HEAD_BYTES: Final = 32
+"""Bytes of an envelope without commands, at most."""
+_FRAMING_BYTES: Final = 33
+"""Bytes that an envelope adds to each command, at most: its length and its session request."""
+
+
+@dataclass(slots=True, eq=False)
+class Group:
+    """Proposals that share an entry.
+
+    Attributes:
+        ticket: The group's number in its entry.
+        data: The encoded envelope.
+        waiters: Get the answers; one for each command.
+        term: The term in which it was appended; 0 while that is unknown, because it was
+            forwarded.
+        index: The entry's index; 0 while that is unknown.
+        deadline_tick: The tick at which this node gives a forwarded group up.
+        pause_until_tick: This node does not send it again before this tick.
+        unanswered: Leaders that were asked to append it and have not refused.
+        repeatable: All its commands belong to client sessions, so two entries with them do no
+            harm.
+    """
+
+    ticket: int
+    data: bytes
+    waiters: Sequence[Waiter[Any]]
+    index: int = 0
+    term: int = 0
+    deadline_tick: int = 0
+    pause_until_tick: int = 0
+    unanswered: int = 0
+    repeatable: bool = False
+
+
+class Proposals:
+    """The groups of one node.
+
+    Args:
+        node_id: This node; the origin of its groups.
+        first_ticket: Draw it at random, so that no ticket of an earlier life of this node
+            returns.
+        entry_bytes_max: The longest entry that the core accepts.
+    """
+
+    def __init__(self, node_id: int, first_ticket: int, entry_bytes_max: int) -> None:
+        self._node_id = node_id
+        self._room_bytes = entry_bytes_max - _HEAD_BYTES
+        self._next_ticket = first_ticket
+        self._commands: list[bytes] = []
+        self._requests: list[SessionRequest | None] = []
+        self._waiters: list[Waiter[Any]] = []
+        self._has_requests = False
+        self.pending_bytes = 0
+        self._appended: deque[Group] = deque()
+        """Groups that this node appended as leader, in the order of their index."""
+        self.forwarded: dict[int, Group] = {}
+
+    @property
+    def pending_count(self) -> int:
+        """How many proposals are in no group yet."""
+        return len(self._commands)
+
+    @property
+    def group_count(self) -> int:
+        """How many groups have not ended."""
+        return len(self._appended) + len(self.forwarded)
+
+    def add(self, command: bytes, request: SessionRequest | None, waiter: Waiter[Any]) -> None:
+        """Add a proposal to the next group."""
+        self._commands.append(command)
+        self._waiters.append(waiter)
+        self.pending_bytes += len(command)
+        if request is not None or self._has_requests:
+            if not self._has_requests:
+                self._has_requests = True
+                self._requests = [None] * (len(self._commands) - 1)
+            self._requests.append(request)
+
+    def take_groups(self) -> list[Group]:
+        """Make groups of the added proposals; the caller appends or forwards them.
+
+        One call takes about ``TURN_BYTES`` at most, so that many proposals do not delay
+        heartbeats. The next call takes the rest.
+        """
+        commands, waiters = self._commands, self._waiters
+        if not commands:
+            return []
+        requests = self._requests if self._has_requests else None
+        cuts = [(0, len(commands))]
+        fits = self.pending_bytes + len(commands) * _FRAMING_BYTES <= self._room_bytes
+        if not fits or self.pending_bytes > GROUP_BYTES or len(commands) > GROUP_COMMANDS:
+            cuts = list(islice(_cuts(commands, self._room_bytes), TURN_BYTES // GROUP_BYTES))
+        end = cuts[-1][1]
+        self._commands, self._waiters = commands[end:], waiters[end:]
+        self._requests = requests[end:] if requests is not None else []
+        self._has_requests = requests is not None and bool(self._commands)
+        self.pending_bytes = sum(map(len, self._commands))
+        groups: list[Group] = []
+        for start, stop in cuts:
+            part = requests[start:stop] if requests is not None else None
+            group = self._group(commands[start:stop], waiters[start:stop], part)
+            group.repeatable = part is not None and None not in part
+            groups.append(group)
+        return groups
+
+    def lone_group(self, command: bytes, waiter: Waiter[Any]) -> Group:
+        """Make a group of one proposal, which the caller appends."""
+        return self._group([command], [waiter], None)
+
+    def _group(
+        self,
+        commands: list[bytes],
+        waiters: list[Waiter[Any]],
+        requests: list[SessionRequest | None] | None,
+    ) -> Group:
+        ticket = self._next_ticket
+        self._next_ticket += 1
+        data = encode_envelope(Envelope(self._node_id, ticket, commands, requests))
+        return Group(ticket, data, waiters)
+
+    def appended(self, group: Group, index: int, term: int) -> None:
+        """Note that this node appended the group as leader of ``term``; in the order of the log."""
+        group.index, group.term = index, term
+        self._appended.append(group)
+
+    def applied(self, ticket: int | None, index: int, term: int) -> Group | None:
+        """Return the group of an entry that is applied, if this node knows it.
+
+        Args:
+            ticket: The ticket in the entry; None where it cannot be read.
+            index: The entry's.
+            term: The entry's.
+        """
+        for group in self._appended:
+            if ticket in (group.ticket, None) and (group.index, group.term) == (index, term):
+                self._appended.remove(group)
+                return group
+        return None if ticket is None else self.forwarded.pop(ticket, None)
+
+    def dropped_before(self, term: int) -> list[Group]:
+        """Return the groups that can no longer be applied, because an entry of ``term`` was."""
+        if not self._appended or self._appended[0].term >= term:
+            return []
+        dropped = [group for group in self._appended if group.term < term]
+        self._appended = deque(group for group in self._appended if group.term >= term)
+        return dropped
+
+    def jumped_over(self, index: int, term: int) -> list[Group]:
+        """Return the groups that this node will not apply, because it restored a snapshot.
+
+        A group of an older term after the snapshot is certainly lost. One before it may be in
+        it.
+        """
+        jumped = [group for group in self._appended if group.index <= index or group.term < term]
+        self._appended = deque(group for group in self._appended if group not in jumped)
+        return jumped
+
+    def overdue(self, tick: int) -> list[Group]:
+        """Take out the forwarded groups whose time is over."""
+        late = [group for group in self.forwarded.values() if group.deadline_tick <= tick]
+        for group in late:
+            del self.forwarded[group.ticket]
+        return late
+
+    def take_repeatable(self) -> list[Group]:
+        """Take out the forwarded groups that may be sent to another leader as well."""
+        again = [group for group in self.forwarded.values() if group.repeatable]
+        for group in again:
+            del self.forwarded[group.ticket]
+        return again
+
+    def take_all(self) -> tuple[list[Group], list[Waiter[Any]]]:
+        """Take out everything, because no answer will come.
+
+        Returns:
+            The groups whose end is unknown, and the waiters whose proposals are in no group.
+        """
+        groups = [*self._appended, *self.forwarded.values()]
+        waiters, self._waiters = self._waiters, []
+        self._appended.clear()
+        self.forwarded.clear()
+        self._commands, self._requests, self._has_requests = [], [], False
+        self.pending_bytes = 0
+        return groups, waiters
+
+
+def _cuts(commands: list[bytes], room_bytes: int) -> Iterator[tuple[int, int]]:
+    start = size = 0
+    for position, command in enumerate(commands):
+        size += len(command)
+        if position > start and size + (position + 1 - start) * _FRAMING_BYTES > room_bytes:
+            yield start, position
+            start, size = position, len(command)
+        if size > GROUP_BYTES or position - start >= GROUP_COMMANDS - 1:
+            yield start, position + 1
+            start, size = position + 1, 0
+    if start < len(commands):
+        yield start, len(commands)
+
+
+def answer(waiters: Sequence[Waiter[Any]], answers: Sequence[Any]) -> None:
+    """Give each waiter its answer; an answer that is an exception is raised there."""
+    for waiter, value in zip(waiters, answers, strict=True):
+        if not waiter.done():
+            if isinstance(value, Exception):
+                waiter.set_exception(value)
+            else:
+                waiter.set_result(value)
+
+
+def fail(waiters: Sequence[Waiter[Any]], make_error: Callable[[], Exception]) -> None:
+    """Raise a new error object to each waiter."""
+    for waiter in waiters:
+        if not waiter.done():
+            waiter.set_exception(make_error())

@@ -1,0 +1,549 @@
+"""The server: a running node of a replicated state machine.
+
+    arguments = (1, (1, 2, 3), state_machine, storage, transport)
+    async with RaftServer(*arguments, bootstrap=True) as server:  # the first time; then without
+        answer = await server.propose(b"command")
+        value = await server.read("query")
+
+``_engine`` has the tasks behind it.
+"""
+
+from __future__ import annotations
+
+from contextlib import aclosing, asynccontextmanager
+from functools import partial
+from random import SystemRandom
+from typing import TYPE_CHECKING, Any, Self
+
+import anyio
+
+from streambus_raft._arguments import (
+    BytesLike,
+    check_part,
+    check_setting,
+    take_command,
+    take_commands,
+    take_node,
+    take_number,
+)
+from streambus_raft._core.config import Config
+from streambus_raft._event_loop import run_blocking
+from streambus_raft._model.envelope import OPEN_SESSION, SessionRequest, take_request
+from streambus_raft._model.membership import (
+    Change,
+    ChangeKind,
+    Membership,
+    new_membership,
+    take_changes,
+)
+from streambus_raft._model.storage import LogStorage
+from streambus_raft._server.bootstrap import begin_log
+from streambus_raft._server.client_session import ClientSession, propose_until_answered
+from streambus_raft._server.collector import Collector
+from streambus_raft._server.engine import Engine
+from streambus_raft._server.metrics import Leadership, ServerMetrics
+from streambus_raft._server.pending_reads import PendingRead
+from streambus_raft._server.sessions import EXPIRE_AFTER_ENTRIES_DEFAULT
+from streambus_raft._server.state_machine import StateMachine
+from streambus_raft._server.watch import Watch
+from streambus_raft._transport.interface import Transport
+from streambus_raft._types import NodeId, Role
+from streambus_raft.errors import (
+    ConfigError,
+    InvalidTypeError,
+    MembershipError,
+    MembershipPendingError,
+    ProposalTooLargeError,
+    RaftError,
+    RestoringError,
+    StoppedError,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
+    from random import Random
+    from types import TracebackType
+
+    from streambus_raft._event_loop import Waiter
+    from streambus_raft._model.storage import SnapshotMeta
+
+ENVELOPE_BYTES = 128
+"""Bytes that an envelope adds to a command, at most."""
+
+
+class RaftServer:
+    """A node of a replicated state machine; an async context manager.
+
+    Leaving the context stops the node and closes the storage. A server runs once. If one task
+    enters several servers, it must leave them in the reverse order, as with any task groups.
+    Otherwise give each server its own task.
+
+    Args:
+        node_id: This node's number, from 1.
+        peers: The voters that found the cluster, including this node; equal at all of them.
+            Without effect once the storage has a log. Empty with ``join``.
+        state_machine: The state to replicate. Pass an empty one: the log restores it.
+        storage: The log of this node, new or from an earlier run.
+        transport: The network to the other nodes.
+        config: The core's settings; by default ``Config(node_id=node_id)``.
+        bootstrap: Found a cluster of ``peers`` if the storage is empty. Pass True at the first
+            start alone. Otherwise a node that has lost its disk may found a second cluster; a
+            single founder certainly will.
+        join: If the storage is empty, wait until a leader adds this node. Use it for a new node, or
+            for a node that has lost its disk.
+        forward: Whether this node forwards proposals to the leader while it is none itself.
+        snapshot_log_bytes: Bytes of applied entries after which the server takes a snapshot; 0
+            for never.
+        keep_entries: Entries before a snapshot that stay in the log, for slow followers.
+        patience_ticks: How long a forwarded proposal may wait, and a read without a leader. Four
+            times ``config.election_ticks`` by default.
+        clock: The clock of leases, in seconds. It must never go back, and should continue while the
+            machine sleeps. The event loop's by default.
+        random: Chooses election timeouts. Seed it to repeat a run under virtual time.
+
+    Raises:
+        ConfigError: an argument is out of range, two arguments contradict each other, or an
+            object lacks a method of its protocol.
+        StorageEmptyError: on entering, if the storage is empty and neither ``bootstrap`` nor
+            ``join`` is True.
+    """
+
+    def __init__(
+        self,
+        node_id: int,
+        peers: Iterable[int],
+        state_machine: StateMachine,
+        storage: LogStorage,
+        transport: Transport,
+        *,
+        config: Config | None = None,
+        bootstrap: bool = False,
+        join: bool = False,
+        forward: bool = False,
+        snapshot_log_bytes: int = 64 << 20,
+        keep_entries: int = 1024,
+        patience_ticks: int | None = None,
+        clock: Callable[[], float] | None = None,
+        random: Random | None = None,
+    ) -> None:
+        peers = tuple(peers)
+        check_part("state_machine", state_machine, StateMachine)
+        check_part("storage", storage, LogStorage)
+        check_part("transport", transport, Transport)
+        check_setting("snapshot_log_bytes", snapshot_log_bytes, 0)
+        check_setting("keep_entries", keep_entries, 0)
+        check_setting("patience_ticks", patience_ticks or 1, 1)
+        self.config = config or Config(node_id=NodeId(node_id))
+        if self.config.node_id != node_id:
+            raise ConfigError(f"node_id is {node_id}, config.node_id is {self.config.node_id}")
+        if join and (peers or bootstrap):
+            raise ConfigError("a node that joins has no peers, and founds no cluster")
+        if not join and node_id not in peers:
+            raise ConfigError(f"node {node_id} is not among its peers {peers}")
+        try:
+            founders = new_membership(peers) if peers else Membership()
+        except (MembershipError, InvalidTypeError) as exc:
+            raise ConfigError(str(exc)) from exc
+        self.node_id = node_id
+        self._begin_log = partial(
+            begin_log, storage, self.config.node_id, founders, bootstrap=bootstrap, join=join
+        )
+        self._watch = Watch()
+        self._patience_ticks = patience_ticks or 4 * self.config.election_ticks
+        self._make_engine = partial(
+            Engine,
+            self.config,
+            state_machine,
+            storage,
+            transport,
+            self._watch,
+            random or SystemRandom(),
+            forward=forward,
+            snapshot_log_bytes=snapshot_log_bytes,
+            keep_entries=keep_entries,
+            patience_ticks=self._patience_ticks,
+            clock=clock,
+        )
+        self._storage = storage
+        self._transport = transport
+        self._command_bytes_max = self.config.command_bytes_max - ENVELOPE_BYTES
+        self._stopped: str | None = "it was not started"
+        self._run_context = self._running()
+        self._engine: Engine  # once it is made
+        self._made = False
+
+    # --- running ---
+
+    async def __aenter__(self) -> Self:
+        if self._stopped != "it was not started":
+            raise StoppedError("a server runs once; make another one with the same storage")
+        self._stopped = "it could not be started"
+        await self._run_context.__aenter__()
+        self._stopped = None
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        self._stopped = "it was stopped"
+        # Pass no error on: the task groups inside would wrap it in a group.
+        await self._run_context.__aexit__(None, None, None)
+
+    @asynccontextmanager
+    async def _running(self) -> AsyncIterator[None]:
+        """Hold everything that lives as long as the server."""
+        try:
+            await run_blocking(self._begin_log)
+            self._engine = self._make_engine()
+            self._made = True
+            async with self._engine.running():
+                yield
+        finally:
+            self._storage.close()
+
+    def _check_running(self) -> None:
+        if self._stopped is not None:
+            raise StoppedError(self._stopped)
+        failure = self._engine.driver.failure
+        if failure is not None:
+            raise StoppedError(str(failure)) from failure
+
+    # --- proposals ---
+
+    async def propose(self, command: BytesLike, *, request: SessionRequest | None = None) -> Any:
+        """Replicate ``command``, and return this node's answer to it once it is applied.
+
+        The proposals of one turn of the event loop share a log entry and a sync. So many tasks
+        that propose at once cost little more than one. Cancelling ends the waiting, not the
+        proposal.
+
+        Args:
+            command: The bytes for ``StateMachine.apply``; at most ``config.command_bytes_max``
+                minus 128.
+            request: The session and the number of the request; :meth:`open_session` does this
+                for you.
+
+        Raises:
+            InvalidTypeError, InvalidArgumentError: the command is not bytes-like, or the request
+                is malformed. Not proposed.
+            NotLeaderError: this node does not lead, and either does not forward or found no
+                leader in time. Not proposed.
+            BusyError: too many proposed bytes wait already. Not proposed.
+            ProposalTooLargeError: the command exceeds the limit. Not proposed.
+            ProposalDroppedError: the leader changed. Certainly not applied.
+            ProposalUnknownError: the command may or may not be applied.
+            SessionError: the session has expired, or has forgotten the request.
+            StoppedError: the server does not run, or takes no part any more. Not proposed.
+        """
+        if self._stopped is not None or self._engine.driver.failure is not None:
+            self._check_running()
+        if type(command) is not bytes:
+            command = take_command(command)
+        if request is not None:
+            request = take_request(request)
+        if len(command) > self._command_bytes_max:
+            raise ProposalTooLargeError(len(command), self._command_bytes_max)
+        waiter = self._engine.loop.create_waiter()
+        self._engine.proposals.add(command, request, waiter)
+        self._engine.signal.set()
+        return await waiter
+
+    async def propose_in_term(self, command: BytesLike, term: int) -> Any:
+        """Propose a command only as the leader of ``term``; another leader never gets it.
+
+        Use it for a decision that may be wrong under the next leader. Once appended, the command
+        may still be applied under a later leader, but before that leader answers its first read.
+
+        Raises:
+            RaftError: as :meth:`propose`; NotLeaderError if the term is over. Not proposed.
+        """
+        self._check_running()
+        command, term = take_command(command), take_number("term", term, 0)
+        if len(command) > self._command_bytes_max:
+            raise ProposalTooLargeError(len(command), self._command_bytes_max)
+        waiter = self._engine.loop.create_waiter()
+        self._engine.driver.propose_in_term(command, term, waiter)
+        return await waiter
+
+    async def propose_many(self, commands: Iterable[BytesLike]) -> list[Any]:
+        """Propose several commands in order, and return their answers.
+
+        They are no transaction: other commands may come between them. After an error, some of
+        them may have been applied.
+
+        Raises:
+            RaftError: as :meth:`propose`, for the first command that failed.
+        """
+        self._check_running()
+        taken = take_commands(commands)
+        if not taken:
+            return []
+        largest = max(map(len, taken))
+        if largest > self._command_bytes_max:
+            raise ProposalTooLargeError(largest, self._command_bytes_max)
+        waiter: Waiter[list[Any]] = self._engine.loop.create_waiter()
+        for command, slot in zip(taken, Collector(waiter, len(taken)).slots(), strict=True):
+            self._engine.proposals.add(command, None, slot)
+        self._engine.signal.set()
+        return await waiter
+
+    async def open_session(
+        self, expire_after_entries: int = EXPIRE_AFTER_ENTRIES_DEFAULT
+    ) -> ClientSession:
+        """Open a client session, whose commands are applied exactly once, even if retried.
+
+        This keeps trying while there is no leader. Limit it by a cancel scope.
+
+        Args:
+            expire_after_entries: The session ends after this many log entries without a request.
+
+        Raises:
+            InvalidTypeError, InvalidArgumentError: ``expire_after_entries`` is not 1 or more.
+            StoppedError: the server does not run, or takes no part any more.
+        """
+        entries = take_number("expire_after_entries", expire_after_entries, 1)
+        request = SessionRequest(OPEN_SESSION, entries, 0)
+        number = await propose_until_answered(self, b"", request)
+        return ClientSession(self, number)
+
+    # --- reads ---
+
+    async def read(self, query: Any, *, lease: bool = False) -> Any:
+        """Answer a query from a state that includes everything acknowledged before the call.
+
+        It works at every node, and writes nothing. The leader asks a majority once for all reads
+        of a turn of the event loop. A follower first asks the leader.
+
+        Args:
+            query: The argument for ``StateMachine.query``.
+            lease: Save the question to the majority while the leader's lease lasts. This relies
+                on clocks that run at about the same speed (``config.clock_drift_max``).
+
+        Raises:
+            NotLeaderError: no leader confirmed the read in time.
+            BusyError: too many reads wait already.
+            StoppedError: the server does not run, or takes no part any more.
+            Exception: whatever ``StateMachine.query`` raises.
+        """
+        self._check_running()
+        driver = self._engine.driver
+        if lease:
+            index = driver.core.read_lease(self._engine.clock())
+            if index is not None and index <= driver.applied_index and not driver.is_restoring:
+                return self._engine.replica.query(query)
+        waiter = self._engine.loop.create_waiter()
+        driver.catch_up()
+        driver.reading.add(PendingRead(query, waiter, driver.ticks + self._patience_ticks))
+        self._engine.signal.set()
+        return await waiter
+
+    def read_local(self, query: Any) -> Any:
+        """Answer a query from this node's present state, which may be behind the leader's.
+
+        Raises:
+            RestoringError: the state machine is restoring a snapshot.
+            StoppedError: the server does not run, or takes no part any more.
+        """
+        self._check_running()
+        if self._engine.driver.is_restoring:
+            raise RestoringError
+        return self._engine.replica.query(query)
+
+    def confirmed_at(self, term: int) -> float | None:
+        """Return the last time at which this node certainly led in ``term``.
+
+        Count a lease of your own from it. A majority has answered the heartbeats that this node
+        sent at that time, so no other node was elected before it. Costs no message. The only voter
+        of a group is always certain: for it, this is the present time.
+
+        Returns:
+            Seconds by ``clock``. None where this node does not lead in ``term``, or has not
+            committed an entry of it yet.
+
+        Raises:
+            StoppedError: the server does not run, or takes no part any more.
+        """
+        self._check_running()
+        term = take_number("term", term, 0)
+        return self._engine.driver.core.confirmed_at(term, self._engine.clock())
+
+    # --- membership and leadership ---
+
+    async def change_membership(self, changes: Iterable[Change]) -> Membership:
+        """Add, promote, demote or remove members, and return the new configuration.
+
+        It returns once the new configuration is committed. Several changes take effect together.
+        While another change or a transfer is in progress, or the leader is new, this waits for its
+        turn. Call it at the leader.
+
+        Raises:
+            NotLeaderError: this node does not lead.
+            MembershipPendingError: its turn did not come within ``patience_ticks``.
+            MembershipError, InvalidTypeError: the changes make no sense.
+            ProposalDroppedError: the leader changed. The change was certainly not made.
+            ProposalUnknownError: the server stopped. The change may or may not have been made.
+            StoppedError: the server does not run, or takes no part any more.
+        """
+        changes = take_changes(changes)
+        self._check_running()
+        self._engine.driver.catch_up()
+        deadline = self._engine.driver.ticks + self._patience_ticks
+        while True:
+            self._check_running()
+            try:
+                proposal = self._engine.driver.core.propose_membership(changes)
+                break
+            except MembershipPendingError:
+                if self._engine.driver.ticks >= deadline:
+                    raise
+            await anyio.sleep(self.config.tick_seconds)
+        waiter: Waiter[Membership] = self._engine.loop.create_waiter()
+        self._engine.driver.expect_membership(proposal, waiter)
+        return await waiter
+
+    async def add_learner(self, node: int) -> Membership:
+        """Add a node that receives the log and has no vote. Raises as :meth:`change_membership`."""
+        return await self.change_membership([Change(ChangeKind.LEARNER, NodeId(node))])
+
+    async def promote(self, node: int) -> Membership:
+        """Give a learner a vote; raises as :meth:`change_membership`.
+
+        A node that is no member is refused: a voter that does not exist, because of a mistyped
+        number, would stop a small cluster.
+        """
+        changes = take_changes([Change(ChangeKind.VOTER, NodeId(node))])
+        self._check_running()
+        status = self._engine.driver.core.status()
+        if status.role == Role.LEADER and node not in status.membership.members():
+            raise MembershipError(f"node {node} is no member: add it with add_learner() first")
+        return await self.change_membership(changes)
+
+    async def remove(self, node: int) -> Membership:
+        """Remove a node. Raises as :meth:`change_membership`."""
+        return await self.change_membership([Change(ChangeKind.REMOVE, NodeId(node))])
+
+    async def transfer_leadership(self, target: int) -> None:
+        """Hand leadership over to another voter, and wait until it has it.
+
+        Proposals and membership changes are refused meanwhile; reads continue. Given up after
+        ``config.election_ticks``. A call with another target redirects the transfer. A call with
+        this node's own id takes it back. The earlier caller gets ``TransferError`` then.
+
+        Raises:
+            NotLeaderError: this node does not lead.
+            TransferError: the target is no voter, takes no part, or did not take over.
+            InvalidTypeError, InvalidArgumentError: it is no node id.
+            StoppedError: the server does not run, or takes no part any more.
+        """
+        self._check_running()
+        await self._engine.transfer_leadership(take_node(target))
+
+    def leader_gone(self, leader: int) -> None:
+        """Report that a node's process has ended: if it led, the other nodes elect at once.
+
+        Call it at every node whose operating system reports the end, for example by a refused
+        connection. Without effect if that node is not the leader, or this server does not run. A
+        leader that still lives is deposed; its lease reads (:meth:`read`) may be outdated for a
+        while.
+        """
+        leader = take_node(leader)
+        if self._stopped is None:
+            self._engine.driver.leader_gone(leader)
+
+    @property
+    def leadership(self) -> Leadership:
+        """The leader, as far as this node knows."""
+        return self._watch.leadership
+
+    @property
+    def membership(self) -> Membership:
+        """The newest configuration in this node's log; empty before the server has started."""
+        return self._engine.driver.core.membership() if self._made else Membership()
+
+    async def watch_leadership(self) -> AsyncGenerator[Leadership, None]:
+        """Yield the leader, now and after each change; a slow reader gets the newest one.
+
+        If you leave the loop early, close the generator (``contextlib.aclosing``).
+
+        Raises:
+            StoppedError: the server does not run, or takes no part any more.
+        """
+        self._check_running()
+        with self._watch.watcher(self._engine.loop) as watcher:
+            seen = None
+            while True:
+                if self._watch.leadership != seen:
+                    seen = self._watch.leadership
+                    yield seen
+                else:
+                    await watcher.wait()
+                    self._check_running()
+
+    async def wait_for_leader(self) -> int:
+        """Wait until this node knows a leader, and return the leader's node id.
+
+        Raises:
+            StoppedError: the server does not run, or takes no part any more.
+        """
+        async with aclosing(self.watch_leadership()) as watch:
+            async for leadership in watch:
+                if leadership.leader is not None:
+                    return leadership.leader
+        raise StoppedError("it was stopped")
+
+    # --- the rest ---
+
+    async def take_snapshot(self) -> SnapshotMeta:
+        """Write a snapshot of the present state, and drop the log that it replaces.
+
+        Raises:
+            StorageError: the disk failed. The node continues without the snapshot.
+            RestoringError: the state machine is restoring a leader's snapshot.
+            StateMachineError: the state machine raised. The node takes no part any more.
+            StoppedError: the server does not run, or takes no part any more.
+        """
+        self._check_running()
+        return await self._engine.snapshotting.save()
+
+    async def wait_failed(self) -> RaftError:
+        """Wait until this node takes no part any more, and return the reason; for supervisors.
+
+        The reason is a ``StoppedError`` after an orderly stop, and before the start.
+        """
+        failure = await self._engine.wait_for_end() if self._made else None
+        return failure or StoppedError(self._stopped or "it was stopped")
+
+    @property
+    def full(self) -> str | None:
+        """Why this node stands still: its storage is full. None while it runs."""
+        engine = getattr(self, "_engine", None)
+        return str(engine.driver.full) if engine and engine.driver.full else None
+
+    def metrics(self) -> ServerMetrics:
+        """Describe this node at this moment. Cost: a copy of the core's state.
+
+        Raises:
+            StoppedError: the server was never started, or is reading its log.
+        """
+        if not self._made:
+            raise StoppedError(self._stopped or "it was not started")
+        driver = self._engine.driver
+        return ServerMetrics(
+            status=driver.core.status(),
+            applied_index=driver.applied_index,
+            commands_applied=driver.applied_count,
+            proposals_pending=self._engine.proposals.group_count,
+            reads_pending=driver.reading.pending_count,
+            sessions=len(self._engine.replica.sessions),
+            snapshots_saved=self._engine.snapshotting.saved_count,
+            snapshots_failed=self._engine.snapshotting.failed_count,
+            snapshots_restored=self._engine.snapshotting.restored_count,
+            messages_rejected=driver.rejected_messages,
+            entries_unreadable=driver.unreadable_entries,
+            failure=str(driver.failure) if driver.failure else None,
+            full=str(driver.full) if driver.full else None,
+            transport=getattr(self._transport, "metrics", None),
+        )

@@ -1,0 +1,121 @@
+"""Writing and restoring snapshots without blocking the event loop."""
+
+from __future__ import annotations
+
+import logging
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+import anyio
+
+from streambus_raft._event_loop import run_blocking
+from streambus_raft._model.storage import snapshot_chunks
+from streambus_raft.errors import (
+    BusyError,
+    MembershipError,
+    RaftError,
+    RestoringError,
+    StateMachineError,
+    StorageError,
+)
+
+if TYPE_CHECKING:
+    from streambus_raft._model.storage import LogStorage, SnapshotMeta
+    from streambus_raft._server.driver import Driver
+    from streambus_raft._server.replica import Replica
+
+logger = logging.getLogger("streambus_raft.server")
+
+
+class Snapshotting:
+    """The snapshots of one node.
+
+    Args:
+        driver: Knows the last applied entry, and gets the results.
+        replica: The state.
+        storage: Keeps the snapshots.
+        keep_entries: Entries before a snapshot that stay in the log.
+    """
+
+    def __init__(
+        self, driver: Driver, replica: Replica, storage: LogStorage, keep_entries: int
+    ) -> None:
+        self._driver = driver
+        self._replica = replica
+        self._storage = storage
+        self._keep_entries = keep_entries
+        self.is_busy = False
+        self.saved_count = 0
+        self.failed_count = 0
+        self.restored_count = 0
+
+    @cached_property
+    def _lock(self) -> anyio.Lock:
+        return anyio.Lock()  # not at the start: it loads the rest of anyio
+
+    async def save(self) -> SnapshotMeta:
+        """Write a snapshot of the present state, and drop the log that it replaces.
+
+        Raises:
+            StorageError, MembershipError: no snapshot was written. The node continues.
+            StateMachineError: the state machine raised. The node takes no part any more.
+        """
+        async with self._lock:
+            self.is_busy = True
+            try:
+                return await self._save()
+            except (StorageError, MembershipError):
+                self.failed_count += 1
+                raise
+            finally:
+                self.is_busy = False
+
+    async def _save(self) -> SnapshotMeta:
+        driver, storage = self._driver, self._storage
+        if driver.is_restoring:
+            raise RestoringError
+        index = driver.applied_index
+        if storage.snapshot().index >= index:
+            driver.applied_bytes = 0
+            return storage.snapshot()
+        membership = driver.core.membership_at(index)
+        try:
+            chunks = self._replica.capture()
+            driver.applied_bytes = 0
+            meta = await run_blocking(storage.save_snapshot, index, membership, chunks)
+        except StateMachineError as exc:
+            driver.fail(exc)
+            raise
+        self.saved_count += 1
+        keep_from = index - self._keep_entries
+        if keep_from >= storage.first_index() and driver.failure is None:
+            storage.compact(keep_from)
+            driver.core.compacted()
+        return meta
+
+    async def save_quietly(self) -> None:
+        """Write a snapshot; log an error, and try again after as many entries."""
+        try:
+            await self.save()
+        except (StorageError, MembershipError, BusyError) as exc:
+            logger.warning("a snapshot could not be written: %s", exc)
+        except StateMachineError:
+            pass  # the driver knows it already
+        except Exception as exc:
+            logger.exception("a snapshot could not be written")
+            self._driver.fail(StorageError(f"writing a snapshot failed: {exc!r}"))
+
+    async def restore(self, meta: SnapshotMeta) -> None:
+        """Restore a snapshot into the state machine, in a thread, and notify the driver."""
+        failure: RaftError | None = None
+        try:
+            if meta.index:
+                chunks = snapshot_chunks(self._storage, meta)
+                await run_blocking(self._replica.restore, meta.index, chunks)
+                self.restored_count += 1
+        except RaftError as exc:
+            failure = exc
+        except Exception as exc:
+            logger.exception("a snapshot could not be restored")
+            failure = StorageError(f"restoring a snapshot failed: {exc!r}")
+        self._driver.restored(failure)

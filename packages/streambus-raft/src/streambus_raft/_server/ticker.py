@@ -1,0 +1,84 @@
+"""Turns time into ticks, and wakes up only for ticks that matter.
+
+Most ticks only count: a follower that hears its leader does nothing for a whole election timeout.
+Such *quiet* ticks pass together, when something happens or when the next tick that matters has
+ended. So an idle node sleeps.
+
+After a pause of the process its peers' messages wait in the sockets. The silence may have been the
+node's own. So a follower has one more tick to read them before it campaigns.
+"""
+
+from __future__ import annotations
+
+from math import floor
+from typing import TYPE_CHECKING
+
+from streambus_raft._event_loop import Signal
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_raft._event_loop import EventLoop
+    from streambus_raft._server.driver import Driver
+
+_EARLY = 0.05
+"""A timer may fire early by this share of a tick: event loops round."""
+
+
+class Ticker:
+    """Converts elapsed time into ticks of the core.
+
+    Args:
+        driver: Gets the ticks.
+        loop: The event loop.
+        clock: The clock of leases.
+        tick_seconds: The length of a tick.
+    """
+
+    def __init__(
+        self, driver: Driver, loop: EventLoop, clock: Callable[[], float], tick_seconds: float
+    ) -> None:
+        self._driver = driver
+        self._loop = loop
+        self._clock = clock
+        self._length = tick_seconds
+        self._due = loop.time() + tick_seconds
+        """When the first tick ends that the driver does not know of."""
+        self._wakes_at = 0.0
+        self._sooner = Signal(loop)
+
+    async def run(self) -> None:
+        """Let time pass for the driver, for ever."""
+        while True:
+            self._wakes_at = self._next()
+            await self._loop.wait(self._sooner, self._wakes_at - self._loop.time())
+            if self.catch_up():
+                self._due += self._length
+                self._driver.tick(self._clock())
+
+    def catch_up(self) -> bool:
+        """Skip the quiet ticks that have ended; return whether a tick with work has ended.
+
+        Call it before a message is taken in: what the message changes begins now.
+        """
+        ended = floor((self._loop.time() - self._due) / self._length + _EARLY) + 1
+        if ended <= 0:
+            return False
+        quiet = self._driver.quiet_ticks()
+        self._due += min(ended, quiet) * self._length
+        self._driver.pass_quietly(self._clock(), min(ended, quiet))
+        if ended > quiet + 1:  # the process was paused, or the loop is late
+            self._due = self._loop.time()
+            if quiet and not self._driver.core.leads:
+                self._due += self._length
+                return False
+        return ended > quiet
+
+    def look(self) -> None:
+        """Sleep no longer than until the next tick that matters; something may have changed it."""
+        sooner = self._wakes_at - self._length / 2
+        if self._due < sooner and self._next() < sooner:  # a busy node wakes for every tick
+            self._sooner.set()
+
+    def _next(self) -> float:
+        return self._due + self._driver.quiet_ticks() * self._length

@@ -1,0 +1,50 @@
+"""Tasks that wait for a node's new role, term or leader, or for its end."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from streambus_raft._event_loop import Signal
+from streambus_raft._server.metrics import Leadership
+from streambus_raft._types import Role
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_raft._core.ready import Standing
+    from streambus_raft._event_loop import EventLoop
+
+
+class Watch:
+    """Wakes the tasks that watch a node.
+
+    Attributes:
+        leadership: The leader, as far as the node knows.
+    """
+
+    def __init__(self) -> None:
+        self.leadership = Leadership(None, 0, is_leader=False)
+        self._watchers: dict[Signal, None] = {}
+
+    def note(self, standing: Standing) -> None:
+        """Note a new role, term or leader."""
+        self.leadership = Leadership(
+            standing.leader or None, standing.term, standing.role == Role.LEADER
+        )
+        self.wake()
+
+    def wake(self) -> None:
+        """Wake all watching tasks: the standing changed, or the node ends."""
+        for watcher in self._watchers:
+            watcher.set()
+
+    @contextmanager
+    def watcher(self, loop: EventLoop) -> Iterator[Signal]:
+        """Give one task a signal, which is set at each change."""
+        signal = Signal(loop)
+        self._watchers[signal] = None
+        try:
+            yield signal
+        finally:
+            del self._watchers[signal]

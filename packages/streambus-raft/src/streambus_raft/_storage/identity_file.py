@@ -1,0 +1,52 @@
+"""The file that names the owner of a log's directory.
+
+It reveals a mixed-up or emptied disk. It is written when the log is created, and never changes.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from streambus_raft._storage.checksummed_file import (
+    CheckedFileError,
+    decode_checked,
+    encode_checked,
+)
+from streambus_raft._types import NUMBER_MAX
+
+NAME: Final = "identity"
+MAGIC: Final = b"SBRAFTID"
+VERSION: Final = 1
+
+
+class Identity(NamedTuple):
+    """The owner of a log.
+
+    Attributes:
+        storage_id: Drawn at random when the log was created.
+        node_id: The node that it belongs to.
+        cluster: The cluster that it belongs to.
+    """
+
+    storage_id: int
+    node_id: int
+    cluster: str
+
+
+def encode_identity(identity: Identity) -> bytes:
+    """Encode the whole file."""
+    return encode_checked(MAGIC, VERSION, identity)
+
+
+def decode_identity(data: bytes) -> Identity:
+    """Decode the whole file.
+
+    Raises:
+        CheckedFileError: it is cut off, damaged, or of an unknown version.
+    """
+    fields = decode_checked(MAGIC, VERSION, data)
+    if [type(field) for field in fields] != [int, int, str] or not all(
+        0 < number <= NUMBER_MAX for number in fields[:2]
+    ):
+        raise CheckedFileError("the content makes no sense")
+    return Identity._make(fields)

@@ -1,0 +1,220 @@
+"""Writing to a log's directory: records wait in a queue, and reach the disk in order.
+
+``LogWriter.append`` and ``LogWriter.queue`` run on the thread that owns the log, and only fill
+the queue. ``LogWriter.flush`` does the queued work in order, and may run on another thread. The
+place of a record is known when it is appended, so segments begin before anything is written.
+
+The order on the disk makes a stop between any two calls safe. Data comes before the name that
+leads to it. A snapshot comes before the record that drops the log. A compaction's record comes
+before the removal of segments.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections import deque
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_raft._model.storage import SnapshotMeta, SnapshotPiece
+from streambus_raft._storage.log_creation import encode_opening
+from streambus_raft._storage.log_recovery import segment_name
+from streambus_raft._storage.segment import SEGMENT_BYTES_LIMIT, encode_record, framed_bytes
+from streambus_raft.errors import StorageError
+
+if TYPE_CHECKING:
+    import threading
+    from collections.abc import Callable
+
+    from streambus_raft._storage.filesystem import AppendFile, FileSystem
+    from streambus_raft._storage.log_records import CheckpointRecord
+    from streambus_raft._storage.snapshot_files import SnapshotFiles
+
+
+class _Rotate(NamedTuple):
+    """Begin a new segment."""
+
+    number: int
+    opening: bytes
+
+
+class InstallStep(NamedTuple):
+    """Check the snapshot that has arrived, and make it the newest one."""
+
+    meta: SnapshotMeta
+
+
+class DropStep(NamedTuple):
+    """Remove the segments before this one: no needed entry is in them."""
+
+    segment: int
+
+
+class LogWriter:
+    """Appends records to the segments of one directory.
+
+    One thread at a time may call :meth:`flush`, and one thread the other methods.
+
+    Args:
+        files: The file system.
+        directory: The log's directory.
+        segment_bytes: Size at which a new segment is begun.
+        snapshots: Take the pieces that arrive.
+        snapshot_lock: Held while snapshots are written.
+        checkpoint: Returns the first record of a new segment.
+
+    Attributes:
+        sync_count: How many syncs of segments succeeded.
+        written_bytes: How many bytes were written to segments.
+        synced: The last synced segment, and the synced position in it.
+        number: The segment of the next record.
+    """
+
+    def __init__(
+        self,
+        files: FileSystem,
+        directory: str,
+        segment_bytes: int,
+        snapshots: SnapshotFiles,
+        snapshot_lock: threading.Lock,
+        checkpoint: Callable[[], CheckpointRecord],
+    ) -> None:
+        self.sync_count = 0
+        self.written_bytes = 0
+        self.synced = (0, 0)
+        self.number = 0
+        self._files = files
+        self._directory = directory
+        self._segment_bytes = segment_bytes
+        self._snapshots = snapshots
+        self._snapshot_lock = snapshot_lock
+        self._checkpoint = checkpoint
+        self._position = 0
+        """The position of the next record in segment ``number``."""
+        self._queue: deque[bytes | SnapshotPiece | _Rotate | InstallStep | DropStep] = deque()
+        # The state of the files after the latest :meth:`flush`:
+        self._file: AppendFile | None = None
+        self._file_number = 0
+        self._file_position = 0
+        self._dirty = False
+
+    def open(self, number: int, position: int) -> None:
+        """Continue an existing segment, and make its present content durable.
+
+        Raises:
+            OSError: the disk failed.
+        """
+        self.number = self._file_number = number
+        self._position = self._file_position = position
+        self._file = self._files.open_append(self._path(segment_name(number)))
+        self._file.sync()  # the content may only have been in the kernel's memory
+        self._files.sync_directory(self._directory)
+        self.synced = (number, position)
+
+    def close(self) -> None:
+        """Close the file. Queued work is dropped."""
+        if self._file is not None:
+            with contextlib.suppress(OSError):
+                self._file.close()
+
+    # --- queueing ---
+
+    def append(self, body: bytes) -> tuple[int, int]:
+        """Queue a record and return its place; begin a new segment if this one is full.
+
+        Raises:
+            StorageError: it is larger than a segment may be. Nothing was queued.
+        """
+        size = framed_bytes(len(body))
+        if self._position + size > self._segment_bytes:
+            opening = encode_opening(self.number + 1, self._position, self._checkpoint())
+            if self._position > len(opening):  # otherwise the record alone is larger than a segment
+                self.number += 1
+                self._position = len(opening)
+                self._queue.append(_Rotate(self.number, opening))
+        position = self._position
+        if position + size > SEGMENT_BYTES_LIMIT:
+            raise StorageError(f"a record of {size} bytes does not fit into any segment")
+        synced_number, synced = self.synced
+        known = synced if synced_number == self.number else 0
+        self._queue.append(encode_record(body, self.number, position, known))
+        self._position += size
+        return self.number, position
+
+    def queue(self, *steps: SnapshotPiece | InstallStep | DropStep) -> None:
+        """Queue a step between the records so far and later ones."""
+        self._queue.extend(steps)
+
+    # --- writing ---
+
+    def flush(self) -> None:
+        """Do all queued work, with one sync for consecutive records.
+
+        Raises:
+            OSError: the disk failed. Any of the queued records may be lost.
+            StorageError: a snapshot from a leader is incomplete or damaged.
+        """
+        queue, parts = self._queue, []
+        for _ in range(len(queue)):
+            step = queue.popleft()
+            if isinstance(step, bytes):
+                parts.append(step)
+                continue
+            self._put(parts)
+            parts = []
+            if isinstance(step, _Rotate):
+                self._rotate(step)
+                continue
+            self._sync()  # a piece must not be durable before the term it came in
+            if isinstance(step, SnapshotPiece):
+                with self._snapshot_lock:
+                    self._snapshots.add_piece(step)
+                if not queue or not isinstance(queue[0], SnapshotPiece):
+                    self._snapshots.sync_pieces()
+            elif isinstance(step, InstallStep):
+                with self._snapshot_lock:
+                    self._snapshots.complete(step.meta)
+            else:
+                self._drop_below(step.segment)
+        self._put(parts)
+        self._sync()
+
+    def _put(self, parts: list[bytes]) -> None:
+        if parts:
+            assert self._file is not None
+            data = parts[0] if len(parts) == 1 else b"".join(parts)
+            self._dirty = True
+            self._file.write(data)
+            self._file_position += len(data)
+            self.written_bytes += len(data)
+
+    def _sync(self) -> None:
+        if self._dirty:
+            assert self._file is not None
+            self._file.sync()
+            self._dirty = False
+            self.sync_count += 1
+            self.synced = (self._file_number, self._file_position)
+
+    def _rotate(self, step: _Rotate) -> None:
+        """Sync and close the full segment, and make the next one durable before its use."""
+        self._sync()
+        assert self._file is not None
+        self._file.close()
+        self._file = self._files.open_append(self._path(segment_name(step.number)))
+        self._file_number, self._file_position = step.number, 0
+        self._put([step.opening])
+        self._sync()
+        self._files.sync_directory(self._directory)
+
+    def _drop_below(self, segment: int) -> None:
+        """Remove the segments before ``segment``, oldest first."""
+        limit = segment_name(segment)
+        names = self._files.list_directory(self._directory)
+        dropped = [name for name in names if name.endswith(".seg") and name < limit]
+        for name in dropped:
+            self._files.unlink(self._path(name))
+        if dropped:
+            self._files.sync_directory(self._directory)
+
+    def _path(self, name: str) -> str:
+        return f"{self._directory}/{name}"

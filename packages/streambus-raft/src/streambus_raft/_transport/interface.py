@@ -1,0 +1,66 @@
+"""The interface of a network between servers. It may lose messages.
+
+A transport of your own needs two methods. The core tolerates loss, repetition, delay and
+reordering, so a transport need not retry, acknowledge or store anything. It must not change
+messages, deliver them to the wrong node, or block the event loop.
+
+A ``Forward`` must not be repeated: it carries proposals, and a leader recognises only recent
+repetitions.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from contextlib import AbstractAsyncContextManager
+
+    from streambus_raft._model.forwarding import PeerMessage
+    from streambus_raft._types import NodeId
+
+
+class Receiver(Protocol):
+    """The server's side: it takes messages that arrive."""
+
+    def receive(self, messages: Sequence[PeerMessage]) -> None:
+        """Take messages to this node. Call it on the event loop's thread; it never blocks."""
+
+
+class Transport(Protocol):
+    """Carries messages between the servers of one cluster."""
+
+    def running(self, receiver: Receiver) -> AbstractAsyncContextManager[None]:
+        """Carry messages while the context is open, and pass incoming messages to ``receiver``."""
+
+    def send(self, to: NodeId, messages: Sequence[PeerMessage]) -> None:
+        """Try to deliver messages. Never block and never raise; drop what cannot be sent."""
+
+
+@dataclass(slots=True)
+class TransportMetrics:
+    """A transport's counters since its creation.
+
+    A transport may have these as its attribute ``metrics``. The server's metrics include them then.
+
+    Attributes:
+        messages_sent: Messages given to the network.
+        bytes_sent: Bytes given to the network, with frames.
+        messages_received: Messages given to the server.
+        bytes_received: Bytes of the messages given to the server.
+        messages_dropped: Messages not sent, because the peer was unknown, not connected or too
+            slow.
+        connects: Connections to peers that were opened and accepted.
+        refusals: Connections that this node or a peer refused.
+        garbage: Connections that were closed because of invalid bytes.
+    """
+
+    messages_sent: int = 0
+    bytes_sent: int = 0
+    messages_received: int = 0
+    bytes_received: int = 0
+    messages_dropped: int = 0
+    connects: int = 0
+    refusals: int = 0
+    garbage: int = 0

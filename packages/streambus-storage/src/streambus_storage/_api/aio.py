@@ -1,0 +1,208 @@
+"""`AsyncLSMTree`: a tree for programs with an event loop, which it never blocks.
+
+A write goes into memory and into the system's page cache, which takes microseconds: it is done at
+once, in the loop. Where it would have to wait, the task waits, and not the loop. Calls that may
+read from disk or take long run in a worker thread.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import replace
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from streambus_storage._api.loops import Bell, in_thread, in_thread_shielded, sleep
+from streambus_storage._api.tree import LSMTree
+from streambus_storage._batch import WriteBatch
+from streambus_storage._options import Options
+from streambus_storage._read.interface import as_limit
+from streambus_storage.errors import StorageError, WriteStallError
+
+if TYPE_CHECKING:
+    import os
+    from collections.abc import AsyncIterator, Callable, Iterable
+    from typing import TypeVar
+
+    from streambus_storage._env.filesystem import Buffer
+    from streambus_storage._read.scan import Entry, Pair, Scan
+
+    T = TypeVar("T")
+
+ENTRIES_AT_ONCE = 256
+"""Entries that one visit to a worker thread brings from a scan."""
+
+WRITES_AT_ONCE = 100
+"""After so many writes other tasks get their turn: about every third of a millisecond."""
+
+PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.001, 0.05
+
+
+class AsyncLSMTree:
+    """A tree on asyncio or trio. Open it with ``await AsyncLSMTree.open(path)``.
+
+    It has the common methods; `run` calls any other. A task that is cancelled while it writes may
+    have written, as after a KeyboardInterrupt.
+
+    Attributes:
+        tree: The tree itself. Its calls block.
+    """
+
+    def __init__(self, tree: LSMTree, stall_seconds_max: float) -> None:
+        """Use `AsyncLSMTree.open`."""
+        self.tree = tree
+        self._stall_seconds_max = stall_seconds_max
+        self._writes = 0
+
+    @classmethod
+    async def open(
+        cls,
+        path: str | os.PathLike[str],
+        options: Options | None = None,
+        *,
+        create: bool = True,
+        error_if_exists: bool = False,
+        read_only: bool = False,
+    ) -> AsyncLSMTree:
+        """Open the tree in a directory; see `LSMTree.open`."""
+        given = options or Options()
+        refusing = replace(given, stall_seconds_max=0)
+        tree = await in_thread(
+            lambda: LSMTree.open(
+                path,
+                refusing,
+                create=create,
+                error_if_exists=error_if_exists,
+                read_only=read_only,
+            )
+        )
+        return cls(tree, given.stall_seconds_max)
+
+    async def __aenter__(self) -> AsyncLSMTree:
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Close the tree, also in a cancelled task; see `LSMTree.close`."""
+        await in_thread_shielded(self.tree.close)
+
+    async def run(self, work: Callable[[LSMTree], T]) -> T:
+        """Call ``work(tree)`` in a worker thread, and return its result.
+
+        ``await tree.run(LSMTree.compact)``, or with a function of your own, for example a function
+        that calls `LSMTree.transact`. A write in it that would have to wait raises
+        `WriteStallError`.
+        """
+        return await in_thread(lambda: work(self.tree))
+
+    # -- writing -----------------------------------------------------------------------------
+
+    async def put(self, key: Buffer, value: Buffer, *, sync: bool = False) -> int:
+        """Store ``value`` under ``key``; see `LSMTree.put`. Many tasks share one sync."""
+        return await self._write(lambda: self.tree.put(key, value), sync=sync)
+
+    async def delete(self, key: Buffer, *, sync: bool = False) -> int:
+        """Remove ``key``, whether it is there or not; see `LSMTree.delete`."""
+        return await self._write(lambda: self.tree.delete(key), sync=sync)
+
+    async def delete_range(
+        self, start: Buffer | None, stop: Buffer | None, *, sync: bool = False
+    ) -> int:
+        """Remove all keys with start <= key < stop; see `LSMTree.delete_range`."""
+        return await self._write(lambda: self.tree.delete_range(start, stop), sync=sync)
+
+    async def write(self, batch: WriteBatch, *, sync: bool = False) -> int:
+        """Write a batch atomically; see `LSMTree.write`."""
+        return await self._write(lambda: self.tree.write(batch), sync=sync)
+
+    @contextlib.asynccontextmanager
+    async def batch(self, *, sync: bool = False) -> AsyncIterator[WriteBatch]:
+        """Collect operations, and write them at the end of the block; not if it raises."""
+        collected = WriteBatch()
+        yield collected
+        await self.write(collected, sync=sync)
+
+    async def _write(self, write: Callable[[], int], *, sync: bool) -> int:
+        """Write at once, or as soon as flush and compaction have caught up."""
+        pause, waited = PAUSE_SECONDS, 0.0
+        while True:
+            try:
+                sequence = write()
+                break
+            except WriteStallError as exc:
+                if waited >= self._stall_seconds_max:
+                    raise WriteStallError(waited, exc.reason) from exc
+            await sleep(pause)
+            waited += pause
+            pause = min(2 * pause, PAUSE_SECONDS_MAX)
+        if sync:
+            await self.wait_durable(sequence)
+        else:
+            self._writes += 1
+            if self._writes % WRITES_AT_ONCE == 0:
+                await sleep(0)
+        return sequence
+
+    async def wait_durable(self, sequence: int) -> None:
+        """Return when everything up to ``sequence`` is durable; see `LSMTree.wait_durable`."""
+        bell = Bell()
+        outcome: list[StorageError | None] = []
+
+        def settle(error: StorageError | None) -> None:
+            outcome.append(error)
+            bell.ring()
+
+        self.tree.on_durable(sequence, settle)
+        await bell.wait()
+        if outcome[0] is not None:
+            raise outcome[0]
+
+    # -- reading -----------------------------------------------------------------------------
+
+    async def get(self, key: Buffer, default: bytes | None = None) -> bytes | None:
+        """Return the value of ``key``, or ``default``; see `LSMTree.get`."""
+        return await in_thread(lambda: self.tree.get(key, default))
+
+    async def multi_get(self, keys: Iterable[Buffer]) -> list[bytes | None]:
+        """Return the values of many keys at one moment, None where there is none."""
+        return await in_thread(lambda: self.tree.multi_get(keys))
+
+    def scan(
+        self,
+        start: Buffer | None = None,
+        stop: Buffer | None = None,
+        *,
+        prefix: Buffer | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> AsyncIterator[Pair]:
+        """Iterate over the entries of a range, as they are at this call; see `LSMTree.scan`."""
+        scan = self.tree.scan(start, stop, prefix=prefix, reverse=reverse)
+        return _entries(scan, as_limit(limit))
+
+    def keys(
+        self,
+        start: Buffer | None = None,
+        stop: Buffer | None = None,
+        *,
+        prefix: Buffer | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> AsyncIterator[bytes]:
+        """Iterate over keys alone; see `LSMTree.keys`."""
+        scan = self.tree.keys(start, stop, prefix=prefix, reverse=reverse)
+        return _entries(scan, as_limit(limit))
+
+
+async def _entries(scan: Scan[Entry], limit: int | None) -> AsyncIterator[Entry]:
+    """Yield up to ``limit`` entries of a scan, fetched in a worker thread.
+
+    The scan must have no limit of its own: a short scan reads when it is made, within the loop.
+    """
+    with scan:
+        wanted = islice(scan, limit)
+        while some := await in_thread(lambda: list(islice(wanted, ENTRIES_AT_ONCE))):
+            for entry in some:
+                yield entry

@@ -1,0 +1,33 @@
+"""Dict-style writes: item assignment and ``del``."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_storage._read.interface import Readable
+from streambus_storage.errors import InvalidTypeError, NotFoundError
+
+if TYPE_CHECKING:
+    from streambus_storage._env.filesystem import Buffer
+
+
+class Mapping(Readable):
+    """Reads, and the three statements with which a dict is changed."""
+
+    __slots__ = ()
+
+    def _set(self, key: Buffer, value: Buffer | None) -> None:
+        """Store a value; None: remove the key."""
+        raise NotImplementedError  # pragma: no cover - each subclass has its own
+
+    def __setitem__(self, key: Buffer, value: Buffer) -> None:
+        """Store ``value`` under ``key``; raises as `put`."""
+        if value is None:
+            raise InvalidTypeError("a value must be bytes-like, not NoneType")
+        self._set(key, value)
+
+    def __delitem__(self, key: Buffer) -> None:
+        """Remove ``key``, and raise `NotFoundError` if it is not there: `delete` does not look."""
+        if key not in self:
+            raise NotFoundError(bytes(key))
+        self._set(key, None)

@@ -1,0 +1,85 @@
+"""`Snapshot`: the tree as it was at one moment."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from streambus_storage._read.interface import Readable
+from streambus_storage._read.prefixes import Divisible, prefixed_key
+from streambus_storage._read.scan import Capture
+from streambus_storage.errors import ClosedError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_storage._engine.store import Store
+    from streambus_storage._env.filesystem import Buffer
+    from streambus_storage._read.scan import Release
+    from streambus_storage._read.view import View
+
+
+class Snapshot(Readable, Divisible["Snapshot"]):
+    """Reads as of one sequence number; close it, or use it as a context manager.
+
+    A snapshot keeps the memtables and the table files of its moment: memory and disk space are
+    given back when it is closed. Thread-safe.
+
+    Attributes:
+        sequence: Sequence number of the last write that it shows.
+    """
+
+    __slots__ = ("_check", "_prefix", "_release", "_store", "_view", "sequence")
+
+    def __init__(
+        self,
+        view: View,
+        release: Release,
+        store: Store,
+        check: Callable[[], None],
+        prefix: bytes = b"",
+    ) -> None:
+        """Use `LSMTree.snapshot`. ``check`` raises if the tree is closed, and holds the tree."""
+        self.sequence = view.sequence
+        self._view: View | None = view
+        self._release = release
+        self._store = store
+        self._check = check
+        self._prefix = prefix
+
+    def __enter__(self) -> Snapshot:
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Release the snapshot. Its open scans continue. Closing twice does nothing."""
+        self._view = None
+        self._release.now()
+        self._store.remove_unwanted()
+        self._store.remains.drop()
+
+    def prefixed(self, prefix: Buffer) -> Snapshot:
+        """Return the keys that begin with ``prefix``, without it: a snapshot of its own."""
+        view = self._open_view()
+        release = self._store.retain(self.sequence)
+        whole = prefixed_key(self._prefix, prefix)
+        return Snapshot(view, release, self._store, self._check, whole)
+
+    def _open_view(self) -> View:
+        self._check()
+        view = self._view
+        if view is None:
+            raise ClosedError("the snapshot is closed")
+        return view
+
+    def _capture(self, low: bytes, high: bytes) -> Capture:
+        del low, high
+        release = self._store.retain(self.sequence)  # a scan outlives its snapshot
+        return Capture(self._open_view(), release, self._check)
+
+    def _find(self, key: bytes) -> Any:
+        found = self._open_view().find(key)
+        if self._view is None:  # closed meanwhile: what it kept may have been overwritten
+            raise ClosedError("the snapshot is closed")
+        return found

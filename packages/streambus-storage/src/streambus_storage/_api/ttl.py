@@ -1,0 +1,196 @@
+"""`Expiring`: entries with a time to live, in a part of a tree.
+
+A value is stored behind its deadline, so that nobody sees an expired one. A separate index orders
+the keys by deadline. Each write removes some expired entries, and `Expiring.sweep` removes all.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import struct
+import threading
+import time
+from bisect import bisect_right
+from typing import TYPE_CHECKING
+
+from streambus_storage._keys import as_key, as_value
+from streambus_storage.errors import (
+    ConflictError,
+    DiskFullError,
+    InvalidArgumentError,
+    InvalidTypeError,
+    NotFoundError,
+    WriteStallError,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from typing import TypeGuard
+
+    from streambus_storage._api.tree import LSMTree
+    from streambus_storage._api.tree_view import TreeView
+    from streambus_storage._env.filesystem import Buffer
+    from streambus_storage._read.scan import Pair
+
+ENTRIES, DEADLINES = b"e", b"t"
+
+_DEADLINE = struct.Struct(">Q")
+"""Milliseconds since the epoch, in order as bytes; 0: the entry stays."""
+
+SWEPT_BY_A_WRITE = 10
+"""Expired entries that a write removes, if there are any: more than it adds."""
+
+SWEPT_AT_ONCE = 1_000
+
+TTL_SECONDS_MAX = 1e15
+"""The deadline must fit into 63 bits of milliseconds."""
+
+
+class Expiring:
+    """A map whose entries may expire. Give it a part of a tree that nothing else writes to.
+
+    ``sessions = Expiring(tree.named("sessions"))``. Thread-safe. Entries expire by the system's
+    clock, also while the tree is closed. A key may be ten bytes shorter than elsewhere.
+    """
+
+    def __init__(self, view: TreeView | LSMTree, *, clock: Callable[[], float] = time.time) -> None:
+        """Take a part of a tree; ``clock`` returns seconds since the epoch."""
+        self._view = view
+        self._entries = view.prefixed(ENTRIES)
+        self._clock = clock
+        self._due = 0.0  # nothing expires before this, in milliseconds; guarded by `_lock`
+        self._lock = threading.Lock()
+
+    def put(
+        self,
+        key: Buffer,
+        value: Buffer,
+        *,
+        ttl_seconds: float | None = None,
+        sync: bool = False,
+    ) -> None:
+        """Store ``value`` under ``key``, for ever or for a while; raises as `LSMTree.put`.
+
+        Args:
+            key: Up to ten bytes less than `KEY_BYTES_MAX`.
+            value: Any bytes.
+            ttl_seconds: How long it can be read, > 0; None: until it is overwritten or deleted.
+            sync: Return only when the write is durable.
+        """
+        name, content = as_key(key), as_value(value)
+        now = self._now()
+        deadline = 0 if ttl_seconds is None else now + _as_milliseconds(ttl_seconds)
+        with self._view.batch(sync=sync) as batch:
+            batch.put(ENTRIES + name, _DEADLINE.pack(deadline) + content)
+            if deadline:
+                batch.put(DEADLINES + _DEADLINE.pack(deadline) + name, b"")
+        if deadline:
+            with self._lock:
+                self._due = min(self._due, deadline)
+        if now >= self._due:
+            # These errors would tell the caller that nothing was written. A later write sweeps.
+            with contextlib.suppress(DiskFullError, WriteStallError):
+                self._sweep_some(now, SWEPT_BY_A_WRITE)
+
+    def get(self, key: Buffer, default: bytes | None = None) -> bytes | None:
+        """Return the value of ``key``, or ``default``; raises as `LSMTree.get`."""
+        stored = self._entries.get(key)
+        return stored[_DEADLINE.size :] if self._lives(stored, self._now()) else default
+
+    def __contains__(self, key: Buffer) -> bool:
+        return self.get(key) is not None
+
+    def ttl_seconds(self, key: Buffer) -> float | None:
+        """Return for how long ``key`` can still be read; None: for ever.
+
+        Raises as `get`, and NotFoundError: It is not there, or has expired.
+        """
+        stored, now = self._entries.get(key), self._now()
+        if not self._lives(stored, now):
+            raise NotFoundError(bytes(key))
+        deadline = _DEADLINE.unpack_from(stored)[0]
+        return (deadline - now) / 1000 if deadline else None
+
+    def delete(self, key: Buffer, *, sync: bool = False) -> None:
+        """Remove ``key``, whether it is there or not; raises as `LSMTree.delete`."""
+        self._entries.delete(key, sync=sync)
+
+    def scan(
+        self,
+        start: Buffer | None = None,
+        stop: Buffer | None = None,
+        *,
+        prefix: Buffer | None = None,
+        reverse: bool = False,
+    ) -> Iterator[Pair]:
+        """Yield the entries that live at this moment; see `LSMTree.scan`."""
+        scan, now = self._entries.scan(start, stop, prefix=prefix, reverse=reverse), self._now()
+        return ((key, stored[_DEADLINE.size :]) for key, stored in scan if self._lives(stored, now))
+
+    def sweep(self) -> int:
+        """Remove all that has expired; return how many entries. Writes do it little by little."""
+        removed = 0
+        while True:
+            count, more = self._sweep_some(self._now(), SWEPT_AT_ONCE)
+            removed += count
+            if not more:
+                return removed
+
+    def _now(self) -> int:
+        return int(self._clock() * 1000)
+
+    def _lives(self, stored: bytes | None, now: int) -> TypeGuard[bytes]:
+        if stored is None:
+            return False
+        deadline = _DEADLINE.unpack_from(stored)[0]
+        return not deadline or deadline > now
+
+    def _sweep_some(self, now: int, count_max: int) -> tuple[int, bool]:
+        """Remove the earliest expired entries; return their number, and whether more may be due."""
+        with self._lock:
+            self._due = math.inf  # writes that come meanwhile lower it again
+        removed, following = 0, float(now)
+        try:
+            with self._view.snapshot() as moment:
+                due = list(moment.keys(DEADLINES, DEADLINES + b"\xff", limit=count_max + 1))
+            deadlines = [_DEADLINE.unpack_from(key, len(DEADLINES))[0] for key in due]
+            ripe = due[: min(count_max, bisect_right(deadlines, now))]
+            if ripe:
+                removed = self._remove(ripe[-1] + b"\0")
+            following = deadlines[len(ripe)] if len(ripe) < len(due) else math.inf
+        except ConflictError:  # one of them was overwritten: a later write comes back
+            removed = 0
+        finally:
+            with self._lock:
+                self._due = min(self._due, following)
+        return removed, following <= now
+
+    def _remove(self, stop: bytes) -> int:
+        """Remove what the list has up to ``stop``; return how many entries were still there.
+
+        Raises:
+            ConflictError: An entry was overwritten meanwhile, or the list has another one there.
+        """
+        removed, place = 0, len(DEADLINES)
+        with self._view.transaction() as own:
+            for key in list(own.keys(DEADLINES, stop)):
+                name = ENTRIES + key[place + _DEADLINE.size :]
+                stored = own.get(name)
+                if stored is not None and stored.startswith(key[place : place + _DEADLINE.size]):
+                    own.delete(name)
+                    removed += 1
+            own.delete_range(DEADLINES, stop)
+        return removed
+
+
+def _as_milliseconds(ttl_seconds: object) -> int:
+    """Check a time to live, and return it in milliseconds, at least 1."""
+    if not isinstance(ttl_seconds, int | float):
+        raise InvalidTypeError(f"ttl_seconds must be a number, not {type(ttl_seconds).__name__}")
+    if not 0 < ttl_seconds <= TTL_SECONDS_MAX:
+        raise InvalidArgumentError(
+            f"ttl_seconds must be positive and at most {TTL_SECONDS_MAX:g}, not {ttl_seconds};"
+            " None keeps an entry for ever"
+        )
+    return max(1, int(ttl_seconds * 1000))

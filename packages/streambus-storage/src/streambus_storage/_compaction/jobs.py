@@ -1,0 +1,301 @@
+"""Background jobs that write tables: the flush of a memtable, and the merge of tables.
+
+The same code runs in a worker thread of the tree, or a helper process (`_worker_process`). A helper
+gets a job by value and reads its input from the files. A frozen memtable need not be sent: its log
+segment holds the same writes.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any
+
+from streambus_storage._compaction.packed_runs import PackedRuns
+from streambus_storage._env.filenames import segment_path, table_path
+from streambus_storage._env.open_files import OpenFiles
+from streambus_storage._keys import END_OF_KEYS
+from streambus_storage._memtable.memtable import MemTable, values_of
+from streambus_storage._merge import Source, merge
+from streambus_storage._options import LEVELS, FilterVerdict
+from streambus_storage._read.view import Tables, resolve
+from streambus_storage._sstable.builder import bytes_of
+from streambus_storage._sstable.cache import BlockCache
+from streambus_storage._sstable.reader import Pending, Table
+from streambus_storage._value_log import InLog, KeptSegment
+from streambus_storage._wal.format import WalRecord, check_wal_header
+from streambus_storage._wal.reader import fill, scan_segment
+from streambus_storage.errors import CorruptionError, StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from streambus_storage._compaction.picker import Merge
+    from streambus_storage._env.filesystem import FileSystem
+    from streambus_storage._manifest.version import TableMeta, Version
+    from streambus_storage._memtable.key_order import Moment
+    from streambus_storage._memtable.range_tombstones import Range
+    from streambus_storage._merge import Slice
+    from streambus_storage._options import CompactionFilter, Options
+    from streambus_storage._sstable.builder import TableBuilder
+    from streambus_storage._value_log import LogPart
+
+SLICE_KEYS = 1024
+"""Keys merged and sorted at once: well under a millisecond."""
+
+
+class CompactionFilterError(StorageError):
+    """The compaction filter raised, or returned no verdict. The inputs were kept."""
+
+
+def write_memtable(
+    memtable: MemTable,
+    moment: Moment,
+    builder: TableBuilder,
+    tick: Callable[[int], None],
+    deleted: tuple[Range, ...] = (),
+    part: LogPart | None = None,
+) -> None:
+    """Hand a frozen memtable to a builder: the newest version of each key, deletes included.
+
+    Args:
+        memtable: The memtable to write. Readers of an older moment hold it, not the new tables.
+        moment: The key order's moment, taken after the memtable was frozen.
+        builder: Gets the entries.
+        tick: Called between slices.
+        deleted: The ranges that were durably deleted since; their keys are left out.
+        part: The memtable's segment, if values stay in it.
+
+    Raises:
+        OSError: Writing failed.
+    """
+    entries = memtable.entries
+    intervals = memtable.intervals.overlay(list(deleted), memtable.last_sequence + 1)
+    for keys in memtable.order.slices(moment, b"", END_OF_KEYS, SLICE_KEYS):
+        tick(0)
+        found = list(map(entries.__getitem__, keys))
+        if intervals:
+            numbered = zip(keys, map(memtable.numbered, found), strict=True)
+            alive = [entry[0] > intervals.at(key) for key, entry in numbered]
+            found = [entry for entry, lives in zip(found, alive, strict=True) if lives]
+            keys = [key for key, lives in zip(keys, alive, strict=True) if lives]
+        if keys:
+            values = values_of(found)
+            if part is not None:
+                for at, key in enumerate(keys):
+                    sequence, offset = memtable.places.get(key, (-1, 0))
+                    if sequence == memtable.numbered(found[at])[0]:
+                        values[at] = InLog(values[at], offset, part)
+            builder.add(keys, values)
+
+
+def single_table(
+    file_system: FileSystem, directory: str, meta: TableMeta, cache: BlockCache, files: OpenFiles
+) -> Table:
+    """Return a table for somebody who reads it apart from its tree, and removes no file."""
+    unwanted: deque[str] = deque()
+    kept = None
+    if meta.log is not None:
+        path = segment_path(directory, meta.log.segment)
+        kept = KeptSegment(file_system, path, meta.log, unwanted, files)
+    path = table_path(directory, meta.number)
+    return Table(file_system, path, meta, cache, unwanted, files, kept)
+
+
+class Merging:
+    """Carries out one merge.
+
+    Attributes:
+        filtered: Entries that the compaction filter removed.
+    """
+
+    def __init__(self, plan: Merge, tables: Tables, decide: CompactionFilter | None) -> None:
+        self.filtered = 0
+        self._plan = plan
+        self._tables = tables
+        self._decide = decide
+
+    def write(self, builder: TableBuilder, tick: Callable[[int], None]) -> None:
+        """Hand the merged entries to a builder.
+
+        Raises:
+            CorruptionError, StorageIOError: An input cannot be read.
+            CompactionFilterError: The filter failed.
+            OSError: Writing failed.
+        """
+        for keys, values in merge(self._inputs()):
+            kept = self._keep(keys, values)
+            tick(bytes_of(*kept))
+            if kept[0]:
+                builder.add(*kept)
+
+    def _inputs(self) -> list[Source]:
+        """Return the inputs as sources, newest first; disjoint ones of a level as one."""
+        chains: list[list[TableMeta]] = []
+        level_of_last = 0
+        for level, table in self._plan.inputs:
+            if level and level == level_of_last:
+                chains[-1].append(table)
+            else:
+                chains.append([table])
+            level_of_last = level
+        tables, plan = self._tables, self._plan
+        return [
+            tables.source(
+                [tables.by_number[table.number] for table in chain], plan.lower, plan.upper
+            )
+            for chain in chains
+        ]
+
+    def _keep(self, keys: list[bytes], values: list[Any]) -> Slice:
+        """Apply the filter, and leave out deletes under which nothing older lies."""
+        kinds = set(map(type, values))
+        if Pending in kinds:
+            values = [resolve(value) for value in values]
+        if self._decide is not None:
+            values = self._filter(self._decide, keys, values)
+            kinds.add(type(None))
+        if type(None) not in kinds:
+            return keys, values
+        below = range(self._plan.level + 1, LEVELS)
+        if not self._tables.version.is_empty_between(keys[0], keys[-1] + b"\x00", below):
+            return keys, values
+        alive = [pair for pair in zip(keys, values, strict=True) if pair[1] is not None]
+        return [pair[0] for pair in alive], [pair[1] for pair in alive]
+
+    def _filter(self, decide: CompactionFilter, keys: list[bytes], values: list[Any]) -> list[Any]:
+        """Turn filtered entries into deletes, so that no older version reappears."""
+        kept: list[Any] = []
+        for key, value in zip(keys, values, strict=True):
+            if value is None:
+                kept.append(None)
+                continue
+            try:
+                verdict = decide(key, value)
+            except Exception as exc:
+                raise CompactionFilterError(
+                    f"the compaction filter raised at key {key!r}: {exc!r}"
+                ) from exc
+            if verdict is FilterVerdict.KEEP:
+                kept.append(value)
+            elif verdict is FilterVerdict.REMOVE:
+                kept.append(None)
+                self.filtered += 1
+            else:
+                raise CompactionFilterError(f"the compaction filter returned {verdict!r}")
+        return kept
+
+
+@dataclass(frozen=True, slots=True)
+class FlushJob:
+    """A memtable to be written by a helper process.
+
+    Attributes:
+        directory: The tree's directory.
+        options: The tree's options, except the process-local ones.
+        segment: Number of the log segment that holds the memtable's writes.
+        length: The segment's valid length; bytes after it may be left from a failed append.
+        first_sequence: The memtable's first sequence number.
+        last_sequence: The memtable's last sequence number.
+        deleted: See `write_memtable`.
+        is_plain: The entries are small, and no range delete concerns them: see `PackedRuns`.
+    """
+
+    directory: str
+    options: Options = field(compare=False)
+    segment: int
+    length: int
+    first_sequence: int
+    last_sequence: int
+    deleted: tuple[Range, ...] = ()
+    is_plain: bool = False
+
+    def write(self, builder: TableBuilder, tick: Callable[[int], None]) -> None:
+        """Read the segment back and hand its writes to a builder.
+
+        Raises:
+            CorruptionError: The segment does not hold what it should.
+            OSError: Reading or writing failed.
+        """
+        if self.is_plain:
+            runs = PackedRuns()
+            for record in self._records(tick):
+                runs.add(record.keys, record.values)
+            for keys, values in runs.slices():
+                tick(0)
+                builder.add(keys, values)
+            return
+        memtable = MemTable(self.segment, self.first_sequence)
+        for record in self._records(tick):
+            fill(memtable, record)
+        write_memtable(memtable, memtable.order.moment(), builder, tick, self.deleted)
+
+    def _records(self, tick: Callable[[int], None]) -> Iterator[WalRecord]:
+        """Yield the segment's writes; raises as `write`."""
+        path = segment_path(self.directory, self.segment)
+        file = self.options.file_system.open_read(path)
+        try:
+            data = file.read(0, self.length)
+        finally:
+            file.close()
+        seed = check_wal_header(data, self.segment, path)
+        last = self.first_sequence - 1
+        for item in scan_segment(data, seed, self.first_sequence):
+            if isinstance(item, WalRecord) and not item.is_mark:
+                yield item
+                last = item.last_sequence
+                tick(0)
+        if last != self.last_sequence:
+            reason = f"its last write is {last}, not {self.last_sequence}"
+            raise CorruptionError(path, self.length, reason)
+
+    @property
+    def clean(self) -> int:
+        """Range deletes up to this sequence number are carried out in the new tables."""
+        return self.last_sequence
+
+
+@dataclass(frozen=True, slots=True)
+class MergeJob:
+    """Tables to be merged by a helper process.
+
+    Attributes:
+        directory: The tree's directory.
+        options: The tree's options, except the process-local ones.
+        plan: The tables to merge.
+        version: The part of the plan's version that the merge needs.
+    """
+
+    directory: str
+    options: Options
+    plan: Merge
+    version: Version
+
+    @classmethod
+    def of(cls, directory: str, options: Options, plan: Merge, version: Version) -> MergeJob:
+        """Make a job of a plan. A tree may have thousands of tables: only some of them are sent."""
+        levels: list[list[TableMeta]] = [[] for _ in range(LEVELS)]
+        for level, table in plan.inputs:
+            levels[level].append(table)
+        if any(table.tombstones for _, table in plan.inputs):  # tombstones depend on lower levels
+            for level in range(plan.level + 1, LEVELS):
+                levels[level] = version.overlapping(level, plan.lower, plan.upper)
+        return cls(directory, options, plan, replace(version, levels=tuple(map(tuple, levels))))
+
+    def write(self, builder: TableBuilder, tick: Callable[[int], None]) -> None:
+        """Open the inputs and hand the merged entries to a builder; raises as `Merging.write`."""
+        cache, files = BlockCache(0), OpenFiles(self.options.open_files_max)
+        file_system = self.options.file_system
+
+        def make(meta: TableMeta) -> Table:
+            return single_table(file_system, self.directory, meta, cache, files)
+
+        Merging(self.plan, Tables(self.version, None, make), None).write(builder, tick)
+
+    @property
+    def clean(self) -> int:
+        """Range deletes up to this sequence number are carried out in the new tables."""
+        return self.version.sequence
+
+
+Job = FlushJob | MergeJob

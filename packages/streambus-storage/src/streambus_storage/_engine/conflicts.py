@@ -1,0 +1,109 @@
+"""Conflict detection: has any key that a transaction read been written since it began?
+
+Memtables know the sequence number of each write; tables do not. So a memtable that is flushed while
+transactions live is kept for them, a few of them at most.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING
+
+from streambus_storage._read.scan import Release
+from streambus_storage.errors import ConflictError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_storage._memtable.memtable import MemTable
+    from streambus_storage._memtable.range_tombstones import Range
+
+FLUSHED_MAX = 4
+"""The most memtables kept for transactions. A transaction that outlasts them must retry."""
+
+FIRST_KEYS = 16
+"""Most transactions go over a few keys only."""
+
+
+class History:
+    """The writes that open transactions may conflict with.
+
+    Guarded by the tree's write lock, except for the end of a transaction.
+    """
+
+    def __init__(self) -> None:
+        self._begun: list[int] = []  # sequence numbers at which living transactions began
+        self._ended: deque[int] = deque()  # those of some that have ended since
+        self._flushed: list[MemTable] = []
+        self._forgotten = -1  # writes up to this sequence number are no longer tracked
+
+    def begin(self, sequence: int) -> Release:
+        """Track all writes from now on, until the result is released or dropped."""
+        self._forget_ended()
+        self._begun.append(sequence)
+        ended = self._ended
+        return Release(lambda: ended.append(sequence))  # anywhere: it must not take a lock
+
+    def keep(self, memtable: MemTable) -> None:
+        """Take a memtable that is in tables now."""
+        self._forget_ended()
+        if self._begun:
+            self._flushed.append(memtable)
+        oldest = min(self._begun, default=memtable.last_sequence)
+        self._flushed = [each for each in self._flushed if each.last_sequence > oldest]
+        while len(self._flushed) > FLUSHED_MAX:
+            self._forgotten = self._flushed.pop(0).last_sequence
+
+    def _forget_ended(self) -> None:
+        while self._ended:
+            self._begun.remove(self._ended.popleft())
+
+    def forget(self, sequence: int) -> None:
+        """Note that something was written past the memtables: a bulk load."""
+        self._forgotten = sequence
+
+    def check(
+        self, memtables: Iterable[MemTable], begun: int, keys: set[bytes], ranges: list[Range]
+    ) -> None:
+        """Raise `ConflictError` if any of this was written after sequence number ``begun``.
+
+        Args:
+            memtables: The memtables that are not flushed yet.
+            begun: Where the transaction began.
+            keys: The keys that the transaction has read, found or not.
+            ranges: The ranges that it has scanned.
+        """
+        if not (keys or ranges):  # it has only written: nothing can have changed under it
+            return
+        if begun < self._forgotten:
+            raise ConflictError(None)
+        for memtable in (*memtables, *self._flushed):
+            if memtable.last_sequence > begun:
+                found = _newer_key(memtable, begun, keys)
+                if found is None:
+                    found = _newer_in_ranges(memtable, begun, ranges)
+                if found is not None:
+                    raise ConflictError(found)
+
+
+def _newer_key(memtable: MemTable, begun: int, keys: set[bytes]) -> bytes | None:
+    intervals = memtable.intervals
+    for key in keys:
+        entry = memtable.entry(key)
+        if (entry is not None and entry[0] > begun) or (intervals and intervals.at(key) > begun):
+            return key
+    return None
+
+
+def _newer_in_ranges(memtable: MemTable, begun: int, ranges: list[Range]) -> bytes | None:
+    entries = memtable.entries
+    for low, high in ranges:
+        deleted = memtable.intervals.above(begun, low, high)
+        if deleted:
+            return deleted[0][0]
+        order = memtable.order
+        for keys in order.slices(order.moment(), low, high, FIRST_KEYS):
+            for key in keys:
+                if memtable.numbered(entries[key])[0] > begun:
+                    return key
+    return None

@@ -1,0 +1,81 @@
+"""Which writes of a tree survive a loss of power, and how to wait for that."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_storage.errors import InvalidArgumentError, InvalidTypeError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_storage._engine.store import Store
+    from streambus_storage.errors import StorageError
+
+
+class Durable:
+    """The durability calls of `LSMTree`. Concurrent waiters share one sync."""
+
+    _store: Store
+
+    @property
+    def last_sequence(self) -> int:
+        """Sequence number of the last write; 0 in an empty tree."""
+        return self._store.last_sequence
+
+    @property
+    def durable_sequence(self) -> int:
+        """Everything up to this sequence number survives the loss of power."""
+        return self._store.commit.durable
+
+    def sync(self) -> None:
+        """Make everything written so far durable.
+
+        Raises:
+            ClosedError: The tree is closed.
+            TreeFailedError: It failed, which is final for writes.
+        """
+        self._store.check_open()
+        self._store.commit.wait(self._store.last_sequence)
+
+    def wait_durable(self, sequence: int, timeout: float | None = None) -> None:
+        """Return when everything up to ``sequence`` is durable, syncing if nobody else does.
+
+        Args:
+            sequence: The sequence number that a write returned.
+            timeout: Seconds to wait for another thread's sync. The caller's own sync has no time
+                limit.
+
+        Raises:
+            InvalidTypeError, InvalidArgumentError: No write has returned this yet.
+            ClosedError, TreeFailedError: As `sync`.
+            WaitTimeoutError: The timeout passed.
+        """
+        self._check_sequence(sequence)
+        self._store.commit.wait(sequence, timeout)
+
+    def on_durable(self, sequence: int, callback: Callable[[StorageError | None], object]) -> None:
+        """Ask for a sync, and call ``callback(error)`` once when ``sequence`` is durable.
+
+        ``error`` is None then, else why it will not be. The callback runs in the sync thread;
+        from an event loop, give it ``loop.call_soon_threadsafe``. Many callers share one sync.
+
+        Raises:
+            InvalidTypeError, InvalidArgumentError: No write has returned this sequence number yet,
+                or the callback cannot be called.
+            ClosedError: The tree is closed.
+        """
+        if not callable(callback):
+            raise InvalidTypeError(f"a callback must be callable, not {type(callback).__name__}")
+        self._check_sequence(sequence)
+        self._store.commit.on_durable(sequence, callback)
+
+    def _check_sequence(self, sequence: int) -> None:
+        store = self._store
+        store.check_open()
+        if not isinstance(sequence, int):
+            raise InvalidTypeError(f"a sequence number is an int, not {type(sequence).__name__}")
+        if sequence > store.last_sequence:
+            raise InvalidArgumentError(
+                f"sequence number {sequence} was not written yet: the last is {store.last_sequence}"
+            )

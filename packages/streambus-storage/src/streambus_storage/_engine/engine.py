@@ -1,0 +1,122 @@
+"""`Engine`: the running parts of an open tree, which end together.
+
+`LSMTree` is the front door. The workers' threads hold parts, and no part holds the door: a tree
+that its program drops is noticed, and its engine closed; see `_lives`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from typing import TYPE_CHECKING
+
+from streambus_storage._engine.closing import abandon, release_files, seal
+from streambus_storage._engine.compaction_worker import Compactor
+from streambus_storage._engine.flush import Flusher
+from streambus_storage._engine.housekeeping import Housekeeper
+from streambus_storage._engine.write_path import Writer
+from streambus_storage._env import finalizers
+from streambus_storage.errors import StorageError
+
+if TYPE_CHECKING:
+    from streambus_storage._engine.recovery import Opened
+
+
+class Engine:
+    """Starts and closes the workers of one tree.
+
+    Attributes:
+        directory: The tree's directory.
+        has_threads: Its workers are threads; False: a simulated scheduler runs them.
+        ended: Set when everything is closed, and the lock is given back.
+        store: The state that the parts share.
+        writer: Puts writes into log and memtable.
+        flusher: Puts memtables into tables.
+        compactor: Merges tables.
+        follower: Follows another process's writes; None: the tree is open for writing.
+    """
+
+    def __init__(self, opened: Opened) -> None:
+        """Make the parts of a tree that was opened."""
+        self.store = store = opened.store
+        self.directory = store.directory
+        self.has_threads = store.options.scheduler is None
+        self.ended = threading.Event()
+        self.follower = opened.follower
+        self._lock = opened.lock
+        self._closes = False  # a thread is closing the tree; guarded by the rotation's lock
+        self.compactor = Compactor(store)
+        self.flusher = Flusher(store, self.compactor.worker.wake)
+        self._housekeeper = Housekeeper(store, self.compactor.worker.wake)
+        self.writer = Writer(store, self.flusher, self.compactor.worker, self._housekeeper)
+        finalizers.watch(self)
+
+    def start(self) -> None:
+        """Begin the work in the background: a recovered log may be long, and levels may be full."""
+        store = self.store
+        if self._lock is not None:
+            store.refresh_gate()
+            self._housekeeper.wake()
+            self.flusher.wake()
+            self.compactor.worker.wake()
+
+    def flush(self) -> None:
+        """See `LSMTree.flush`."""
+        store = self.store
+        store.check_writable()
+        newest = self.writer.rotate(force=True)
+        if newest is not None:
+            self.flusher.wait(newest)
+        store.remove_unwanted()
+
+    def close(self) -> None:
+        """See `LSMTree.close`. While another thread closes the tree, nothing is done.
+
+        If a signal's handler raises meanwhile, the next call continues.
+        """
+        if self.ended.is_set():
+            return
+        store = self.store
+        if self._lock is not None and store.log_is_long():
+            with contextlib.suppress(StorageError):  # then the next open reads the log
+                self.flush()
+        mine = False
+        try:
+            with store.rotate_lock:
+                if self._closes or self.ended.is_set():
+                    return
+                self._closes = mine = store.closing = True
+            if self._lock is not None:
+                store.refresh_gate()
+                self._housekeeper.stop()
+                self.flusher.stop()
+                self.compactor.stop()
+                if not store.commit.closed:  # True: an earlier attempt was interrupted
+                    seal(store)
+        finally:
+            if mine:
+                try:
+                    self._release()
+                finally:  # here, because a handler may raise before the first line there
+                    self._closes = False
+
+    def _release(self) -> None:
+        try:
+            self.store.commit.close(self.store.failure)
+        finally:
+            release_files(self.store, self._lock)
+            finalizers.forget(self)
+            self.ended.set()
+
+    def abandon_in_child(self) -> None:  # pragma: no cover - in a forked child: not measured
+        """Close this copy of the tree in a forked child: no lock is taken, nothing written.
+
+        A tree that is open read-only continues in both processes.
+        """
+        if self._lock is None:
+            self.store.renew_in_child()
+            return
+        self.flusher.abandon_in_child()
+        self.compactor.abandon_in_child()
+        abandon(self.store, self._lock)
+        self.ended.set()

@@ -1,0 +1,281 @@
+"""Flushing: frozen memtables become tables, oldest first.
+
+One worker flushes, one memtable at a time, so the flush mark only ever rises. No log segment goes
+before everything in it, and everything older, is in tables.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from typing import TYPE_CHECKING
+
+from streambus_storage._compaction.jobs import FlushJob, write_memtable
+from streambus_storage._compaction.picker import place
+from streambus_storage._engine.new_tables import new_tables
+from streambus_storage._engine.worker_process import Helper, portable
+from streambus_storage._env.os_errors import again, frameless
+from streambus_storage._env.pacer import Cancelled, Pacer
+from streambus_storage._manifest.version import VersionEdit
+from streambus_storage._memtable.range_tombstones import flatten, union
+from streambus_storage._value_log import LogPart
+from streambus_storage.errors import BackgroundError, StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_storage._engine.store import Store
+    from streambus_storage._manifest.version import TableMeta, Version
+    from streambus_storage._memtable.memtable import MemTable
+    from streambus_storage._memtable.range_tombstones import Range
+    from streambus_storage._sstable.builder import TableBuilder
+
+logger = logging.getLogger("streambus_storage")
+
+KEPT_SHARE = 0.5
+"""Values stay in a log segment if they make up this share of it; the rest is wasted space."""
+
+SMALL_ENTRY_BYTES = 512
+"""Entries up to this mean size in the log are sorted faster in packed runs, which copy them."""
+
+RETRY_SECONDS = 0.5
+"""The pause before a flush is retried after a transient failure, such as a full disk."""
+
+
+class Flusher:
+    """The flush worker of a tree."""
+
+    def __init__(self, store: Store, after: Callable[[], None]) -> None:
+        """``after`` is called when a flush has changed the version."""
+        self._store = store
+        self._after = after
+        self._failures = 0
+        self._error: StorageError | None = None  # from the last flush
+        self._helper = Helper(store, self._free_remains)
+        self._announced = -1  # the log segment of the last memtable that a bulk load announced
+        self._is_expecting = False
+        self.worker = store.scheduler.worker("streambus-storage-flush", self._step)
+
+    def wake(self) -> None:
+        """Ask for a flush, if there is something to flush."""
+        self.worker.wake()
+
+    def expect(self, memtable: MemTable) -> None:
+        """Get the helper ready for the memtable that a bulk load is filling, once for each.
+
+        A short log is not flushed when the tree is closed, so its helper might never get a job.
+        """
+        if (
+            memtable.segment != self._announced
+            and self._helper.takes(len(memtable.entries))
+            and self._store.log_is_long()
+        ):
+            self._announced, self._is_expecting = memtable.segment, True
+            self.worker.wake()
+
+    def stop(self) -> None:
+        """Return when the worker does not run any more."""
+        self.worker.stop()
+        self._helper.stop()
+
+    def abandon_in_child(self) -> None:  # pragma: no cover - in a forked child: not measured
+        """Forget the parent's helper in a forked child."""
+        self._helper.abandon()
+
+    def _step(self) -> bool:
+        store = self._store
+        if store.state is None or store.closing or store.failure is not None:
+            return False
+        try:
+            if not self._flush_oldest():
+                self._free_remains()
+                if self._is_expecting:
+                    self._is_expecting = False
+                    self._helper.warm_up()
+                idle_seconds = self._helper.rest()
+                if idle_seconds is not None:
+                    self.worker.wake(idle_seconds)
+                return False
+        except Cancelled:
+            return False
+        except StorageError as exc:
+            store.background_error = self._error = frameless(exc)
+            self._failures += 1
+            store.scheduler.notify()
+            store.remove_unwanted()  # tables that were still being read when they were dropped
+            if store.failure is None:
+                self.worker.wake(RETRY_SECONDS)
+            return False
+        store.recovered(self._error)
+        store.remove_unwanted()
+        self._after()
+        return True
+
+    def _free_remains(self) -> None:
+        """Free flushed memtables: while the helper works, before a flush here, or when idle."""
+        with contextlib.suppress(Cancelled):  # the rest is freed with the tree
+            self._store.remains.clear(self._pacer().tick)
+
+    def _flush_oldest(self) -> bool:
+        """Flush the oldest frozen memtable; False: there is none."""
+        frozen = self._store.present().frozen
+        if frozen:
+            try:
+                self._flush(frozen[-1])
+            except (StorageError, Cancelled):
+                raise
+            except Exception as exc:
+                logger.exception("a flush failed, and will be tried again")
+                raise BackgroundError(f"flush failed: {exc!r}") from exc
+        return bool(frozen)
+
+    def wait(self, memtable: MemTable) -> None:
+        """Return when a frozen memtable is in tables.
+
+        Raises:
+            StorageError: Its flush failed; it stays frozen, and the flush is tried again.
+            ClosedError: The tree was closed meanwhile.
+        """
+        store = self._store
+        failures = self._failures
+
+        def is_settled() -> bool:
+            state = store.state
+            return (
+                state is None
+                or memtable not in state.frozen
+                or self._failures != failures
+                or store.closing
+                or store.failure is not None
+            )
+
+        self.worker.wake()
+        store.scheduler.wait(is_settled)
+        store.check_writable()
+        if memtable in store.present().frozen:
+            assert self._error is not None  # else it would not have settled, or be closed
+            raise again(self._error)
+
+    def _flush(self, memtable: MemTable) -> None:
+        """Write one memtable to tables and install them.
+
+        Raises:
+            StorageError: It failed; no table is left, the memtable stays.
+            Cancelled: The tree is closing.
+        """
+        store = self._store
+        pacer = self._pacer()
+        deleted = self._deleted_since(memtable)
+        part = self._staying_part(memtable)
+
+        def write(builder: TableBuilder, tick: Callable[[int], None]) -> None:
+            self._free_remains()
+            with store.write_lock:
+                moment = memtable.order.moment(is_last=True)
+            write_memtable(memtable, moment, builder, tick, deleted, part)
+
+        with new_tables(
+            store,
+            "flush",
+            pacer=pacer,
+            clean=memtable.last_sequence,
+            write=write,
+            helper=self._helper,
+            job=self._job(memtable, deleted) if part is None else None,
+        ) as tables:
+            self._begin_next()
+            store.install(lambda version: self._edit(version, memtable, tables), flushed=memtable)
+        store.counters.flushes += 1
+        store.counters.flush_bytes += sum(table.size for table in tables)
+
+    def _begin_next(self) -> None:
+        """Let the helper read the next frozen memtable while the oldest one is installed.
+
+        Not where range deletes or values in the log would change its job: those need a sync first.
+        """
+        state = self._store.present()
+        if len(state.frozen) < 2 or any(m.intervals or m.places for m in state.memtables):
+            return
+        if (job := self._job(state.frozen[-2])) is not None:
+            self._helper.begin(job)
+
+    def _staying_part(self, memtable: MemTable) -> LogPart | None:
+        """Return the memtable's segment, durable, if large values shall stay in it; else None.
+
+        Raises:
+            StorageError: The log could not be synced.
+        """
+        entries, places = memtable.entries, memtable.places
+        if not places:
+            return None
+        length = self._store.segment_length(memtable.segment)
+        size = 0
+        for key, (sequence, _) in places.items():
+            entry = memtable.numbered(entries[key])
+            if entry[0] == sequence:
+                size += len(entry[1])
+        if length is None or size < length * KEPT_SHARE:
+            return None
+        self._store.commit.wait(memtable.last_sequence)
+        return LogPart(memtable.segment, length, 0)
+
+    def _deleted_since(self, memtable: MemTable) -> tuple[Range, ...]:
+        """Return what newer memtables delete by range, once that is durable.
+
+        It need not be written. On a full disk there may be no room for it, and the log segments
+        that hold it would stay for ever.
+
+        Raises:
+            StorageError: The log could not be synced.
+        """
+        deleted: list[Range] = []
+        newest = 0
+        for each in self._store.present().memtables:
+            if each.last_sequence > memtable.last_sequence and each.intervals:
+                intervals = each.intervals
+                deleted = union(deleted, flatten(intervals))
+                newest = max(newest, *intervals.sequences)
+        if newest:
+            self._store.commit.wait(newest)  # a delete that a loss of power undoes deletes nothing
+        return tuple(deleted)
+
+    def _pacer(self) -> Pacer:
+        store = self._store
+        slice_seconds = store.options.slice_seconds
+        return Pacer(store.scheduler, slice_seconds, None, lambda: store.closing, store.is_urgent)
+
+    def _job(self, memtable: MemTable, deleted: tuple[Range, ...] = ()) -> FlushJob | None:
+        """Return the flush as a job for the helper; None: it is too small, or there is none."""
+        store = self._store
+        if not self._helper.takes(len(memtable.entries)):
+            return None
+        length = store.segment_length(memtable.segment)
+        if length is None:
+            return None
+        is_small = length <= SMALL_ENTRY_BYTES * len(memtable.entries)
+        return FlushJob(
+            store.directory,
+            portable(store.options),
+            memtable.segment,
+            length,
+            memtable.first_sequence,
+            memtable.last_sequence,
+            deleted,
+            is_plain=is_small and not (deleted or memtable.intervals),
+        )
+
+    def _edit(self, version: Version, memtable: MemTable, tables: list[TableMeta]) -> VersionEdit:
+        """Return the edit that installs a flush; under the manifest lock."""
+        compacting = self._store.compacting
+        busy = (compacting.lower, compacting.upper) if compacting is not None else None
+        edit = VersionEdit(
+            added=[(place(version, table, busy), table) for table in tables],
+            deleted=flatten(memtable.intervals),
+            sequence=memtable.last_sequence,
+        )
+        if edit.deleted:
+            inputs = compacting.inputs if compacting is not None else frozenset()
+            covered = version.apply(edit).covered()
+            edit.removed = [t.number for t in covered if t.number not in inputs]
+            self._store.counters.dropped_tables += len(edit.removed)
+        return edit

@@ -1,0 +1,241 @@
+"""Opening a directory: from its files to a `Store`, or a typed error.
+
+Order of an opening for writing:
+
+1. Lock. Read CURRENT and the manifest; read the log back (`_wal_reader`).
+2. Sync every segment that holds writes and was not sealed, before anything read from it is served:
+   a reader may act on what it saw (KAFKA-10101).
+3. Create a new segment; write a new manifest that seals the old segments at their valid ends
+   and leaves out the empty and the torn ones. One sync of the directory makes both names durable.
+   Switch to the new manifest.
+4. Remove the files that belong to nothing.
+
+A crash at any step leaves the old manifest or the new one valid, and both describe the same
+data. Opening read-only is `_following`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_storage._engine.reserve import Reserve, reserve_bytes_of
+from streambus_storage._engine.store import Store
+from streambus_storage._env.directories import make_durable_directory, sync_names_above
+from streambus_storage._env.filenames import (
+    Listing,
+    manifest_path,
+    segment_path,
+    sort_names,
+    table_path,
+)
+from streambus_storage._env.locking import lock_directory
+from streambus_storage._env.os_errors import translate
+from streambus_storage._manifest.format import ManifestState, Segment
+from streambus_storage._manifest.manifest import Manifest, load, read_whole
+from streambus_storage._value_log import MISSING_SEGMENT
+from streambus_storage._wal.format import WAL_HEADER_BYTES, WalRecord, decode_record, wal_seed
+from streambus_storage._wal.log_files import LogFiles
+from streambus_storage._wal.reader import RecoveryReport, Replayed, replay
+from streambus_storage._wal.writer import SegmentWriter
+from streambus_storage.errors import (
+    CorruptionError,
+    DiskFullError,
+    NotATreeError,
+    TreeExistsError,
+)
+
+if TYPE_CHECKING:
+    from streambus_storage._engine.secondary import Follower
+    from streambus_storage._env.filesystem import FileLock, FileSystem
+    from streambus_storage._options import Options
+
+
+class Opened(NamedTuple):
+    """A tree that was opened.
+
+    Attributes:
+        store: Its state.
+        report: The recovery's findings.
+        lock: Held until the tree is closed; None: read-only.
+        follower: Follows another process's writes; None: the tree is open for writing.
+    """
+
+    store: Store
+    report: RecoveryReport
+    lock: FileLock | None
+    follower: Follower | None
+
+
+def open_store(
+    path: str, options: Options, *, create: bool, error_if_exists: bool, read_only: bool
+) -> Opened:
+    """Open the tree in a directory.
+
+    Raises:
+        TreeExistsError: There is one, and ``error_if_exists``.
+        NotATreeError: There is none, and it is not to be created or something else is there.
+        LockedError: It is open for writing already.
+        CorruptionError: A file is damaged or missing.
+        FormatVersionError: A file is of a later format.
+        StorageIOError, DiskFullError: The system refused.
+    """
+    fs = options.file_system
+    if read_only:
+        from streambus_storage._engine.secondary import Follower
+
+        follower = Follower(path, options)
+        return Opened(follower.store, follower.report, None, follower)
+    is_made = not fs.exists(path)
+    if is_made:
+        if not create:
+            raise NotATreeError(path, "there is no such directory")
+        with translate(path, "create"):
+            make_durable_directory(fs, path)
+    with translate(path, "list"):
+        listing = sort_names(fs.list_directory(path))
+    if not listing.has_current:
+        _check_fresh(fs, path, listing, create=create)
+        if not is_made:
+            with translate(path, "sync"):
+                sync_names_above(fs, path)
+    elif error_if_exists:
+        raise TreeExistsError(path)
+    lock = lock_directory(fs, path)
+    try:
+        reserve = Reserve(fs, path, reserve_bytes_of(options), held=listing.has_reserve)
+        try:
+            return _open_locked(path, options, lock, reserve, create=create)
+        except DiskFullError:
+            if not reserve.spend():
+                raise
+            return _open_locked(path, options, lock, reserve, create=create)
+    except BaseException:
+        lock.release()
+        raise
+
+
+def _check_fresh(fs: FileSystem, path: str, listing: Listing, *, create: bool) -> None:
+    """Decide whether a directory without CURRENT may become a tree.
+
+    Leftovers of an interrupted creation are fine. Tables or log records without CURRENT are a
+    damaged tree, and other files somebody else's.
+    """
+    if listing.foreign:
+        reason = f"it holds other files, such as {listing.foreign[0]!r}"
+        raise NotATreeError(path, reason, has_other_files=True)
+    if listing.tables:
+        raise CorruptionError(path, 0, "there are tables, but no CURRENT")
+    for number in listing.segments:
+        if _has_records(fs, path, number):
+            raise CorruptionError(path, 0, "there are log records, but no CURRENT")
+    if not create:
+        raise NotATreeError(path, "it holds no CURRENT")
+
+
+def _has_records(fs: FileSystem, path: str, number: int) -> bool:
+    data = read_whole(fs, segment_path(path, number))
+    if len(data) < WAL_HEADER_BYTES:
+        return False
+    return isinstance(decode_record(data, WAL_HEADER_BYTES, wal_seed(data)), WalRecord)
+
+
+def _replay(fs: FileSystem, path: str, state: ManifestState, report: RecoveryReport) -> Replayed:
+    segments = [state.segments[number] for number in sorted(state.segments)]
+    return replay(LogFiles(fs, path), segments, state.version.sequence, report)
+
+
+def _open_locked(
+    path: str, options: Options, lock: FileLock, reserve: Reserve, *, create: bool
+) -> Opened:
+    fs = options.file_system
+    with translate(path, "list"):
+        listing = sort_names(fs.list_directory(path))
+    if not listing.has_current:
+        _check_fresh(fs, path, listing, create=create)
+        state, number = ManifestState(), 0
+    else:
+        state, number = load(fs, path)
+    state.next_segment = max(state.next_segment, 1)
+    _check_unknown_segments(fs, path, listing, state)
+    report = RecoveryReport()
+    replayed = _replay(fs, path, state, report)
+    missing = [
+        table.number for _, table in state.version.tables() if table.number not in listing.tables
+    ]
+    if missing:
+        raise CorruptionError(table_path(path, missing[0]), 0, "a table is missing")
+    kept = state.version.kept_segments()
+    if not kept <= set(listing.segments):
+        lost = segment_path(path, min(kept - set(listing.segments)))
+        raise CorruptionError(lost, 0, MISSING_SEGMENT)
+    with translate(path, "recover"):
+        state.segments = {m.segment: state.segments[m.segment] for m in replayed.memtables}
+        for segment in state.segments.values():
+            if segment.sealed is None:
+                _sync_segment(fs, path, segment.number)
+                segment.sealed = replayed.ends[segment.number]
+        state.next_segment = max([state.next_segment - 1, *listing.segments]) + 1
+        state.next_table = max([state.next_table - 1, *listing.tables]) + 1
+        active = SegmentWriter.create(options, path, state.next_segment)
+        state.next_segment += 1
+        state.segments[active.number] = Segment(active.number)
+        try:
+            manifest = Manifest(
+                fs,
+                path,
+                max([number, *listing.manifests]) + 1,
+                state,
+                values_in_log=options.raw_values_in_log,
+            )
+        except BaseException:
+            active.file.close()
+            raise
+    remove_orphans(fs, path, listing, state, manifest.number, report)
+    if not reserve.bytes:
+        reserve.spend()
+    store = Store(path, options, state, replayed, manifest, active, reserve)
+    return Opened(store, report, lock, None)
+
+
+def _check_unknown_segments(
+    fs: FileSystem, path: str, listing: Listing, state: ManifestState
+) -> None:
+    """A segment that the manifest never heard of holds no records: else edits were lost."""
+    for number in listing.segments:
+        if number >= state.next_segment and _has_records(fs, path, number):
+            raise CorruptionError(
+                segment_path(path, number), WAL_HEADER_BYTES, "the manifest does not know this log"
+            )
+
+
+def _sync_segment(fs: FileSystem, path: str, number: int) -> None:
+    file = fs.open_append(segment_path(path, number))
+    try:
+        file.sync()
+    finally:
+        file.close()
+
+
+def remove_orphans(
+    fs: FileSystem,
+    path: str,
+    listing: Listing,
+    state: ManifestState,
+    manifest: int,
+    report: RecoveryReport,
+) -> None:
+    """Remove unreferenced files. The next open retries any failed removal."""
+    tables = {table.number for _, table in state.version.tables()}
+    segments = state.segments.keys() | state.version.kept_segments()
+    orphans = [
+        *(table_path(path, number) for number in listing.tables if number not in tables),
+        *(segment_path(path, n) for n in listing.segments if n not in segments),
+        *(manifest_path(path, n) for n in listing.manifests if n != manifest),
+        *(os.path.join(path, name) for name in listing.temporary),
+    ]
+    for orphan in orphans:
+        with contextlib.suppress(OSError):
+            fs.unlink(orphan)
+            report.removed.append(os.path.basename(orphan))

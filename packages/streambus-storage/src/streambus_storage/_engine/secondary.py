@@ -1,0 +1,270 @@
+"""Reading a tree beside its running writer: one moment of it, and the moments after that.
+
+Rules:
+
+- All files of a moment are opened before any of them is read: a file that the writer removes
+  meanwhile can still be read. If a file is gone already, the manifest has changed, and is read
+  again.
+- A failure counts as damage only if the writer has changed nothing since the last attempt.
+- `Follower.catch_up` reads the records appended to the log since, into memtables of its own, and
+  takes over the tables that are new. Each record becomes visible whole, in the log's order.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
+
+from streambus_storage._engine.reserve import Reserve
+from streambus_storage._engine.store import Store
+from streambus_storage._env.filenames import sort_names
+from streambus_storage._env.os_errors import translate
+from streambus_storage._env.scheduler import ThreadScheduler
+from streambus_storage._manifest.manifest import ManifestReader
+from streambus_storage._read.view import Tables, TreeState
+from streambus_storage._wal.format import WAL_HEADER_BYTES, WalRecord, check_wal_header
+from streambus_storage._wal.log_files import LogFiles
+from streambus_storage._wal.reader import RecoveryReport, Replayed, fill, replay, scan_segment
+from streambus_storage.errors import (
+    ClosedError,
+    CorruptionError,
+    NotATreeError,
+    StorageIOError,
+    WaitTimeoutError,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_storage._manifest.format import ManifestState, Segment
+    from streambus_storage._memtable.memtable import MemTable
+    from streambus_storage._options import Options
+
+Result = TypeVar("Result")
+
+ATTEMPT_SECONDS_MAX = 10.0
+"""An attempt takes a few system calls for each file: a writer disturbs some of them in a row."""
+
+PAUSE_SECONDS = 0.001
+
+UNDISTURBED_ATTEMPTS = 3
+"""After this many failures without a concurrent write, an error counts as permanent."""
+
+
+class Moment(NamedTuple):
+    """A fingerprint of the writer's files; it is unchanged if nothing was written.
+
+    Attributes:
+        manifest: Its number, and where its edits end.
+        log: The lengths of the live segments, newest first.
+    """
+
+    manifest: tuple[int, int]
+    log: list[int]
+
+
+@dataclass(slots=True)
+class Tail:
+    """How far a segment of the log was read.
+
+    Attributes:
+        seed: The seed of its records' checksums: tells it from another segment of the same number.
+        memtable: Holds its writes.
+        place: Where the next record begins, and its sequence number; None: nothing was read yet.
+            They change together, so that an interrupted reader continues where it was.
+    """
+
+    seed: int
+    memtable: MemTable
+    place: tuple[int, int] | None
+
+
+class Follower:
+    """Shows a tree as its writer leaves it. The store's rotation lock guards catching up.
+
+    Attributes:
+        store: The state that readers see.
+        report: The report of the log's recovery.
+    """
+
+    def __init__(self, directory: str, options: Options) -> None:
+        """Open a tree for reading.
+
+        Raises:
+            NotATreeError: There is none.
+            CorruptionError: A file is damaged or missing.
+            FormatVersionError: A file is of a later format.
+            StorageIOError: The system refused.
+            WaitTimeoutError: A writer was faster, for ten seconds.
+        """
+        fs = options.file_system
+        with translate(directory, "list"):
+            if not fs.exists(directory):
+                raise NotATreeError(directory, "there is no such directory")
+            if not sort_names(fs.list_directory(directory)).has_current:
+                raise NotATreeError(directory, "it holds no CURRENT")
+        self._file_system = fs
+        self._directory = directory
+        self._options = options
+        self._manifest = ManifestReader(fs, directory)
+        self._tails: dict[int, Tail] = {}
+        self.report = RecoveryReport()
+        self.store = self._undisturbed(self._begin)
+
+    def _undisturbed(self, attempt: Callable[[], Result]) -> Result:
+        """Return the result of an attempt that no writer has disturbed.
+
+        Raises:
+            WaitTimeoutError: There was none in ten seconds.
+            CorruptionError, StorageIOError: It failed again and again, and nobody has written.
+        """
+        scheduler = self._options.scheduler or ThreadScheduler()
+        deadline = scheduler.now() + ATTEMPT_SECONDS_MAX
+        before: Moment | None = None
+        failures = 0
+        while True:
+            try:
+                return attempt()
+            except (CorruptionError, StorageIOError) as exc:
+                now = self._moment()
+                same = now == before
+                if now and before and not exc.path.endswith(".wal"):
+                    same = now.manifest == before.manifest
+                failures = failures + 1 if same else 1
+                if failures >= UNDISTURBED_ATTEMPTS:
+                    raise
+                if scheduler.now() > deadline:
+                    raise WaitTimeoutError(
+                        f"{self._directory}: its writer changed it during each attempt to read it"
+                    ) from exc
+                before = now
+            scheduler.pause(PAUSE_SECONDS)
+
+    def _moment(self) -> Moment | None:
+        """Return the present moment; None: the manifest cannot be read."""
+        try:
+            segments = _segments(self._manifest.read())
+        except (CorruptionError, StorageIOError):
+            return None
+        with LogFiles(self._file_system, self._directory) as files:
+            try:
+                return Moment(self._manifest.place, files.hold(segments))
+            except StorageIOError:  # one is missing: if that lasts, the manifest will not change
+                return Moment(self._manifest.place, [])
+
+    def _begin(self) -> Store:
+        """Read one moment."""
+        directory, options, fs = self._directory, self._options, self._file_system
+        state = self._manifest.read()
+        segments = _segments(state)
+        with LogFiles(fs, directory) as files:
+            files.hold(segments)
+            nothing = Replayed([], {}, [], state.version.sequence)
+            reserve = Reserve(fs, directory, 0, held=False)
+            store = Store(directory, options, state, nothing, None, None, reserve)
+            tables = store.present().tables
+            for table in tables.by_number.values():
+                table.hold()
+            self.report = RecoveryReport()
+            replayed = replay(files, segments, state.version.sequence, self.report)
+            self._tails = {}
+            read = {memtable.segment: memtable for memtable in replayed.memtables}
+            for segment in segments:
+                if segment.number not in replayed.ends:
+                    break
+                tail = self._tails[segment.number] = _new_tail(files, segment, store)
+                if segment.number in read:
+                    tail.memtable = read[segment.number]
+                    tail.memtable.remains = store.remains
+                    following = tail.memtable.last_sequence + 1
+                    tail.place = replayed.ends[segment.number], following
+        self._show(store, tables, replayed.last_sequence)
+        store.commit.durable = replayed.last_sequence
+        return store
+
+    def catch_up(self) -> None:
+        """Make the writer's newer writes visible.
+
+        Raises:
+            ClosedError: The tree was closed, or another tree has taken its place.
+            StorageError: As for the opening; readers still see the previous state.
+        """
+        store = self.store
+        with store.rotate_lock:
+            store.check_open()
+            self._undisturbed(self._advance)
+        store.remains.drop()
+
+    def _advance(self) -> None:
+        """Take over new tables, and read on in the log."""
+        store, fs = self.store, self._file_system
+        state = self._manifest.read()
+        segments = _segments(state)
+        before = store.present().tables
+        with LogFiles(fs, self._directory) as files:
+            files.hold(segments)
+            tails: dict[int, Tail] = {}
+            for segment in segments:
+                fresh = _new_tail(files, segment, store)
+                tails[segment.number] = self._tails.get(segment.number, fresh)
+                if tails[segment.number].seed != fresh.seed:
+                    raise ClosedError(f"{self._directory}: another tree has taken its place")
+            tables = _following_tables(state, before, store)
+            self._tails = tails
+            self._show(store, tables, state.version.sequence)
+            for segment in segments:
+                self._read_on(files, segment, tails[segment.number])
+
+    def _show(self, store: Store, tables: Tables, sequence: int) -> None:
+        """Publish the tails' memtables and these tables to readers."""
+        memtables = [tail.memtable for _, tail in sorted(self._tails.items(), reverse=True)]
+        with store.write_lock:
+            active = memtables[0] if memtables else store.present().active
+            store.state = TreeState(active, tuple(memtables[1:]), tables)
+            store.last_sequence = max(store.last_sequence, sequence)
+
+    def _read_on(self, files: LogFiles, segment: Segment, tail: Tail) -> None:
+        """Store what a segment has gained, up to a record that is not whole yet.
+
+        A record after a gap does not have the next sequence number, and is left for later.
+        """
+        store = self.store
+        begin, following = tail.place or (WAL_HEADER_BYTES, store.last_sequence + 1)
+        shift = begin - WAL_HEADER_BYTES
+        data = bytes(WAL_HEADER_BYTES) + files.read(segment, begin)
+        for item in scan_segment(data, tail.seed, following):
+            if not isinstance(item, WalRecord) or item.is_mark:
+                continue
+            with store.write_lock:
+                fill(tail.memtable, item, store.newest_snapshot)
+                last, place = item.last_sequence, (item.end + shift, item.last_sequence + 1)
+                store.last_sequence = last
+                tail.place = place
+
+
+def _new_tail(files: LogFiles, segment: Segment, store: Store) -> Tail:
+    """Return the tail of a segment of which nothing was read."""
+    header = files.read(segment, 0, WAL_HEADER_BYTES)
+    seed = check_wal_header(header, segment.number, files.path(segment))
+    return Tail(seed, store.new_memtable(segment.number, 0), None)
+
+
+def _following_tables(state: ManifestState, before: Tables, store: Store) -> Tables:
+    """Return the tables of a later moment, all of them open.
+
+    Raises:
+        ClosedError: It is no later moment of the same tree.
+    """
+    known = {number: table.meta for number, table in before.by_number.items()}
+    if state.version.sequence < before.version.sequence or any(
+        known.get(table.number, table) != table for _, table in state.version.tables()
+    ):
+        raise ClosedError(f"{store.directory}: another tree has taken its place")
+    tables = Tables(state.version, before, store.make_table)
+    for number in tables.by_number.keys() - known.keys():
+        tables.by_number[number].hold()
+    return tables
+
+
+def _segments(state: ManifestState) -> list[Segment]:
+    return [state.segments[number] for number in sorted(state.segments)]

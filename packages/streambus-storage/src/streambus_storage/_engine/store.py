@@ -1,0 +1,553 @@
+"""`Store`: the state that writers, flush and compaction share, and the rules for changing it.
+
+Locks, in the order in which they may be taken:
+
+0. ``hold_lock``: one ingest at a time.
+1. ``rotate_lock``: one rotation of memtable and log at a time.
+2. ``manifest_lock``: the manifest, `compacting`, and the allocation of file numbers.
+3. the group commit's sync lock.
+4. ``write_lock``: `state`, `last_sequence`, `segment`, `unsynced`, `snapshots`, appends to the
+   log and writes to memtables.
+
+Readers take no lock: they load `state` once.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import threading
+from bisect import bisect_left, insort
+from collections import deque
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
+
+from streambus_storage._compaction.write_stall import FREE, Dues, Pressure, is_overfull, measure
+from streambus_storage._engine.conflicts import History
+from streambus_storage._engine.counters import Counters
+from streambus_storage._env.deferred_free import Remains
+from streambus_storage._env.filenames import CURRENT, manifest_path, segment_path, table_path
+from streambus_storage._env.filesystem import RealAppendFile
+from streambus_storage._env.open_files import OpenFiles
+from streambus_storage._env.os_errors import translated
+from streambus_storage._env.scheduler import ThreadScheduler
+from streambus_storage._manifest.format import ManifestEdit, Segment
+from streambus_storage._memtable.memtable import MemTable
+from streambus_storage._read.scan import Release
+from streambus_storage._read.view import Tables, TreeState, View
+from streambus_storage._sstable.cache import BlockCache
+from streambus_storage._sstable.reader import Table
+from streambus_storage._value_log import KeptSegment
+from streambus_storage._wal.format import encode_mark
+from streambus_storage._wal.group_commit import GroupCommit
+from streambus_storage._wal.writer import SegmentWriter
+from streambus_storage.errors import (
+    ClosedError,
+    DiskFullError,
+    ReadOnlyError,
+    StorageError,
+    TreeFailedError,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from streambus_storage._compaction.write_stall import Pace
+    from streambus_storage._engine.reserve import Reserve
+    from streambus_storage._manifest.format import ManifestState
+    from streambus_storage._manifest.manifest import Manifest
+    from streambus_storage._manifest.version import TableMeta, Version, VersionEdit
+    from streambus_storage._options import Options
+    from streambus_storage._value_log import LogPart
+    from streambus_storage._wal.reader import Replayed
+
+
+UNFINISHED = StorageError("a write that is in the log was interrupted, and could not be finished")
+"""The failure of a tree whose memtable lacks what its log holds; see `_writing`."""
+
+CLOSING_SHARE = 8
+"""A tree is flushed when it is closed, if this share of a memtable or more waits for that."""
+
+
+@dataclass(frozen=True, slots=True)
+class Compacting:
+    """The merge that is running: nothing else may touch its inputs, or place tables within.
+
+    Attributes:
+        lower: Least key of its inputs.
+        upper: End of their range.
+        inputs: Their numbers.
+    """
+
+    lower: bytes
+    upper: bytes
+    inputs: frozenset[int]
+
+
+class Store:
+    """The shared, mutable state of an open tree.
+
+    Attributes:
+        target: Where a write goes, while the gate is open: the segment and the active memtable.
+            Guarded by the write lock.
+    """
+
+    target: tuple[SegmentWriter, MemTable]
+
+    def __init__(
+        self,
+        directory: str,
+        options: Options,
+        manifest_state: ManifestState,
+        replayed: Replayed,
+        manifest: Manifest | None,
+        segment: SegmentWriter | None,
+        reserve: Reserve,
+    ) -> None:
+        """Begin with what recovery found; without manifest and segment: read-only."""
+        self.directory = directory
+        self.options = options
+        self.file_system = options.file_system
+        self.scheduler = options.scheduler or ThreadScheduler()
+        self.remains = Remains()
+        self.cache = BlockCache(options.cache_bytes, self.remains)
+        self.open_files = OpenFiles(options.open_files_max)
+        self.counters = Counters()
+        self.rotate_lock = threading.Lock()
+        self.manifest_lock = threading.Lock()
+        self.write_lock = threading.Lock()
+        self.manifest = manifest
+        self.compacting: Compacting | None = None
+        self.closing = False
+        self.is_child = False
+        self.hold_lock = threading.Lock()
+        self.held = False  # True: an ingest keeps writers out
+        self.failure: StorageError | None = None
+        self.background_error: StorageError | None = None
+        self.pace = FREE
+        self.dues = Dues()
+        self.gate = manifest is None  # True: writers must look closer before they write
+        self.last_sequence = replayed.last_sequence
+        self.unsynced: list[SegmentWriter] = []  # rotated away, perhaps not synced, oldest first
+        self.segment = segment
+        self.prepared: SegmentWriter | None = None
+        self.reserve = reserve
+        self._reserve_lock = threading.Lock()  # guards `reserve`; nothing else is taken under it
+        self.rotations = 0
+        self.snapshots: list[int] = []  # ascending sequence numbers
+        self.released: deque[int] = deque()  # snapshots let go; taken out under the write lock
+        self.newest_snapshot = -1
+        self.history = History()  # guarded by the write lock
+        self._unwanted: deque[str] = deque()  # files of tables, and of kept segments, that may go
+        self._kept: WeakValueDictionary[int, KeptSegment] = WeakValueDictionary()
+        active = self.new_memtable(segment.number if segment else 0, replayed.last_sequence + 1)
+        tables = Tables(manifest_state.version, None, self.make_table)
+        frozen = tuple(reversed(replayed.memtables))
+        for memtable in frozen:
+            memtable.remains = self.remains
+        self.state: TreeState | None = TreeState(active, frozen, tables)
+        if segment is not None:
+            self.target = segment, active
+        self.commit = GroupCommit(
+            self.scheduler, replayed.last_sequence, self._position, self._mark, self.fail
+        )
+
+    def make_table(self, meta: TableMeta) -> Table:
+        """Return a table of this tree; its file is opened when it is first read."""
+        kept = self._kept_segment(meta.log) if meta.log is not None else None
+        path = table_path(self.directory, meta.number)
+        return Table(
+            self.file_system, path, meta, self.cache, self._unwanted, self.open_files, kept
+        )
+
+    def _kept_segment(self, part: LogPart) -> KeptSegment:
+        """Return the segment that holds values of a table; all its tables share one."""
+        kept = self._kept.get(part.segment)
+        if kept is None:
+            path = segment_path(self.directory, part.segment)
+            kept = KeptSegment(self.file_system, path, part, self._unwanted, self.open_files)
+            self._kept[part.segment] = kept
+        return kept
+
+    def new_memtable(self, segment: int, first_sequence: int) -> MemTable:
+        """Return an empty memtable whose entries will be freed in slices."""
+        memtable = MemTable(segment, first_sequence)
+        memtable.remains = self.remains
+        return memtable
+
+    def abandon_in_child(self) -> None:  # pragma: no cover - in a forked child: not measured
+        """Replace the locks in a forked child: the threads that held them do not exist there.
+
+        And remove nothing any more: the files are the parent's.
+        """
+        self.is_child = True
+        self._renew_locks()
+
+    def renew_in_child(self) -> None:  # pragma: no cover - in a forked child: not measured
+        """Let a tree that is open read-only continue in a forked child."""
+        self._renew_locks()
+        self.commit.renew_lock()
+        self.cache = BlockCache(self.options.cache_bytes, self.remains)
+        self.open_files = OpenFiles(self.options.open_files_max)
+        if self.state is not None:
+            for table in self.state.tables.by_number.values():
+                table.renew_in_child(self.cache, self.open_files)
+
+    def _renew_locks(self) -> None:  # pragma: no cover - in a forked child: not measured
+        self.hold_lock = threading.Lock()
+        self.rotate_lock = threading.Lock()
+        self.manifest_lock = threading.Lock()
+        self.write_lock = threading.Lock()
+
+    # -- what writers and readers ask ------------------------------------------------------
+
+    def present(self) -> TreeState:
+        """Return the present state.
+
+        Raises:
+            ClosedError: The tree is closed.
+        """
+        state = self.state
+        if state is None:
+            raise ClosedError("the tree is closed")
+        return state
+
+    def check_open(self) -> None:
+        """Raise `ClosedError` if the tree is closed."""
+        if self.state is None:
+            raise ClosedError("the tree is closed")
+
+    def check_writable(self) -> None:
+        """Raise the error that keeps writers out, if there is one."""
+        self.check_open()
+        if self.closing:
+            raise ClosedError("the tree is being closed")
+        if self.manifest is None:
+            raise ReadOnlyError(f"{self.directory}: opened read-only")
+        if self.failure is not None:
+            raise TreeFailedError(self.failure) from self.failure
+
+    def view(self) -> tuple[View, Release]:
+        """Return a view of this moment, and the function that releases it.
+
+        Raises:
+            ClosedError: The tree is closed.
+        """
+        with self.write_lock:
+            self.forget_released()
+            sequence = self.last_sequence
+            view = View(self.present(), sequence)
+            self.snapshots.append(sequence)
+            self.newest_snapshot = sequence
+        return view, self._release(sequence)
+
+    def retain(self, sequence: int) -> Release:
+        """Keep versions for ``sequence``, which a live snapshot has, beyond that snapshot."""
+        with self.write_lock:
+            self.forget_released()
+            insort(self.snapshots, sequence)
+            self.newest_snapshot = self.snapshots[-1]
+        return self._release(sequence)
+
+    def _release(self, sequence: int) -> Release:
+        # Letting go may happen anywhere, in a destructor too: it must not take a lock.
+        released = self.released
+        return Release(lambda: released.append(sequence))
+
+    def forget_released(self) -> None:
+        """Remove the released snapshots from the list. Under the write lock."""
+        snapshots = self.snapshots
+        while self.released:
+            del snapshots[bisect_left(snapshots, self.released.popleft())]
+        self.newest_snapshot = snapshots[-1] if snapshots else -1
+
+    def _position(self) -> tuple[int, list[SegmentWriter]]:
+        """Return the last sequence and the segments that may hold unsynced bytes."""
+        with self.write_lock:
+            writers = [*self.unsynced, self.segment] if self.segment else list(self.unsynced)
+            return self.last_sequence, writers
+
+    def _mark(self, durable: int) -> None:
+        """Append a durability mark to the log, unless a later write does. Under the sync lock."""
+        with self.write_lock:
+            # The next write carries the mark for free; without it, damage to the last record could
+            # not be told from a torn tail.
+            if self.segment is not None and self.last_sequence == durable:
+                record = encode_mark(self.segment.seed, durable + 1, durable)
+                try:  # noqa: SIM105 - every durable write waits for this, and `suppress` is slow
+                    self.segment.file.append(record)
+                except OSError:  # only the mark is lost, no data
+                    pass
+
+    @contextlib.contextmanager
+    def hold_writers(self) -> Iterator[None]:
+        """Let no write begin within the block; the flush continues. One holder at a time.
+
+        Raises:
+            ClosedError, TreeFailedError: No write is possible.
+        """
+        with self.hold_lock:
+            self.check_writable()
+            self.held = True
+            self.gate = True
+            try:
+                with self.write_lock:  # wait for the current writer
+                    pass
+                yield
+            finally:
+                self.held = False
+                self.refresh_gate()
+
+    # -- failure and pressure --------------------------------------------------------------
+
+    def fail(self, error: StorageError) -> None:
+        """Refuse writes from now on."""
+        if self.failure is None or self.failure is UNFINISHED:
+            self.failure = error
+        self.gate = True
+        self.scheduler.notify()
+
+    def recovered(self, error: StorageError | None) -> None:
+        """Forget a worker's error, now that its work has succeeded; not another worker's."""
+        if self.background_error is error:
+            self.background_error = None
+
+    @property
+    def pressure(self) -> Pressure:
+        """How far the background was behind when that was last looked at."""
+        return self.pace.pressure
+
+    def is_urgent(self) -> bool:
+        """Report whether writers wait for flush or compaction."""
+        return self.pace.pressure is Pressure.STOP
+
+    def is_overfull(self) -> bool:
+        """See `_pressure.is_overfull`."""
+        return is_overfull(self.state, self.options)
+
+    def log_is_long(self) -> bool:
+        """Report whether the next open would take long to read the log back."""
+        state = self.state
+        if state is None or self.closing or self.failure is not None:
+            return False
+        waiting = sum(memtable.bytes for memtable in state.memtables)
+        return waiting * CLOSING_SHARE >= self.options.memtable_bytes
+
+    def measure_pace(self) -> Pace:
+        """Compute how far the background is behind, now. Without side effects."""
+        return measure(self.state, self.options, prepared=self.prepared is not None)
+
+    def refresh_gate(self) -> None:
+        """Recompute how far the background is behind. Call after every change of state."""
+        pace = self.pace = self.measure_pace()
+        self.gate = (
+            pace.pressure is not Pressure.NONE
+            or self.failure is not None
+            or self.manifest is None
+            or self.closing
+            or self.held
+            or self.state is None
+            or self.reserve.spent
+        )
+        self.scheduler.notify()
+
+    def missing_file(self) -> str | None:
+        """See `LSMTree.missing_file`."""
+        if self.state is None or self.closing:
+            return None
+        used = self._paths_in_use()
+        try:
+            names = set(self.file_system.list_directory(self.directory))
+        except (FileNotFoundError, NotADirectoryError):
+            return self.directory
+        except OSError:
+            return None  # nothing is known; writes report a failing disk
+        # A file that a worker has retired meanwhile is not missing.
+        missing = {path for path in used if os.path.basename(path) not in names}
+        if missing and (missing := missing & self._paths_in_use()):
+            return min(missing)
+        with self.write_lock:  # the segment stays open
+            file = None if self.segment is None else self.segment.file
+            return file.path if isinstance(file, RealAppendFile) and file.is_unlinked() else None
+
+    def _paths_in_use(self) -> set[str]:
+        paths = {table.path for table in self.present().tables.by_number.values()}
+        paths.add(os.path.join(self.directory, CURRENT))
+        if (segment := self.segment) is not None:
+            paths.add(segment.file.path)
+        return paths
+
+    # -- the reserve -------------------------------------------------------------------------
+
+    def take_reserve(self) -> bool:
+        """Set the reserve aside, unless it is; return whether it is there."""
+        with self._reserve_lock:
+            return self.reserve.take()
+
+    def spend_reserve(self) -> bool:
+        """Give the reserve up, because the disk is full; return whether there was one."""
+        with self._reserve_lock:
+            spent = self.reserve.spend()
+        self.gate = True  # refuse puts: the freed space is for writes that free more
+        return spent
+
+    # -- the log ---------------------------------------------------------------------------
+
+    def create_segment(self) -> SegmentWriter:
+        """Create the next log segment, durable and known to the manifest.
+
+        A tree that has been busy since it was opened preallocates the whole segment. An append that
+        extends a file sometimes waits for the file system's journal. A tree that keeps values in
+        the log does not preallocate, because that slows each sync (187 MB/s without, 160 with).
+
+        Raises:
+            DiskFullError: There is no room.
+            StorageIOError: It could not be created.
+            TreeFailedError: The manifest could not be synced.
+        """
+        with self.manifest_lock:
+            manifest = self.manifest
+            assert manifest is not None
+            number = manifest.state.next_segment
+            manifest.state.next_segment += 1  # never reuse a number, even of a failed attempt
+            wants_room = self.rotations and not self.options.raw_values_in_log
+            room = self.options.memtable_bytes if wants_room else 0
+            with contextlib.ExitStack() as on_failure:
+                try:
+                    writer = SegmentWriter.create(self.options, self.directory, number, room)
+                    on_failure.callback(writer.file.close)
+                    self.file_system.sync_directory(self.directory)
+                except OSError as exc:
+                    path = segment_path(self.directory, number)
+                    with contextlib.suppress(OSError):
+                        self.file_system.unlink(path)
+                    raise translated(path, "create", exc) from exc
+                self._write_edit(ManifestEdit(segments=[Segment(number)]))
+                on_failure.pop_all()
+            return writer
+
+    def segment_length(self, number: int) -> int | None:
+        """Return how long a segment is that nothing is appended to any more; None: unknown."""
+        with self.manifest_lock:
+            assert self.manifest is not None
+            known = self.manifest.state.segments.get(number)
+            if known is not None and known.sealed is not None:
+                return known.sealed
+        with self.write_lock:
+            return next((w.file.size for w in self.unsynced if w.number == number), None)
+
+    # -- the manifest ----------------------------------------------------------------------
+
+    def new_table_path(self) -> tuple[int, str]:
+        """Allocate a number for a new table; return it with the path."""
+        with self.manifest_lock:
+            assert self.manifest is not None
+            number = self.manifest.state.next_table
+            self.manifest.state.next_table += 1
+        return number, table_path(self.directory, number)
+
+    def _write_edit(self, edit: ManifestEdit) -> None:
+        """Append an edit to the manifest and sync it. Under the manifest lock.
+
+        Raises:
+            DiskFullError: There is no room; nothing has changed.
+            TreeFailedError: The edit may or may not be on disk: the tree has failed.
+        """
+        manifest = self.manifest
+        assert manifest is not None
+        if self.failure is not None:
+            raise TreeFailedError(self.failure) from self.failure
+        path = manifest_path(self.directory, manifest.number)
+        try:
+            manifest.append(edit)
+        except OSError as exc:
+            error = translated(path, "append", exc)
+            if isinstance(error, DiskFullError):
+                raise error from exc
+            # The edit may have reached the disk whole: keep the files of both states.
+            self.fail(error)
+            raise TreeFailedError(error) from exc
+        try:
+            manifest.sync()
+            if manifest.wants_roll():
+                old = manifest.roll()
+                with contextlib.suppress(OSError):  # the next open removes it
+                    self.file_system.unlink(manifest_path(self.directory, old))
+        except OSError as exc:
+            # Both the old and the new state may be on the disk: keep the files of both.
+            error = translated(path, "sync", exc)
+            self.fail(error)
+            raise TreeFailedError(error) from exc
+
+    def install(
+        self,
+        make_edit: Callable[[Version], VersionEdit],
+        *,
+        flushed: MemTable | None = None,
+        release_compacting: bool = False,
+    ) -> None:
+        """Change the version: in the manifest first, then for readers.
+
+        Args:
+            make_edit: Returns the edit; called under the manifest lock with the present version.
+            flushed: The memtable whose content the edit puts into tables.
+            release_compacting: The running merge ends with this edit.
+
+        Raises:
+            DiskFullError, StorageIOError: Nothing has changed.
+            TreeFailedError: The manifest's sync failed; readers see the old version.
+        """
+        with self.manifest_lock:
+            manifest = self.manifest
+            assert manifest is not None
+            edit = make_edit(manifest.state.version)
+            dropped = [flushed.segment] if flushed is not None else []
+            self._write_edit(ManifestEdit(version=edit, dropped=dropped))
+            if release_compacting:
+                self.compacting = None
+            version = manifest.state.version
+            before = self.present().tables
+            tables = Tables(version, before, self.make_table)
+            with self.write_lock:
+                state = self.present()
+                frozen = tuple(table for table in state.frozen if table is not flushed)
+                if flushed is not None:
+                    self.history.keep(flushed)
+                self.state = TreeState(state.active, frozen, tables)
+                retired = [
+                    writer
+                    for writer in self.unsynced
+                    if flushed is not None and writer.number == flushed.segment
+                ]
+            kept = version.kept_segments()
+            moved = {meta.number for _, meta in edit.added}
+            for number in edit.removed:
+                if number not in moved:
+                    table = before.by_number[number]
+                    table.give_up()
+                    if table.kept is not None and table.kept.number not in kept:
+                        table.kept.give_up()
+        if flushed is not None:
+            self.commit.advance(flushed.last_sequence, lambda: self._retire(retired))
+            if flushed.segment not in kept:
+                with contextlib.suppress(OSError):  # the next open removes it
+                    self.file_system.unlink(segment_path(self.directory, flushed.segment))
+        self.refresh_gate()
+
+    def _retire(self, writers: list[SegmentWriter]) -> None:
+        """Close segments whose content is in tables. Under the sync lock."""
+        with self.write_lock:
+            self.unsynced = [writer for writer in self.unsynced if writer not in writers]
+        for writer in writers:
+            writer.file.close()
+
+    def remove_unwanted(self) -> None:
+        """Remove the files that were given up and that nobody reads any more."""
+        while not self.is_child:  # pragma: no branch - true only in a forked child: not measured
+            try:
+                path = self._unwanted.popleft()
+            except IndexError:
+                return
+            with contextlib.suppress(OSError):  # the next open removes it
+                self.file_system.unlink(path)

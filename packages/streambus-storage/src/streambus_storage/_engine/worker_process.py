@@ -1,0 +1,286 @@
+"""A helper process: flush and compaction in an interpreter of their own.
+
+Threads share one interpreter lock: while a flush sorts and encodes, an event loop in the same
+process waits for its turns. So large jobs go to a second process. It reads the frozen log segment,
+or the inputs of a merge, writes the tables and returns their descriptions. The tree alone changes
+the manifest, gives out the numbers of tables, and removes files.
+
+Rules:
+
+- The helper only helps. The helper may fail to start, die, find damage, or be unable to import the
+  key partitioner. The worker's thread then does the job, and raises any error.
+- It is started for the first large job, and ended when it has been idle for a while.
+- It ends with its tree, however that ends: its input ends then.
+- One job at a time, and only from one worker. A job may `begin` ahead of its `run`: it gets no
+  number for a table before that, so it leaves no file.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import pickle
+import select
+import subprocess
+import sys
+from dataclasses import replace
+from random import Random
+from typing import TYPE_CHECKING, Any
+
+from streambus_storage._compaction.worker_process_main import receive, send
+from streambus_storage._env.filesystem import RealFileSystem
+from streambus_storage._env.pacer import Cancelled
+from streambus_storage._env.scheduler import ThreadScheduler
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_storage._compaction.jobs import Job
+    from streambus_storage._engine.store import Store
+    from streambus_storage._manifest.version import TableMeta
+    from streambus_storage._options import Options
+
+IDLE_SECONDS = 10.0
+"""A helper that had nothing to do for so long is ended."""
+
+LEAST_ENTRIES = 8192
+"""Smaller jobs are not worth the way to another process: they take some ten milliseconds here.
+
+Entries, not bytes: what large values cost is system calls, which hold no interpreter lock.
+"""
+
+_POLL_MS = 50
+_EXIT_SECONDS = 5.0
+_BOOTSTRAP = """\
+import gc, os, signal, sys, time
+gc.disable()  # spares the imports a twentieth of their time
+sys.path[:] = sys.argv[1:]
+due = 0.0
+
+def offer(*_):
+    global due
+    if time.thread_time() >= due:
+        os.sched_yield()
+        due = time.thread_time() + 0.0005
+
+signal.signal(signal.SIGALRM, offer)
+signal.siginterrupt(signal.SIGALRM, False)
+signal.setitimer(signal.ITIMER_REAL, 0.0005, 0.0005)
+from streambus_storage._compaction.worker_process_main import main, take_over
+signal.setitimer(signal.ITIMER_REAL, 0)
+main(*take_over())
+"""
+"""Importing takes a core for a tenth of a second: it is offered meanwhile, as in `GivesWay`."""
+
+logger = logging.getLogger("streambus_storage")
+
+
+def portable(options: Options) -> Options:
+    """Return the options that a job needs: doors and filters stay with the tree."""
+    return replace(options, scheduler=None, randomness=Random(0), compaction_filter=None)  # noqa: S311 - not used
+
+
+def _absolute(import_path: list[str]) -> list[str]:
+    """Return where modules are looked for; the empty entry is the program's directory."""
+    try:
+        return [os.path.abspath(entry) for entry in import_path]
+    except FileNotFoundError:  # it is gone, and nothing can be found there
+        return [entry for entry in import_path if os.path.isabs(entry)]
+
+
+class Helper:
+    """The helper process of one worker. Not thread-safe, but for `abandon`."""
+
+    def __init__(self, store: Store, meanwhile: Callable[[], None] = lambda: None) -> None:
+        """``meanwhile`` is called when the helper has been given a job."""
+        self._store = store
+        self._meanwhile = meanwhile
+        self._process: subprocess.Popen[bytes] | None = None
+        self._unable = not (
+            store.options.helper_processes
+            and type(store.file_system) is RealFileSystem
+            and type(store.scheduler) is ThreadScheduler
+            and sys.executable
+            and not getattr(sys, "frozen", False)
+        )
+        self._begun: Job | None = None  # sent, and waiting for its `run`
+        self._used = 0.0  # when the last job ended
+        self._import_path = _absolute(sys.path)  # the program may change its directory
+
+    def takes(self, entries: int) -> bool:
+        """Report whether a job of so many entries should be given to `run`."""
+        return not self._unable and entries >= LEAST_ENTRIES
+
+    def warm_up(self) -> None:
+        """Start the helper ahead of a job that it `takes`: importing takes a tenth of a second."""
+        with contextlib.suppress(OSError):  # the job will find out
+            self._start()
+        self._used = self._store.scheduler.now()
+
+    def begin(self, job: Job) -> None:
+        """Let the helper start on a job that it `takes`; it is dropped if another is run first."""
+        if job == self._begun:
+            return
+        if self._begun is not None:
+            self._kill()
+        try:
+            request = pickle.dumps(job)
+        except Exception as exc:  # noqa: BLE001 - a key partitioner that is a lambda, say
+            self._give_up(f"its job cannot be sent: {exc!r}")
+            return
+        try:
+            send(self._start()[0], request)
+        except OSError as exc:
+            self._lose(exc)
+        else:
+            self._begun = job
+
+    def run(self, job: Job, cancelled: Callable[[], bool]) -> list[TableMeta] | None:
+        """Run a job in the helper process.
+
+        Returns:
+            The tables, as `TableBuilder.finish` does; None: the helper could not do it.
+
+        Raises:
+            OSError: The system refused, for instance because the disk is full.
+            Cancelled: ``cancelled`` returned True. After a failure no file of the job is left.
+        """
+        paths: list[str] = []
+        try:
+            built = self._converse(job, cancelled, paths)
+        except (Cancelled, OSError):
+            self._remove(paths)
+            raise
+        if built is None:
+            self._remove(paths)
+        self._used = self._store.scheduler.now()
+        return built
+
+    def _converse(
+        self, job: Job, cancelled: Callable[[], bool], paths: list[str]
+    ) -> list[TableMeta] | None:
+        """Send the job, give out numbers, and wait for the outcome."""
+        self.begin(job)
+        if self._begun is None:
+            return None
+        self._begun = None
+        try:
+            requests, answers = self._start()
+            self._meanwhile()
+            ready = select.poll()
+            ready.register(answers, select.POLLIN)
+            while True:
+                while not ready.poll(_POLL_MS):
+                    if cancelled():
+                        self._kill()
+                        raise Cancelled
+                kind, content = pickle.loads(receive(answers))  # noqa: S301 - from our own child
+                if kind != "number":
+                    break
+                number, path = self._store.new_table_path()
+                paths.append(path)
+                send(requests, pickle.dumps(number))
+        except (OSError, EOFError) as exc:
+            self._lose(exc)
+            return None
+        return self._outcome(kind, content)
+
+    def _outcome(self, kind: str, content: Any) -> list[TableMeta] | None:
+        if kind == "done":
+            tables: list[TableMeta] = content
+            return tables
+        if kind == "refused":
+            number, reason, filename = content
+            raise OSError(number, reason, filename)
+        if kind == "unable":
+            self._give_up(f"it cannot read its job: {content}")
+            return None
+        logger.info("a helper process failed, its job is done in this one: %s", content)
+        return None
+
+    def _lose(self, error: Exception) -> None:
+        self._kill()
+        self._give_up(f"it does not start, or died: {error!r}")
+
+    def _give_up(self, reason: str) -> None:
+        """Stop using the helper: this failure would repeat."""
+        self._unable = True
+        self.stop()
+        logger.info("no helper process, %s", reason)
+
+    def _start(self) -> tuple[int, int]:
+        """Return the conversation with the running helper, starting it if need be.
+
+        Raises:
+            OSError: It does not start.
+        """
+        process = self._process
+        if process is None:
+            # -P: the first imports must not find modules in the working directory.
+            command = [sys.executable, "-P", "-c", _BOOTSTRAP, *self._import_path]
+            process = self._process = subprocess.Popen(  # noqa: S603 - ourselves
+                command,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.DEVNULL,
+                bufsize=0,
+                process_group=0,  # a Ctrl-C at the terminal is for the tree's process
+            )
+        assert process.stdin is not None
+        assert process.stdout is not None
+        return process.stdin.fileno(), process.stdout.fileno()
+
+    def rest(self) -> float | None:
+        """End the helper if it was idle for long; return when to ask again, None: never."""
+        if self._process is None:
+            return None
+        left = self._used + IDLE_SECONDS - self._store.scheduler.now()
+        if left > 0:
+            return left
+        self.stop()
+        return None
+
+    def stop(self) -> None:
+        """End the helper, if there is one. No job is being run."""
+        if self._begun is not None:
+            self._kill()
+        process = self._process
+        if process is None:
+            return
+        assert process.stdin is not None
+        process.stdin.close()
+        try:
+            process.wait(_EXIT_SECONDS)
+        except subprocess.TimeoutExpired:
+            process.kill()
+        self._reap()
+
+    def _kill(self) -> None:
+        if self._process is not None:
+            self._process.kill()
+            self._reap()
+
+    def _reap(self) -> None:
+        process, self._process, self._begun = self._process, None, None
+        assert process is not None
+        process.wait()
+        for pipe in (process.stdin, process.stdout):
+            assert pipe is not None
+            pipe.close()
+
+    def abandon(self) -> None:  # pragma: no cover - in a forked child: not measured
+        """Forget the parent's helper in a forked child: it goes on, and is not ours to wait for."""
+        process, self._process = self._process, None
+        self._unable = True
+        if process is not None:
+            for pipe in (process.stdin, process.stdout):
+                if pipe is not None:
+                    pipe.close()
+            process.returncode = 0
+
+    def _remove(self, paths: list[str]) -> None:
+        """Remove partial files; the next open removes any that remain."""
+        for path in paths:
+            with contextlib.suppress(OSError):
+                os.unlink(path)

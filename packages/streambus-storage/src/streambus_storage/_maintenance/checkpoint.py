@@ -1,0 +1,117 @@
+"""Checkpoints: an independent copy of a tree that costs hard links, not bytes.
+
+The memtables are flushed first, so that a checkpoint is tables and a manifest only. It is built
+under a temporary name and renamed when everything in it is durable: a directory of the final
+name is whole.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+from typing import TYPE_CHECKING, Protocol
+
+from streambus_storage._env.directories import make_durable_directory
+from streambus_storage._env.filenames import (
+    CURRENT,
+    LOCK,
+    TEMPORARY,
+    segment_path,
+    sort_names,
+    table_path,
+)
+from streambus_storage._env.os_errors import translate
+from streambus_storage._manifest.format import ManifestState
+from streambus_storage._manifest.manifest import Manifest
+from streambus_storage.errors import InvalidArgumentError
+
+if TYPE_CHECKING:
+    from streambus_storage._engine.store import Store
+    from streambus_storage._env.filesystem import FileSystem
+
+COPY_BYTES = 1 << 20
+"""Piece in which a file is copied where it cannot be linked."""
+
+
+class Flushable(Protocol):
+    """The tree, as seen from here."""
+
+    def flush(self) -> None:
+        """Write all memtables to tables."""
+
+
+def write_checkpoint(tree: Flushable, store: Store, directory: str) -> None:
+    """See `LSMTree.checkpoint`."""
+    fs = store.file_system
+    if fs.exists(directory):
+        raise InvalidArgumentError(f"{directory}: exists already")
+    tree.flush()
+    tables = store.present().tables  # holding it keeps the files of its tables
+    temporary = directory + TEMPORARY
+    parent = os.path.dirname(os.path.abspath(directory))
+    with translate(directory, "checkpoint"):
+        if fs.exists(temporary):
+            if not _is_unfinished_checkpoint(fs.list_directory(temporary)):
+                raise InvalidArgumentError(f"{temporary}: exists, and a checkpoint needs the name")
+            _remove(fs, temporary)
+        make_durable_directory(fs, parent)
+        fs.make_directory(temporary)
+        try:
+            for number, table in tables.by_number.items():
+                _link_or_copy(fs, table.path, table_path(temporary, number))
+            kept = tables.version.kept_segments()
+            for number in kept:
+                source = segment_path(store.directory, number)
+                _link_or_copy(fs, source, segment_path(temporary, number))
+            state = ManifestState(
+                version=tables.version,
+                next_table=max(tables.by_number, default=0) + 1,
+                next_segment=max(kept, default=0) + 2,  # the gap tells a repair: all is flushed
+            )
+            Manifest(fs, temporary, 1, state).close()
+            fs.sync_directory(temporary)
+            fs.rename(temporary, directory)
+            fs.sync_directory(parent)
+        except BaseException:
+            with contextlib.suppress(OSError):
+                _remove(fs, temporary)
+            raise
+
+
+def _is_unfinished_checkpoint(names: list[str]) -> bool:
+    """Report whether a crash may have left these files. A tree that was opened has a LOCK."""
+    listing = sort_names([name for name in names if name != CURRENT + TEMPORARY])
+    return not (LOCK in names or listing.foreign or listing.temporary)
+
+
+def _link_or_copy(fs: FileSystem, source: str, target: str) -> None:
+    """Give a table a second name; copy it where that is another file system."""
+    try:
+        fs.link(source, target)
+    except OSError as exc:
+        if exc.errno not in (errno.EXDEV, errno.EPERM, errno.EMLINK, errno.ENOTSUP):
+            raise
+    else:
+        return
+    reader = fs.open_read(source)
+    try:
+        writer = fs.create(target)
+        try:
+            size, offset = reader.size(), 0
+            while offset < size:
+                data = reader.read(offset, min(COPY_BYTES, size - offset))
+                writer.append(data)
+                offset += len(data)
+            writer.sync()
+        finally:
+            writer.close()
+    finally:
+        reader.close()
+
+
+def _remove(fs: FileSystem, directory: str) -> None:
+    """Remove a flat directory."""
+    for name in fs.list_directory(directory):
+        fs.unlink(os.path.join(directory, name))
+    fs.remove_directory(directory)

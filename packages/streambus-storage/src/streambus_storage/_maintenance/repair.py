@@ -1,0 +1,416 @@
+"""`repair`: makes a damaged tree open again, and reports the losses.
+
+Rules:
+
+- Nothing that can be read is left out, and nothing is guessed without saying so.
+- All new files are written first; then one new manifest replaces the old one. A repair that is
+  interrupted leaves the tree as it was, or repaired.
+- Damaged files stay, under a name that ends in ``.damaged``. A missing file leaves an empty one of
+  such a name: the tree's owner recognises a repair by these names.
+- A file that the system refuses to open, for lack of rights for example, is not damaged. It ends
+  the repair. So does a file of an unknown format version. Neither changes the directory.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_storage._compaction.jobs import single_table, write_memtable
+from streambus_storage._engine.recovery import remove_orphans
+from streambus_storage._env.directories import as_path
+from streambus_storage._env.filenames import (
+    CURRENT,
+    DAMAGED,
+    Listing,
+    manifest_path,
+    segment_path,
+    sort_names,
+    table_path,
+)
+from streambus_storage._env.filesystem import check_platform
+from streambus_storage._env.locking import lock_directory
+from streambus_storage._env.open_files import OpenFiles
+from streambus_storage._env.os_errors import translate
+from streambus_storage._keys import successor
+from streambus_storage._maintenance.format_check import check_formats
+from streambus_storage._maintenance.verify import VerifyReport, verify_table
+from streambus_storage._manifest.format import ManifestState, Segment, decode_manifest
+from streambus_storage._manifest.manifest import Manifest, load, read_whole
+from streambus_storage._manifest.version import TableMeta, Version, VersionEdit
+from streambus_storage._memtable.range_tombstones import flatten
+from streambus_storage._options import Options
+from streambus_storage._sstable.builder import TableBuilder
+from streambus_storage._sstable.cache import BlockCache
+from streambus_storage._sstable.data_block import RawValue
+from streambus_storage._sstable.format import FOOTER_BYTES, decode_footer
+from streambus_storage._sstable.reader import Pending, Table
+from streambus_storage._value_log import LogPart
+from streambus_storage._wal.reader import RecoveryReport
+from streambus_storage._wal.salvage import salvage_log
+from streambus_storage.errors import CorruptionError, NotATreeError, StorageIOError
+
+if TYPE_CHECKING:
+    from streambus_storage._env.filesystem import FileSystem
+    from streambus_storage._sstable.data_block import Columns
+
+_DAMAGE_ERRNOS = frozenset(
+    (errno.ENOENT, errno.EIO, errno.EBADMSG, errno.ENODATA, getattr(errno, "EUCLEAN", errno.EIO))
+)
+"""The file is gone, its sectors are bad, or the file system found its own structures damaged."""
+
+
+class Loss(NamedTuple):
+    """Something that could not be read.
+
+    Attributes:
+        path: The file.
+        offset: In bytes.
+        lower: A lower bound of the lost keys; None if unknown.
+        upper: No key of it is greater; None: unknown.
+        entries: Number of lost entries, deletes included; None: unknown.
+        reason: A description of the damage.
+    """
+
+    path: str
+    offset: int
+    lower: bytes | None
+    upper: bytes | None
+    entries: int | None
+    reason: str
+
+
+@dataclass(slots=True)
+class RepairReport:
+    """The result of a repair. Truthy if nothing is lost.
+
+    Where entries are lost, older versions of the same keys may have reappeared, also of keys that
+    had been deleted.
+
+    Attributes:
+        tables: Tables that are sound.
+        rewritten: Tables of which only a part could be read.
+        log_entries: Writes that were taken over from the log.
+        guessed: The manifest could not be read. The age of tables was guessed by their numbers, and
+            deletes of ranges are lost. Check the data.
+        lost: The places that could not be read.
+        damaged: Names of the damaged files, which are kept for you to look at or remove.
+    """
+
+    tables: int = 0
+    rewritten: int = 0
+    log_entries: int = 0
+    guessed: bool = False
+    lost: list[Loss] = field(default_factory=list)
+    damaged: list[str] = field(default_factory=list)
+
+    def __bool__(self) -> bool:
+        return not (self.lost or self.guessed)
+
+
+def repair(path: str | os.PathLike[str], options: Options | None = None) -> RepairReport:
+    """Make a damaged tree open again with all that can be read. A sound one stays as it is.
+
+    Restore a checkpoint instead, if there is a recent one. Cost: reads every byte of the tree.
+
+    Args:
+        path: The directory.
+        options: The tree's options.
+
+    Raises:
+        InvalidTypeError, InvalidArgumentError: The path is not valid.
+        NotATreeError: The directory has no file of a tree.
+        LockedError: It is open for writing.
+        FormatVersionError: A file is of an unknown format. Nothing was changed.
+        StorageIOError, DiskFullError: The system refused. The tree is as it was, or repaired.
+    """
+    directory = as_path(path)
+    options = options or Options()
+    fs = options.file_system
+    check_platform(fs)
+    with translate(directory, "list"):
+        if not fs.exists(directory):
+            raise NotATreeError(directory, "there is no such directory")
+        listing = sort_names(fs.list_directory(directory))
+    if not (listing.has_current or listing.manifests or listing.tables or listing.segments):
+        raise NotATreeError(directory, "it holds no file of a tree")
+    lock = lock_directory(fs, directory)
+    try:
+        return _Repair(directory, options).run()
+    finally:
+        lock.release()
+
+
+class _Repair:
+    """One repair. The directory is locked."""
+
+    def __init__(self, directory: str, options: Options) -> None:
+        self._directory = directory
+        self._options = options
+        self._fs: FileSystem = options.file_system
+        self._report = RepairReport()
+        with translate(directory, "list"):
+            self._listing: Listing = sort_names(self._fs.list_directory(directory))
+        self._next_table = max(self._listing.tables, default=0) + 1
+        self._made: list[str] = []
+        self._damaged: dict[str, None] = {}  # paths, in the order in which they were found
+
+    def run(self) -> RepairReport:
+        """Read everything, write the missing files, and switch to the new manifest."""
+        check_formats(self._fs, self._directory, self._listing)
+        state = self._state()
+        self._next_table = max(self._next_table, state.next_table)
+        try:
+            with translate(self._directory, "repair"):
+                version = self._sound_version(state.version)
+                version = self._with_log(version, state)
+                for path in self._damaged:
+                    self._set_aside(path)
+                self._switch(version, state)
+        except BaseException:
+            for path in self._made:
+                with contextlib.suppress(OSError):
+                    self._fs.unlink(path)
+            raise
+        return self._report
+
+    def _state(self) -> ManifestState:
+        """Return the manifest's state, or reconstruct it from the files."""
+        try:
+            return load(self._fs, self._directory)[0]
+        except (CorruptionError, StorageIOError) as exc:
+            _raise_unless_damage(exc)
+            unreadable = exc.path
+        self._keep(unreadable)
+        if unreadable == os.path.join(self._directory, CURRENT):
+            state = self._only_manifest()
+            if state is not None:
+                return state
+            for number in self._listing.manifests:
+                self._keep(manifest_path(self._directory, number))
+        self._report.guessed = True
+        found: list[tuple[int, TableMeta]] = []
+        for number in self._listing.tables:
+            try:
+                found.append((0, self._described(number)))
+            except (CorruptionError, StorageIOError) as exc:
+                self._lose(exc, None, None, None)
+                self._keep(table_path(self._directory, number))
+        return ManifestState(version=Version().apply(VersionEdit(added=found)))
+
+    def _only_manifest(self) -> ManifestState | None:
+        """Return the state of the only manifest, if it is intact and all its files exist."""
+        listing = self._listing
+        if len(listing.manifests) != 1:
+            return None
+        [number] = listing.manifests
+        path = manifest_path(self._directory, number)
+        try:
+            state, _ = decode_manifest(read_whole(self._fs, path), number, path)
+        except (CorruptionError, StorageIOError) as exc:
+            _raise_unless_damage(exc)
+            return None
+        tables = {table.number for _, table in state.version.tables()}
+        is_current = tables <= set(listing.tables) and set(state.segments) <= set(listing.segments)
+        return state if is_current else None
+
+    def _described(self, number: int) -> TableMeta:
+        """Reconstruct a table's manifest entry."""
+        path = table_path(self._directory, number)
+        with translate(path, "read"):
+            file = self._fs.open_read(path)
+            try:
+                size = file.size()
+                begin = max(0, size - FOOTER_BYTES)
+                footer = decode_footer(file.read(begin, FOOTER_BYTES), path, begin)
+            finally:
+                file.close()
+        meta = TableMeta(number, size, footer.entries, footer.tombstones, b"", b"", 0)
+        table = self._table(meta)
+        upper = successor(table.index().last_keys[-1])
+        try:
+            lower = table.columns(0, keep=False).keys[0]
+        except CorruptionError:
+            lower = b""
+        return replace(meta, lower=lower, upper=upper, log=self._log_part(table))
+
+    def _log_part(self, table: Table) -> LogPart | None:
+        """Find a table's values in the log, from the references in its blocks."""
+        found: dict[int, int] = {}
+        for number in range(len(table.index().offsets)):
+            with contextlib.suppress(CorruptionError):  # `_salvage` will find it, too
+                for value in table.columns(number, keep=False).values:
+                    if type(value) is RawValue and value.segment:
+                        found[value.segment] = found.get(value.segment, 0) + value.length
+        if not found:
+            return None
+        segment, size = found.popitem()
+        length = 0
+        with contextlib.suppress(OSError):  # it is missing: `_salvage` will find that, too
+            file = self._fs.open_read(segment_path(self._directory, segment))
+            length = file.size()
+            file.close()
+        return LogPart(segment, length, size)
+
+    def _table(self, meta: TableMeta) -> Table:
+        return single_table(self._fs, self._directory, meta, BlockCache(0), OpenFiles(2))
+
+    # -- tables ------------------------------------------------------------------------------
+
+    def _sound_version(self, version: Version) -> Version:
+        """Return the version with what can be read of its damaged tables."""
+        edit = VersionEdit()
+        renumber = False  # a table of level 0 is younger than those of lesser numbers
+        for level, meta in sorted(version.tables(), key=lambda row: (row[0], row[1].number)):
+            try:
+                verify_table(self._table(meta), VerifyReport())
+            except (CorruptionError, StorageIOError) as exc:
+                _raise_unless_damage(exc)
+                edit.removed.append(meta.number)
+                edit.added += [(level, table) for table in self._salvage(meta)]
+                renumber = renumber or level == 0
+                continue
+            self._report.tables += 1
+            if renumber and level == 0:
+                edit.removed.append(meta.number)
+                edit.added.append((level, self._renumbered(meta)))
+        return version.apply(edit)
+
+    def _salvage(self, meta: TableMeta) -> list[TableMeta]:
+        """Write what can be read of a table into new ones."""
+        path = table_path(self._directory, meta.number)
+        self._keep(path)
+        table = self._table(meta)
+        try:
+            last_keys = table.index().last_keys
+        except (CorruptionError, StorageIOError) as exc:
+            self._lose(exc, meta.lower, meta.upper, meta.entries)
+            return []
+        builder = TableBuilder(self._fs, self._options, self._new_path, meta.clean, _no_tick)
+        before: bytes | None = None
+        for number, last in enumerate(last_keys):
+            lower = meta.lower if number == 0 else successor(last_keys[number - 1])
+            try:
+                block = table.columns(number, keep=False)
+            except (CorruptionError, StorageIOError) as exc:
+                self._lose(exc, lower, last, table.index().counts[number])
+                continue
+            keys, values = self._readable(table, block, before)
+            if keys:
+                before = keys[-1]
+                builder.add(keys, values)
+        self._report.rewritten += 1
+        return builder.finish()
+
+    def _readable(
+        self, table: Table, block: Columns, before: bytes | None
+    ) -> tuple[list[bytes], list[bytes | None]]:
+        """Return the entries of a block whose values can be read, in ascending order."""
+        keys: list[bytes] = []
+        values: list[bytes | None] = []
+        for key, value in zip(block.keys, block.values, strict=True):
+            if before is not None and key <= before:
+                continue
+            if value is not None and type(value) is not bytes:
+                try:
+                    value = Pending(table, value).read()
+                except (CorruptionError, StorageIOError) as exc:
+                    self._lose(exc, key, key, 1)
+                    self._keep(exc.path)
+                    continue
+            keys.append(key)
+            values.append(value)
+            before = key
+        return keys, values
+
+    def _renumbered(self, meta: TableMeta) -> TableMeta:
+        """Give a sound table a new number, by a hard link."""
+        number, path = self._new_path()
+        self._fs.link(table_path(self._directory, meta.number), path)
+        return replace(meta, number=number)
+
+    def _new_path(self) -> tuple[int, str]:
+        number = self._next_table
+        self._next_table += 1
+        path = table_path(self._directory, number)
+        self._made.append(path)
+        return number, path
+
+    # -- the end -----------------------------------------------------------------------------
+
+    def _with_log(self, version: Version, state: ManifestState) -> Version:
+        """Return the version with the writes of the log on top."""
+
+        def lose(exc: CorruptionError | StorageIOError) -> None:
+            self._lose(exc, None, None, None)
+            self._keep(exc.path)
+
+        if self._report.guessed:
+            # Flushes go in order. The flush of a kept segment is complete if the next segment is
+            # kept too, or is gone. Replaying it would put its values over newer ones.
+            kept, there = version.kept_segments(), set(self._listing.segments)
+            flushed = {n for n in kept if n < max(kept) or n + 1 not in there}
+            segments = [Segment(n) for n in self._listing.segments if n not in flushed]
+        else:
+            segments = [state.segments[number] for number in sorted(state.segments)]
+        log = salvage_log(self._fs, self._directory, segments, version.sequence, lose)
+        self._report.log_entries = log.entries
+        builder = TableBuilder(self._fs, self._options, self._new_path, log.last, _no_tick)
+        write_memtable(log.memtable, log.memtable.order.moment(), builder, _no_tick)
+        added = [(0, table) for table in builder.finish()]
+        deleted = flatten(log.memtable.intervals)
+        return version.apply(VersionEdit(added=added, deleted=deleted, sequence=log.last))
+
+    def _switch(self, version: Version, state: ManifestState) -> None:
+        """Make the new manifest the valid one, and remove what it does not name."""
+        listing = self._listing
+        fresh = ManifestState(
+            version=version,
+            next_table=self._next_table,
+            next_segment=max([state.next_segment - 1, *listing.segments]) + 1,
+        )
+        self._fs.sync_directory(self._directory)
+        self._made = []  # the new manifest may be valid after an error; else an open removes them
+        manifest = Manifest(self._fs, self._directory, max(listing.manifests, default=0) + 1, fresh)
+        manifest.close()
+        remove_orphans(self._fs, self._directory, listing, fresh, manifest.number, RecoveryReport())
+
+    def _keep(self, path: str) -> None:
+        """Note a damaged file. It is set aside only after every file has been read."""
+        self._damaged[path] = None
+
+    def _set_aside(self, path: str) -> None:
+        """Give a damaged file a name under which it stays; else make an empty file of that name."""
+        name = path + DAMAGED
+        try:
+            self._fs.link(path, name)
+        except OSError:  # it is missing, or has the name already
+            with contextlib.suppress(OSError):
+                self._fs.create(name).close()
+        else:
+            self._report.damaged.append(os.path.basename(name))
+
+    def _lose(
+        self,
+        exc: CorruptionError | StorageIOError,
+        lower: bytes | None,
+        upper: bytes | None,
+        entries: int | None,
+    ) -> None:
+        _raise_unless_damage(exc)
+        offset = exc.offset if isinstance(exc, CorruptionError) else 0
+        reason = exc.reason if isinstance(exc, CorruptionError) else str(exc)
+        self._report.lost.append(Loss(exc.path, offset, lower, upper, entries, reason))
+
+
+def _raise_unless_damage(error: CorruptionError | StorageIOError) -> None:
+    """Raise an error that says nothing about the file's content: a repair would drop sound data."""
+    if isinstance(error, StorageIOError) and error.errno not in _DAMAGE_ERRNOS:
+        raise error
+
+
+def _no_tick(size: int) -> None:
+    """Do not pause: nothing else runs during a repair."""

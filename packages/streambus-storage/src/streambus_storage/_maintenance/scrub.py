@@ -1,0 +1,161 @@
+"""Scrubbing: tables are read from the disk and checked, a block at a time.
+
+Unlike `_verify`, which reads all at once, this is for a tree that serves: its caller decides when
+the next block is read. Damage comes with the keys that it makes unreadable. A caller that has their
+values from elsewhere writes, in one batch, a delete of that range and the values. From then on
+nobody reads the damaged block, merges included, and it goes with the next merge.
+
+One bad sector often hits several blocks or values. They are reported as one damage, so that the
+table's entries before and after a damaged range are readable.
+"""
+
+from __future__ import annotations
+
+from itertools import groupby
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_storage._keys import successor
+from streambus_storage._memtable.range_tombstones import covers, flatten, inside, union
+from streambus_storage._sstable.data_block import RawValue
+from streambus_storage.errors import CorruptionError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from streambus_storage._engine.store import Store
+    from streambus_storage._memtable.range_tombstones import Range
+    from streambus_storage._sstable.data_block import Columns
+    from streambus_storage._sstable.reader import Table
+
+
+class Damage(NamedTuple):
+    """A corrupt place on the disk, and the keys that it makes unreadable.
+
+    Attributes:
+        path: The file.
+        offset: In bytes.
+        start: The first key that may be lost.
+        stop: The end of the lost range, exclusive.
+        reason: A description of the damage.
+    """
+
+    path: str
+    offset: int
+    start: bytes
+    stop: bytes
+    reason: str
+
+
+class Scrubbed(NamedTuple):
+    """One step of a scrubbing.
+
+    Attributes:
+        size_bytes: How much was read.
+        damage: The damage that was found, or None.
+    """
+
+    size_bytes: int
+    damage: Damage | None
+
+
+def scrub_store(store: Store) -> Iterator[Scrubbed]:
+    """See `LSMTree.scrub`."""
+    for number in list(store.present().tables.by_number):
+        table = store.present().tables.by_number.get(number)
+        if table is None:  # it was merged meanwhile, by which it was read
+            continue
+        for is_sound, steps in groupby(_steps(store, table), _is_sound):
+            if is_sound:
+                yield from steps
+            else:
+                yield Scrubbed(0, _joined(_damages(steps)))
+
+
+def locate_damage(store: Store, error: CorruptionError) -> Damage | None:
+    """See `LSMTree.locate_damage`."""
+    first: Damage | None = None
+    for table in store.present().tables.by_number.values():
+        if table.path != error.path and not (table.kept and table.kept.path == error.path):
+            continue
+        for _, steps in groupby(_steps(store, table), _is_sound):
+            if adjacent := _damages(steps):
+                if any((each.path, each.offset) == (error.path, error.offset) for each in adjacent):
+                    return _joined(adjacent)
+                first = first or _joined(adjacent)
+    return first
+
+
+def _is_sound(step: Scrubbed) -> bool:
+    return step.damage is None
+
+
+def _damages(steps: Iterable[Scrubbed]) -> list[Damage]:
+    return [step.damage for step in steps if step.damage is not None]
+
+
+def _joined(adjacent: list[Damage]) -> Damage:
+    return adjacent[0]._replace(stop=adjacent[-1].stop)
+
+
+def _steps(store: Store, table: Table) -> Iterator[Scrubbed]:
+    """Read a table in key order. A sound step lies between two damaged places that are apart."""
+    lower, upper = table.meta.lower, table.meta.upper
+    try:
+        size_bytes = table.check_frame()
+        index = table.index()
+    except CorruptionError as error:
+        if not covers(_hidden(store, table), lower, upper):
+            yield _damaged(error, lower, upper)
+        return
+    yield Scrubbed(size_bytes, None)
+    for number, last in enumerate(index.last_keys):
+        start = lower if number == 0 else successor(index.last_keys[number - 1])
+        stop = successor(last)
+        hidden = _hidden(store, table)
+        if covers(hidden, start, stop):
+            continue
+        try:
+            block, size_bytes = table.read_block(number)
+        except CorruptionError as error:
+            yield _damaged(error, start, stop)
+        else:
+            yield from _value_steps(table, block, size_bytes, hidden)
+
+
+def _value_steps(
+    table: Table, block: Columns, size_bytes: int, hidden: list[Range]
+) -> Iterator[Scrubbed]:
+    """Read the raw values of a sound block of ``size_bytes``, except the ``hidden`` ones."""
+    if RawValue not in map(type, block.values):
+        yield Scrubbed(size_bytes, None)
+        return
+    has_sound = False  # a readable entry has come since the last step
+    for key, value in zip(block.keys, block.values, strict=True):
+        if value is None or inside(hidden, key):
+            continue
+        try:
+            size_bytes += len(table.read_raw(value)) if type(value) is RawValue else 0
+        except CorruptionError as error:
+            if has_sound:
+                yield Scrubbed(size_bytes, None)
+            yield _damaged(error, key, successor(key))
+            size_bytes, has_sound = 0, False
+        else:
+            has_sound = True
+    if has_sound:
+        yield Scrubbed(size_bytes, None)
+
+
+def _damaged(error: CorruptionError, start: bytes, stop: bytes) -> Scrubbed:
+    return Scrubbed(0, Damage(error.path, error.offset, start, stop, error.reason))
+
+
+def _hidden(store: Store, table: Table) -> list[Range]:
+    """The ranges of a table that nobody reads, because they were deleted or merged since."""
+    state = store.present()
+    if table.number not in state.tables.by_number:
+        return [(table.meta.lower, table.meta.upper)]
+    hidden = state.tables.holes.get(table.number, [])
+    for memtable in state.memtables:
+        hidden = union(hidden, flatten(memtable.intervals))
+    return hidden

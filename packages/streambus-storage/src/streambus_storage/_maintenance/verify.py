@@ -1,0 +1,99 @@
+"""Verification: every block of every table is read, checked, and compared with its index."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_storage._sstable.data_block import RawValue
+from streambus_storage.errors import CorruptionError, FormatVersionError, StorageIOError
+
+if TYPE_CHECKING:
+    from streambus_storage._engine.store import Store
+    from streambus_storage._sstable.reader import Table
+
+
+class Problem(NamedTuple):
+    """One damaged place.
+
+    Attributes:
+        path: The file.
+        offset: In bytes.
+        reason: A description of the damage.
+    """
+
+    path: str
+    offset: int
+    reason: str
+
+
+@dataclass(slots=True)
+class VerifyReport:
+    """The result of a verification. Truthy when nothing is wrong.
+
+    Attributes:
+        tables: Tables read.
+        blocks: Data blocks read.
+        entries: Entries in them.
+        bytes: Size of the files.
+        problems: Damaged places, at most one for each table.
+    """
+
+    tables: int = 0
+    blocks: int = 0
+    entries: int = 0
+    bytes: int = 0
+    problems: list[Problem] = field(default_factory=list)
+
+    def __bool__(self) -> bool:
+        return not self.problems
+
+
+def verify_store(store: Store) -> VerifyReport:
+    """See `LSMTree.verify`."""
+    report = VerifyReport()
+    for table in store.present().tables.by_number.values():
+        store.check_open()
+        report.tables += 1
+        report.bytes += table.meta.weight
+        try:
+            verify_table(table, report)
+        except (CorruptionError, FormatVersionError, StorageIOError) as exc:
+            offset = exc.offset if isinstance(exc, CorruptionError) else 0
+            reason = exc.reason if isinstance(exc, CorruptionError) else str(exc)
+            report.problems.append(Problem(exc.path, offset, reason))
+    return report
+
+
+def verify_table(table: Table, report: VerifyReport) -> None:
+    """Read one table from the disk, also what the cache holds of it.
+
+    Raises:
+        CorruptionError: A block is damaged, out of order, or inconsistent with the index or the
+            manifest.
+        StorageIOError: It cannot be read.
+    """
+    table.check_frame()
+    index = table.index()
+    bloom = table.filter()
+    before: bytes | None = None
+    entries = tombstones = 0
+    for number, offset in enumerate(index.offsets):
+        block, _ = table.read_block(number)
+        report.blocks += 1
+        report.entries += len(block.keys)
+        entries += len(block.keys)
+        tombstones += block.values.count(None)
+        for key in block.keys:
+            if before is not None and key <= before:
+                raise CorruptionError(table.path, offset, f"key {key!r} is out of order")
+            if bloom is not None and not bloom.may_hold(key):
+                raise CorruptionError(table.path, offset, f"the filter does not know {key!r}")
+            before = key
+        for value in block.values:
+            if type(value) is RawValue:
+                table.read_raw(value)
+        if number == 0 and block.keys[0] != table.meta.lower:
+            raise CorruptionError(table.path, offset, "the first key is not that of the manifest")
+    if (entries, tombstones) != (table.meta.entries, table.meta.tombstones):
+        raise CorruptionError(table.path, 0, "the number of entries is not that of the manifest")

@@ -1,0 +1,210 @@
+"""The manifest on disk: appended edits, and the atomic switch to a new one.
+
+Order of a switch: write and sync the new manifest, sync the directory (its name), write and
+sync CURRENT.tmp, rename it to CURRENT, sync the directory again. Before the rename is durable
+the old manifest is valid, after it the new one.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+from streambus_storage._env.filenames import CURRENT, TEMPORARY, manifest_path
+from streambus_storage._env.os_errors import translate
+from streambus_storage._manifest.format import (
+    MANIFEST_VERSION,
+    ManifestEdit,
+    ManifestState,
+    apply_edits,
+    decode_current,
+    decode_manifest,
+    encode_current,
+    encode_edit,
+    encode_manifest_header,
+)
+from streambus_storage.errors import CorruptionError
+
+if TYPE_CHECKING:
+    from streambus_storage._env.filesystem import AppendFile, FileSystem
+
+ROLL_BYTES = 4 << 20
+"""A manifest that has grown past this, and to twice its beginning, is replaced by a new one."""
+
+FILE_BYTES_MAX = 1 << 31
+"""No manifest is longer."""
+
+
+class Manifest:
+    """A manifest that is appended to. Guarded by the tree's manifest lock.
+
+    Attributes:
+        number: The manifest's number.
+        state: The state that results from its edits.
+    """
+
+    def __init__(
+        self,
+        file_system: FileSystem,
+        directory: str,
+        number: int,
+        state: ManifestState,
+        *,
+        values_in_log: bool = False,
+    ) -> None:
+        """Write a new manifest for ``state`` and make it the valid one.
+
+        ``values_in_log``: Edits may bring tables with values in the log (`MANIFEST_VERSION`).
+
+        Raises:
+            OSError: That failed; either the previous manifest or this one is valid.
+        """
+        self.number = number
+        self.state = state
+        self._file_system = file_system
+        self._directory = directory
+        self._values_in_log = values_in_log
+        self._file = self._write(number)
+        self._first_bytes = self._file.size
+
+    def _write(self, number: int) -> AppendFile:
+        """Write a manifest with the present state and switch CURRENT to it."""
+        fs, directory = self._file_system, self._directory
+        file = fs.create(manifest_path(directory, number))
+        try:
+            in_log = any(table.log is not None for _, table in self.state.version.tables())
+            version = MANIFEST_VERSION if self._values_in_log or in_log else 1
+            head = encode_manifest_header(number, version)
+            file.append(head + encode_edit(self.state.whole(), number))
+            file.sync()
+            fs.sync_directory(directory)
+            temporary = os.path.join(directory, CURRENT + TEMPORARY)
+            if fs.exists(temporary):
+                fs.unlink(temporary)
+            current = fs.create(temporary)
+            try:
+                current.append(encode_current(number))
+                current.sync()
+            finally:
+                current.close()
+            fs.rename(temporary, os.path.join(directory, CURRENT))
+            fs.sync_directory(directory)
+        except BaseException:
+            file.close()
+            raise
+        return file
+
+    def append(self, edit: ManifestEdit) -> None:
+        """Write an edit down, without a sync, and carry it out in `state`.
+
+        Raises:
+            OSError: It was not written; nothing has changed.
+            VersionError: It does not fit; nothing was written.
+        """
+        edit.next_table = max(edit.next_table, self.state.next_table)
+        edit.next_segment = max(edit.next_segment, self.state.next_segment)
+        following = ManifestState(
+            self.state.version,
+            dict(self.state.segments),
+            self.state.next_table,
+            self.state.next_segment,
+        )
+        following.apply(edit)
+        self._file.append(encode_edit(edit, self.number))
+        self.state = following
+
+    def sync(self) -> None:
+        """Make the appended edits durable.
+
+        Raises:
+            OSError: It failed, which is final: the state on disk is unknown.
+        """
+        self._file.sync()
+
+    def wants_roll(self) -> bool:
+        """Report whether the manifest has grown enough to be replaced."""
+        return self._file.size > max(ROLL_BYTES, 2 * self._first_bytes)
+
+    def roll(self) -> int:
+        """Replace the manifest by a new one with the same state; return the old one's number.
+
+        Raises:
+            OSError: It failed; which one is valid is unknown.
+        """
+        old, old_number = self._file, self.number
+        file = self._write(old_number + 1)
+        old.close()
+        self._file, self.number, self._first_bytes = file, old_number + 1, file.size
+        return old_number
+
+    def close(self) -> None:
+        """Close the file. Does not sync."""
+        self._file.close()
+
+
+def read_whole(file_system: FileSystem, path: str, bytes_max: int = FILE_BYTES_MAX) -> bytes:
+    """Read a file.
+
+    Raises:
+        CorruptionError: It is longer than ``bytes_max``.
+        StorageIOError: It is missing, or cannot be read.
+    """
+    with translate(path, "open"):
+        file = file_system.open_read(path)
+    try:
+        with translate(path, "read"):
+            size = file.size()
+            if size > bytes_max:
+                raise CorruptionError(path, bytes_max, f"{size} bytes long: too long")
+            return file.read(0, size)
+    finally:
+        file.close()
+
+
+class ManifestReader:
+    """Reads the valid manifest of a directory again and again, and each edit of it once.
+
+    Attributes:
+        place: Number of the manifest, and where the edits that were read end in it.
+    """
+
+    def __init__(self, file_system: FileSystem, directory: str) -> None:
+        self._file_system = file_system
+        self._directory = directory
+        self._state = ManifestState()
+        self.place = 0, 0
+
+    def read(self) -> ManifestState:
+        """Return the present state: the next call may change it.
+
+        Raises:
+            CorruptionError: CURRENT or the manifest are damaged, or the manifest is missing.
+            FormatVersionError: The manifest is of a later format.
+            StorageIOError: They cannot be read.
+        """
+        fs = self._file_system
+        current = os.path.join(self._directory, CURRENT)
+        number = decode_current(read_whole(fs, current, 4096), current)
+        path = manifest_path(self._directory, number)
+        (known, offset), self.place = self.place, (0, 0)  # it is read whole after a failure
+        if not fs.exists(path):
+            raise CorruptionError(path, 0, "the manifest that CURRENT names is missing")
+        data = read_whole(fs, path)
+        if number == known:
+            offset = apply_edits(self._state, data, offset, number, path)
+        else:
+            self._state, offset = decode_manifest(data, number, path)
+        self.place = number, offset
+        return self._state
+
+
+def load(file_system: FileSystem, directory: str) -> tuple[ManifestState, int]:
+    """Read the valid manifest of a directory that has a CURRENT; return (state, number).
+
+    Raises:
+        CorruptionError: CURRENT or the manifest are damaged, or the manifest is missing.
+        FormatVersionError: The manifest is of a later format.
+        StorageIOError: They cannot be read.
+    """
+    reader = ManifestReader(file_system, directory)
+    return reader.read(), reader.place[0]

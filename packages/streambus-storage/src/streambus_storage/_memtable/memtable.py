@@ -1,0 +1,252 @@
+"""The memtable: the writes that are not yet in a table.
+
+Theory of operation: a dict holds the newest version of each key. So a write costs a dict store,
+whatever the order of the keys. Order is made late and in bulk, see `_key_order`.
+(Measured side by side, random keys: a SortedDict insert 3.0 µs, a dict store with sorting in runs
+0.6 µs.)
+
+Rules:
+
+- A version that a live snapshot may see is kept in a chain behind the newer one; all others
+  are dropped when they are overwritten. The caller says how new the newest snapshot is.
+- A sequence number only orders a write against views, range deletes and `places`. Until the first
+  of them sets `is_numbered`, writes store their values bare. A bare value counts as the memtable's
+  first write: newer than all earlier memtables, and older than all that has a number.
+- Range deletes are an immutable `Intervals`, replaced as a whole **after** the points of the same
+  batch are in. A reader that takes the intervals first and the dict second sees each key either
+  before or after the batch.
+- Writing is guarded by the tree's write lock; `newest`, `at` and `slices` are not.
+- A signal's handler may raise wherever something is called, in the middle of a method, too. So
+  related fields are changed by operators alone, after all calls.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from streambus_storage._memtable.key_order import RUN_KEYS, KeyOrder
+from streambus_storage._memtable.range_tombstones import Intervals
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from streambus_storage._env.deferred_free import Remains
+    from streambus_storage._memtable.key_order import Moment
+
+ENTRY_OVERHEAD_BYTES = 200
+"""Python's overhead for an entry: two bytes headers (66), `NUMBER_BYTES`, dict and list slots."""
+
+NUMBER_BYTES = 88
+"""The part of that overhead that a bare value saves: the tuple (56) and its number (32)."""
+
+BARE_OVERHEAD_BYTES = ENTRY_OVERHEAD_BYTES - NUMBER_BYTES
+
+RANGE_OVERHEAD_BYTES = 16_384
+"""The size charged for a range delete: high, so that a memtable never holds many thousands."""
+
+Entry = tuple[Any, ...]
+"""(sequence, value) or (sequence, value, older entry); a None value is a delete."""
+
+Stored = Entry | bytes
+"""An entry, or a bare value: see the module's rules."""
+
+
+class MemTable:
+    """The newest writes of a tree, in memory.
+
+    Attributes:
+        segment: Number of the log segment that holds the same writes.
+        first_sequence: First sequence number that belongs here.
+        last_sequence: Last one written, or ``first_sequence - 1``.
+        bytes: Approximate memory held.
+        intervals: Range deletes.
+        entries: Newest version of each key.
+        is_numbered: All further writes keep their sequence numbers; see the module's rules.
+        order: The order of the keys.
+        places: For some keys the sequence number of a version whose value may stay in the log, and
+            where it begins in the segment.
+        remains: Where the entries are left at the end; None: they are freed at once.
+    """
+
+    __slots__ = (
+        "_numbered_count",
+        "_range_deletes",
+        "bytes",
+        "entries",
+        "first_sequence",
+        "intervals",
+        "is_numbered",
+        "last_sequence",
+        "order",
+        "places",
+        "remains",
+        "segment",
+    )
+
+    def __init__(self, segment: int, first_sequence: int) -> None:
+        self.remains: Remains | None = None
+        self.segment = segment
+        self.first_sequence = first_sequence
+        self.last_sequence = first_sequence - 1
+        self.bytes = 0
+        self.intervals = Intervals()
+        self.entries: dict[bytes, Stored] = {}
+        self.is_numbered = False
+        self._numbered_count = 0
+        self._range_deletes = 0
+        self.places: dict[bytes, tuple[int, int]] = {}
+        self.order = KeyOrder(self.entries)
+
+    def __del__(self) -> None:
+        """Leave the entries to be freed in slices."""
+        remains = getattr(self, "remains", None)  # none where `__init__` was interrupted
+        if remains is not None:
+            remains.leave(self.entries)
+
+    @property
+    def user_bytes(self) -> int:
+        """Bytes of keys and values written, overwritten ones too (a batch counts as encoded)."""
+        operations = self.last_sequence - self.first_sequence + 1
+        ranges = self._range_deletes
+        return (
+            self.bytes
+            - BARE_OVERHEAD_BYTES * (operations - ranges)
+            - NUMBER_BYTES * self._numbered_count
+            - RANGE_OVERHEAD_BYTES * ranges
+        )
+
+    def put(self, sequence: int, key: bytes, value: bytes | None, snapshot: int) -> None:
+        """Store one version; ``snapshot`` is the newest live snapshot's sequence, or -1."""
+        self.last_sequence = sequence  # before the entry: see `slices`
+        entries = self.entries
+        if value and not self.is_numbered:
+            size = len(key) + len(value) + BARE_OVERHEAD_BYTES
+            entries[key] = value
+        else:
+            size = len(key) + len(value or b"") + ENTRY_OVERHEAD_BYTES
+            if key in entries:
+                entries[key] = _over(self.numbered(entries[key]), sequence, value, snapshot)
+            else:
+                entries[key] = (sequence, value)
+            self._numbered_count += 1
+        self.bytes += size
+        if len(entries) - self.order.ordered >= RUN_KEYS:
+            self.order.seal()
+
+    def put_columns(
+        self, sequence: int, keys: list[bytes], values: list[bytes | None], size: int, snapshot: int
+    ) -> None:
+        """Store a version for each key, consecutive sequence numbers; ``size``: encoded bytes."""
+        entries, count = self.entries, len(keys)
+        fresh: Any
+        if not self.is_numbered and all(values):
+            fresh, numbered_count = zip(keys, values, strict=True), 0
+        else:
+            fresh, numbered_count = {}, count
+            if entries.keys().isdisjoint(keys):
+                versions = zip(range(sequence, sequence + count), values, strict=True)
+                fresh = dict(zip(keys, versions, strict=True))
+            if len(fresh) < count:  # older versions matter
+                for key, value in zip(keys, values, strict=True):
+                    self.put(sequence, key, value, snapshot)
+                    sequence += 1
+                return
+        self.last_sequence = sequence + count - 1  # before the entries: see `slices`
+        entries |= fresh
+        self.bytes += size + BARE_OVERHEAD_BYTES * count + NUMBER_BYTES * numbered_count
+        self._numbered_count += numbered_count
+        if len(entries) - self.order.ordered >= RUN_KEYS:
+            self.order.seal()
+
+    def delete_range(self, sequence: int, start: bytes, stop: bytes) -> None:
+        """Delete the writes older than ``sequence`` in [start, stop)."""
+        self.is_numbered = True
+        self.intervals = self.intervals.add(start, stop, sequence)
+        self.bytes += len(start) + len(stop) + RANGE_OVERHEAD_BYTES
+        self._range_deletes += 1
+        self.last_sequence = max(self.last_sequence, sequence)
+
+    def numbered(self, stored: Stored) -> Entry:
+        """Return a stored value or entry as an entry."""
+        return (self.first_sequence, stored) if isinstance(stored, bytes) else stored
+
+    def entry(self, key: bytes) -> Entry | None:
+        """Return the newest version of ``key``, whatever range deletes say; None: there is none."""
+        stored = self.entries.get(key)
+        return None if stored is None else self.numbered(stored)
+
+    def newest(self, key: bytes) -> tuple[bool, bytes | None]:
+        """Return (known, value) of the newest version; (True, None): deleted here.
+
+        Lock-free: see the module's rules for the order of the two reads.
+        """
+        intervals = self.intervals
+        entry = self.entry(key)
+        if intervals.starts:
+            deleted = intervals.at(key)
+            if deleted > (-1 if entry is None else entry[0]):
+                return True, None
+        if entry is None:
+            return False, None
+        return True, entry[1]
+
+    def at(self, key: bytes, sequence: int, intervals: Intervals) -> tuple[bool, bytes | None]:
+        """Return (known, value) as of ``sequence``, under the range deletes of that time."""
+        entry = self.entry(key)
+        while entry is not None and entry[0] > sequence:
+            entry = entry[2] if len(entry) == 3 else None
+        if intervals.starts and intervals.at(key) > (-1 if entry is None else entry[0]):
+            return True, None
+        if entry is None:
+            return False, None
+        return True, entry[1]
+
+    def slices(
+        self,
+        moment: Moment,
+        sequence: int,
+        intervals: Intervals,
+        start: bytes,
+        stop: bytes,
+        count: int,
+        *,
+        reverse: bool = False,
+    ) -> Iterator[tuple[list[bytes], list[bytes | None]]]:
+        """Yield (keys, values) of [start, stop) as of ``sequence``, in slices as `KeyOrder` does.
+
+        ``moment`` is what ``order`` returned for that time. Deleted keys come with value None;
+        keys unknown at ``sequence`` do not come.
+        """
+        for keys in self.order.slices(moment, start, stop, count, reverse=reverse):
+            found = list(map(self.entries.__getitem__, keys))
+            # Writers raise last_sequence before they store: if it is still low, nothing in
+            # ``found`` is too new.
+            if self.last_sequence <= sequence and not intervals.starts:
+                yield keys, values_of(found)
+                continue
+            values: list[bytes | None] = []
+            known: list[bytes] = []
+            for key, newest in zip(keys, found, strict=True):
+                entry: Entry | None = self.numbered(newest)
+                while entry is not None and entry[0] > sequence:
+                    entry = entry[2] if len(entry) == 3 else None
+                if entry is None:
+                    continue
+                known.append(key)
+                values.append(None if intervals and intervals.at(key) > entry[0] else entry[1])
+            if known:
+                yield known, values
+
+
+def values_of(found: Iterable[Stored]) -> list[Any]:
+    """Return the newest value of each; None for a delete."""
+    return [stored if type(stored) is bytes else stored[1] for stored in found]
+
+
+def _over(old: Entry, sequence: int, value: bytes | None, snapshot: int) -> Entry:
+    """Return the entry that replaces ``old``, keeping what the newest snapshot may see."""
+    if old[0] <= snapshot:
+        return (sequence, value, old)
+    if len(old) == 3:
+        return (sequence, value, old[2])
+    return (sequence, value)

@@ -1,0 +1,172 @@
+"""`Cursor`: a place among the entries of one moment, moved in both directions."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from typing import TYPE_CHECKING, Any
+
+from streambus_storage._keys import as_bound, successor
+from streambus_storage._read.scan import live
+from streambus_storage._read.view import resolve
+from streambus_storage.errors import ClosedError, NotFoundError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_storage._env.filesystem import Buffer
+    from streambus_storage._merge import Slice
+    from streambus_storage._read.scan import Capture
+
+
+class Cursor:
+    """Moves over the entries of a range, as they were when it was made. For one thread at a time.
+
+    Each movement returns whether there is an entry. A new cursor stands before the first entry.
+    Moving past either end leaves the cursor just outside that end. Close it, or use it as a context
+    manager: like a snapshot, it keeps memtables and table files.
+    """
+
+    __slots__ = (
+        "_ahead",
+        "_at",
+        "_behind",
+        "_capture",
+        "_gap",
+        "_high",
+        "_keys",
+        "_low",
+        "_skip",
+        "_values",
+    )
+
+    def __init__(self, capture: Capture, low: bytes, high: bytes, skip: int) -> None:
+        """Use `LSMTree.cursor`."""
+        self._capture = capture
+        self._low = low
+        self._high = high
+        self._skip = skip
+        self._keys: list[bytes] = []  # the slice at hand; empty: between two entries, at `_gap`
+        self._values: list[Any] = []
+        self._at = 0
+        self._gap = low
+        self._ahead: Iterator[Slice] | None = None  # slices behind the one at hand
+        self._behind: Iterator[Slice] | None = None  # slices before it, in descending order
+
+    def __enter__(self) -> Cursor:
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Release the cursor's memory and files. Closing twice does nothing."""
+        self._leave(self._low)
+        self._capture.release.now()
+
+    def __bool__(self) -> bool:
+        """Whether the cursor is at an entry."""
+        return bool(self._keys)
+
+    @property
+    def key(self) -> bytes:
+        """The key of the entry.
+
+        Raises:
+            NotFoundError: The cursor is at no entry.
+        """
+        if not self._keys:
+            raise NotFoundError("the cursor is at no entry")
+        return self._keys[self._at][self._skip :]
+
+    @property
+    def value(self) -> bytes:
+        """The value of the entry. A large one is read now, each time.
+
+        Raises:
+            NotFoundError: The cursor is at no entry.
+            ClosedError: The tree was closed.
+            CorruptionError, StorageIOError: It cannot be read.
+        """
+        if not self._keys:
+            raise NotFoundError("the cursor is at no entry")
+        self._capture.check()
+        value: bytes = resolve(self._values[self._at])
+        return value
+
+    def first(self) -> bool:
+        """Go to the least key. Raises as `next`."""
+        self._leave(self._low)
+        return self.next()
+
+    def last(self) -> bool:
+        """Go to the greatest key. Raises as `next`."""
+        self._leave(self._high)
+        return self.prev()
+
+    def seek(self, key: Buffer) -> bool:
+        """Go to the least key that is not less than ``key``. Where there is none: behind the last.
+
+        Raises as `next`, and InvalidTypeError: The key is not bytes-like.
+        """
+        wanted = as_bound(self._low[: self._skip] + as_bound(key))
+        if self._keys and self._keys[0] <= wanted <= self._keys[-1]:
+            self._at = bisect_left(self._keys, wanted)
+            return True
+        self._leave(min(max(wanted, self._low), self._high))
+        return self.next()
+
+    def next(self) -> bool:
+        """Go to the next key.
+
+        Raises:
+            ClosedError: The cursor or the tree was closed.
+            CorruptionError, StorageIOError: The next entry cannot be read; the cursor stays.
+        """
+        if self._at + 1 < len(self._keys):
+            self._at += 1
+            return True
+        low = successor(self._keys[-1]) if self._keys else self._gap
+        slices = self._ahead or self._slices(low, self._high)
+        self._ahead = None  # an iterator that has raised would look used up at the next call
+        part = next(slices, None)
+        self._note(low, self._high if part is None else successor(part[0][-1]))
+        return self._enter(part, slices, None)
+
+    def prev(self) -> bool:
+        """Go to the key before. Raises as `next`."""
+        if self._at > 0:
+            self._at -= 1
+            return True
+        high = self._keys[0] if self._keys else self._gap
+        slices = self._behind or self._slices(self._low, high, reverse=True)
+        self._behind = None  # as in `next`
+        part = next(slices, None)
+        self._note(self._low if part is None else part[0][0], high)
+        return self._enter(part, None, slices)
+
+    def _note(self, low: bytes, high: bytes) -> None:
+        if self._capture.note is not None:
+            self._capture.note(low, high)
+
+    def _slices(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[Slice]:
+        if self._capture.release.done:
+            raise ClosedError("the cursor is closed")
+        return live(self._capture, low, high, reverse=reverse, values=False)
+
+    def _enter(
+        self, part: Slice | None, ahead: Iterator[Slice] | None, behind: Iterator[Slice] | None
+    ) -> bool:
+        """Take a slice, at the end that is nearer; None: the range ends here."""
+        if part is None:
+            self._leave(self._high if behind is None else self._low)
+            return False
+        self._keys, self._values = part
+        self._at = 0 if behind is None else len(part[0]) - 1
+        self._ahead, self._behind = ahead, behind
+        return True
+
+    def _leave(self, gap: bytes) -> None:
+        """Stand before the least key that is not less than ``gap``."""
+        self._keys, self._values, self._at = [], [], 0
+        self._gap = gap
+        self._ahead = self._behind = None

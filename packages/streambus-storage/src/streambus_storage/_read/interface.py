@@ -1,0 +1,246 @@
+"""The read interface that trees, snapshots, transactions and their views share.
+
+The subclass says which moment is read (`Readable._capture`), and how one key is found in it
+(`Readable._find`).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, overload
+
+from streambus_storage._keys import prefix_stop, successor
+from streambus_storage._read.cursor import Cursor
+from streambus_storage._read.prefixes import (
+    FRAME,
+    name_of,
+    named_prefix,
+    prefixed_bounds,
+    prefixed_key,
+)
+from streambus_storage._read.scan import Scan, Shape, live
+from streambus_storage._sstable.reader import Pending
+from streambus_storage.errors import InvalidArgumentError, InvalidTypeError, NotFoundError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+    from typing import TypeVar
+
+    from streambus_storage._env.filesystem import Buffer
+    from streambus_storage._read.estimate import Estimate
+    from streambus_storage._read.scan import Capture, Pair
+
+    T = TypeVar("T")
+
+
+class Readable:
+    """The read methods of a tree, a snapshot, a transaction or a view.
+
+    Attributes:
+        _prefix: The prefix of all keys, hidden from callers.
+    """
+
+    __slots__ = ()
+
+    _prefix = b""
+
+    def _capture(self, low: bytes, high: bytes) -> Capture:
+        """Capture the state for a read of [low, high)."""
+        raise NotImplementedError  # pragma: no cover - each subclass has its own
+
+    def _find(self, key: bytes) -> Any:
+        """Return the value of a key: bytes, a `Pending` one, or None."""
+        raise NotImplementedError  # pragma: no cover - each subclass has its own
+
+    # -- one key -----------------------------------------------------------------------------
+
+    @overload
+    def get(self, key: Buffer) -> bytes | None: ...
+    @overload
+    def get(self, key: Buffer, default: T) -> bytes | T: ...
+    def get(self, key: Buffer, default: object = None) -> object:
+        """Return the value of ``key``, or ``default``.
+
+        Raises:
+            InvalidTypeError: The key is not bytes-like.
+            InvalidArgumentError: It is too long.
+            ClosedError: The tree, snapshot or transaction was closed.
+            CorruptionError: The file that holds the key or its value is damaged.
+            StorageIOError: It cannot be read.
+        """
+        value = self._find(prefixed_key(self._prefix, key))
+        if type(value) is Pending:
+            return value.read()
+        return default if value is None else value
+
+    def __getitem__(self, key: Buffer) -> bytes:
+        """Return the value of ``key``.
+
+        Raises as `get`, and NotFoundError, which is a `KeyError`: There is no such key.
+        """
+        value = self.get(key)
+        if value is None:
+            raise NotFoundError(bytes(key))
+        return value
+
+    def __contains__(self, key: Buffer) -> bool:
+        return self._find(prefixed_key(self._prefix, key)) is not None
+
+    def multi_get(self, keys: Iterable[Buffer]) -> list[bytes | None]:
+        """Return the values of many keys, None where there is none, in their order."""
+        return [self.get(key) for key in keys]
+
+    # -- ranges ------------------------------------------------------------------------------
+
+    def scan(
+        self,
+        start: Buffer | None = None,
+        stop: Buffer | None = None,
+        *,
+        prefix: Buffer | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> Scan[Pair]:
+        """Return an iterator over the entries with start <= key < stop, in order of the keys.
+
+        The iterator shows the moment of this call, whatever is written meanwhile. It reads each
+        value that it yields. `keys` reads no large value, and a `cursor` only those asked for.
+
+        Args:
+            start: First key; None: from the beginning.
+            stop: End, exclusive; None: to the end.
+            prefix: Only keys that begin with it; combines with start and stop.
+            reverse: From the greatest key to the least.
+            limit: At most so many entries; None: all.
+
+        Raises:
+            InvalidTypeError: A bound is not bytes-like, or the limit no int.
+            InvalidArgumentError: start is after stop, or the limit is negative.
+            ClosedError: The tree is closed. While iterating: it, or the scan, was closed.
+            CorruptionError: While iterating: a block is damaged. It never looks like the end.
+        """
+        low, high = prefixed_bounds(self._prefix, start, stop, prefix)
+        return self._scan(low, high, (reverse, as_limit(limit), True, len(self._prefix)))
+
+    def keys(
+        self,
+        start: Buffer | None = None,
+        stop: Buffer | None = None,
+        *,
+        prefix: Buffer | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> Scan[bytes]:
+        """Return an iterator over keys alone; else as `scan`.
+
+        Values of `Options.raw_value_bytes` and more are not read.
+        """
+        low, high = prefixed_bounds(self._prefix, start, stop, prefix)
+        return self._scan(low, high, (reverse, as_limit(limit), False, len(self._prefix)))
+
+    def _scan(self, low: bytes, high: bytes, shape: Shape) -> Scan[Any]:
+        """Return a scan of [low, high). A subclass may know a shorter way for a few entries."""
+        return Scan(self._capture(low, high), low, high, shape)
+
+    def __iter__(self) -> Iterator[bytes]:
+        """Iterate over all keys, as a dict does."""
+        return iter(self.keys())
+
+    def items(self) -> Scan[Pair]:
+        """Iterate over all entries, as a dict does; `scan` takes a range."""
+        return self.scan()
+
+    def values(self) -> Iterator[bytes]:
+        """Iterate over all values in the order of their keys; raises as `scan`."""
+        return (value for _, value in self.scan())
+
+    def __reversed__(self) -> Iterator[bytes]:
+        return iter(self.keys(reverse=True))
+
+    def cursor(
+        self,
+        start: Buffer | None = None,
+        stop: Buffer | None = None,
+        *,
+        prefix: Buffer | None = None,
+    ) -> Cursor:
+        """Return a cursor over a range at this moment, before its first entry; raises as `scan`."""
+        low, high = prefixed_bounds(self._prefix, start, stop, prefix)
+        return Cursor(self._capture(low, high), low, high, len(self._prefix))
+
+    def count(
+        self,
+        start: Buffer | None = None,
+        stop: Buffer | None = None,
+        *,
+        prefix: Buffer | None = None,
+    ) -> int:
+        """Return the number of keys in a range; raises as `scan`. Cost: reads all keys."""
+        low, high = prefixed_bounds(self._prefix, start, stop, prefix)
+        capture = self._capture(low, high)
+        if capture.note is not None:
+            capture.note(low, high)
+        try:
+            slices = live(capture, low, high, reverse=False, values=False)
+            return sum(len(keys) for keys, _ in slices)
+        finally:
+            capture.release.now()
+
+    def estimate(
+        self,
+        start: Buffer | None = None,
+        stop: Buffer | None = None,
+        *,
+        prefix: Buffer | None = None,
+    ) -> Estimate:
+        """Return about how many entries and bytes a range has; raises as `scan`.
+
+        Cost: no entry is read from a table, an index at most.
+        """
+        low, high = prefixed_bounds(self._prefix, start, stop, prefix)
+        capture = self._capture(low, high)
+        try:
+            return capture.view.estimate(low, high)
+        finally:
+            capture.release.now()
+
+    def names(self) -> list[str]:
+        """Return the names of the named trees that hold something, in order; raises as `scan`."""
+        found: list[str] = []
+        following = FRAME
+        while (key := next(self.keys(following, limit=1), None)) is not None:
+            name = name_of(key)
+            if name is None:  # somebody's own key, which only begins like ours
+                following = successor(key)
+            else:
+                found.append(name)
+                following = prefix_stop(named_prefix(name))
+        return found
+
+    def first(self, prefix: Buffer | None = None) -> Pair | None:
+        """Return the entry with the least key (that begins with ``prefix``), or None.
+
+        Cost: O(1) blocks, however many keys were deleted in front of it by range.
+        """
+        return self._edge(*prefixed_bounds(self._prefix, None, None, prefix), last=False)
+
+    def last(self, prefix: Buffer | None = None) -> Pair | None:
+        """Return the entry with the greatest key (that begins with ``prefix``), or None."""
+        return self._edge(*prefixed_bounds(self._prefix, None, None, prefix), last=True)
+
+    def _edge(self, low: bytes, high: bytes, *, last: bool) -> Pair | None:
+        """Return the first or the last entry in [low, high)."""
+        capture = self._capture(low, high)
+        scan: Scan[Pair] = Scan(capture, low, high, (last, 1, True, len(self._prefix)))
+        with scan:
+            return next(scan, None)
+
+
+def as_limit(limit: object) -> int | None:
+    """Check the limit of a scan."""
+    if limit is None:
+        return None
+    if not isinstance(limit, int) or isinstance(limit, bool):
+        raise InvalidTypeError(f"a limit must be an int, not {type(limit).__name__}")
+    if limit < 0:
+        raise InvalidArgumentError(f"a limit must not be negative, as {limit} is")
+    return limit

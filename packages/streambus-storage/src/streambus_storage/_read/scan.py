@@ -1,0 +1,299 @@
+"""Scans: iterators over entries or keys that stay right whatever happens to the tree meanwhile.
+
+A scan works on a view of its own. Each entry costs one step of a C iterator (`itertools.chain` over
+`zip`); our code runs once per slice.
+"""
+
+from __future__ import annotations
+
+from copy import copy
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
+
+from streambus_storage._keys import successor
+from streambus_storage._merge import PlainSlice, Slice, merge
+from streambus_storage._sstable.reader import Pending
+from streambus_storage.errors import ClosedError, StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from streambus_storage._merge import Source
+    from streambus_storage._read.estimate import Estimate
+
+Pair = tuple[bytes, bytes]
+
+FEW_ENTRIES = 16
+"""Many readers want no more entries than this, and do not say so."""
+
+Entry = TypeVar("Entry")
+"""The items of a scan: pairs of key and value, or keys."""
+
+
+class Release:
+    """Calls back once: on request, or when its last reference is dropped.
+
+    Thread-safe: of several that tell it to, one takes the callback out of the list.
+    """
+
+    __slots__ = ("_callback",)
+
+    def __init__(self, callback: Callable[[], None]) -> None:
+        self._callback = [callback]
+
+    @property
+    def done(self) -> bool:
+        """Whether it has called back."""
+        return not self._callback
+
+    def now(self) -> None:
+        """Call back, unless that was done."""
+        try:
+            callback = self._callback.pop()
+        except (IndexError, AttributeError):  # none yet: a signal's handler raised in `__init__`
+            return
+        callback()
+
+    __del__ = now
+
+
+class Sources(Protocol):
+    """The input of a scan: a `View`, possibly with changes above it."""
+
+    def sources(self, start: bytes, stop: bytes, few: int, *, reverse: bool) -> list[Source]:
+        """Return everything that may hold keys of [start, stop), newest first.
+
+        ``few``: how many entries the reader wants at first, or for good.
+        """
+
+    def estimate(self, low: bytes, high: bytes) -> Estimate:
+        """Return about how large [low, high) is."""
+
+
+class Capture(NamedTuple):
+    """One moment of a tree, for one reader.
+
+    Attributes:
+        view: The view to read.
+        release: Releases the view.
+        check: Raises if the tree is closed.
+        note: Called with the bounds of each range as far as it was read.
+    """
+
+    view: Sources
+    release: Release
+    check: Callable[[], None]
+    note: Callable[[bytes, bytes], None] | None = None
+
+
+Shape = tuple[bool, int | None, bool, int]
+"""How entries come out of a scan: (reverse, limit, with values, skip).
+
+Reverse: from the greatest key to the least. Limit: the most entries to return, or None. Without
+values, large ones are not read. Skip: the length of a prefix that is left out of the keys.
+A named tuple would add a twentieth to the time of a short scan.
+"""
+
+
+class Scan(Generic[Entry]):
+    """An iterator over the entries of a range; also a context manager. For one thread at a time.
+
+    An exhausted scan closes itself. Closing it early releases its memory and files at once. Further
+    iteration then raises `ClosedError`; a running loop raises it at its next slice. So it does when
+    the tree was closed. An error ends a scan: iterating on raises it again, and never looks like
+    the end of the range.
+    """
+
+    __slots__ = ("_iterator", "_pieces", "_release")
+
+    def __init__(self, capture: Capture, start: bytes, stop: bytes, shape: Shape) -> None:
+        """Use `LSMTree.scan` or `LSMTree.keys`."""
+        self._release = capture.release
+        reverse, limit, with_values, _ = shape
+        few = FEW_ENTRIES if limit is None else limit
+        slices = live(capture, start, stop, few, reverse=reverse, values=with_values)
+        if limit is not None or capture.note is not None:
+            slices = _bounded(slices, start, stop, shape, capture.note)
+        self._pieces = _Pieces(slices, capture.release, shape)
+        self._iterator: Iterator[Entry] = chain.from_iterable(self._pieces)
+
+    def __iter__(self) -> Iterator[Entry]:
+        """Return the fast iterator underneath: a for loop then runs without our code."""
+        self._pieces.check()
+        return self._iterator
+
+    def __next__(self) -> Entry:
+        try:
+            return next(self._iterator)
+        except StopIteration:
+            self._pieces.check()  # an iterator that has raised looks used up
+            raise
+
+    def __enter__(self) -> Scan[Entry]:
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """End the scan. Iterating on raises `ClosedError`. Closing twice does nothing."""
+        self._pieces.end(ClosedError("the scan is closed"))
+        self._iterator = chain.from_iterable(self._pieces)
+        self._release.now()
+
+
+class _Pieces:
+    """Turns slices into iterators of entries; holds ``release`` as long as it is held itself."""
+
+    __slots__ = ("_error", "_release", "_shape", "_slices")
+
+    def __init__(self, slices: Iterator[Slice], release: Release, shape: Shape) -> None:
+        self._slices = slices
+        self._release = release
+        self._shape = shape
+        self._error: StorageError | None = None
+
+    def check(self) -> None:
+        """Raise the error that ended it, if one did."""
+        if self._error is not None:
+            raise copy(self._error)
+
+    def end(self, error: StorageError) -> None:
+        """Raise copies of ``error`` from now on, and release the scan's sources.
+
+        ``error`` itself must never be raised. Its frames would hold this object, and that cycle
+        would keep merged tables on the disk until a garbage collection.
+        """
+        self._error = self._error or error
+        self._slices = iter(())
+
+    def __iter__(self) -> _Pieces:
+        return self
+
+    def __next__(self) -> Iterator[Any]:
+        self.check()
+        try:
+            keys, values = next(self._slices)
+            if self._release.done:  # released data may be overwritten: it must not be read
+                raise ClosedError("the scan is closed")
+        except StopIteration:
+            self._release.now()
+            raise
+        except StorageError as error:
+            self.end(copy(error))
+            raise
+        except BaseException:  # a KeyboardInterrupt, say: the slices are lost
+            self.end(ClosedError("the scan was interrupted"))
+            raise
+        return _entries(keys, values, self._shape)
+
+
+def _entries(keys: list[bytes], values: list[Any], shape: Shape) -> Iterator[Any]:
+    """Return an iterator over a slice."""
+    reverse, _, with_values, skip = shape
+    if skip:
+        keys = [key[skip:] for key in keys]
+    if not with_values:
+        return reversed(keys) if reverse else iter(keys)
+    if reverse:
+        return zip(reversed(keys), reversed(values), strict=True)
+    return zip(keys, values)  # noqa: B905 - columns of one slice; the keyword costs 0.3 µs
+
+
+class ShortScan(Scan[Entry]):
+    """A scan whose entries were read already, so that it holds nothing of its tree."""
+
+    __slots__ = ("_check",)
+
+    def __init__(self, entries: Slice, shape: Shape, check: Callable[[], None]) -> None:
+        """``check`` raises if the tree is closed; it is asked before the first entry."""
+        self._iterator = _entries(entries[0], entries[1], shape)
+        self._check: Callable[[], None] | None = check
+
+    def __iter__(self) -> Iterator[Entry]:
+        if self._check is not None:
+            self._check()
+            self._check = None
+        return self._iterator
+
+    def __next__(self) -> Entry:
+        return next(iter(self))
+
+    def close(self) -> None:
+        """See `Scan.close`."""
+        self._iterator, self._check = iter(()), _refuse
+
+
+def _refuse() -> None:
+    raise ClosedError("the scan is closed")
+
+
+def _bounded(
+    slices: Iterator[Slice],
+    start: bytes,
+    stop: bytes,
+    shape: Shape,
+    note: Callable[[bytes, bytes], None] | None,
+) -> Iterator[Slice]:
+    """Yield the slices up to the limit of ``shape``, and note how far the range was read."""
+    reverse, left, _, _ = shape
+    if left == 0:
+        return
+    for keys, values in slices:
+        if left is not None:
+            if len(keys) > left:
+                part = slice(-left, None) if reverse else slice(left)
+                keys, values = keys[part], values[part]
+            left -= len(keys)
+        if note is not None:
+            note(*((keys[0], stop) if reverse else (start, successor(keys[-1]))))
+        yield keys, values
+        if left == 0:
+            return
+    if note is not None:
+        note(start, stop)
+
+
+def live(
+    capture: Capture,
+    start: bytes,
+    stop: bytes,
+    few: int = FEW_ENTRIES,
+    *,
+    reverse: bool,
+    values: bool = True,
+) -> Iterator[Slice]:
+    """Yield slices of live entries: no deletes, and no pending values unless ``values`` is off."""
+    check = capture.check
+    if start >= stop:
+        return
+    check()
+    sources = capture.view.sources(start, stop, few, reverse=reverse)
+    if not sources:
+        return
+    for part in merge(sources, reverse=reverse):
+        check()
+        if type(part) is PlainSlice:
+            yield part
+            continue
+        keys, found = part
+        kinds = set(map(type, found))
+        if kinds == _PLAIN:
+            yield keys, found
+            continue
+        pairs = [pair for pair in zip(keys, found, strict=True) if pair[1] is not None]
+        if not values or Pending not in kinds:
+            if pairs:
+                yield [pair[0] for pair in pairs], [pair[1] for pair in pairs]
+            continue
+        for key, value in reversed(pairs) if reverse else pairs:
+            yield [key], [_read(value)]  # one at a time: large values are read when wanted
+            check()
+
+
+_PLAIN = {bytes}
+
+
+def _read(value: Any) -> bytes:
+    data: bytes = value.read() if type(value) is Pending else value
+    return data

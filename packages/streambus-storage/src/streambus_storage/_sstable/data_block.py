@@ -1,0 +1,341 @@
+"""The payload of a data block, and its two forms in memory.
+
+A payload is the entries, then an index of them; docs/formats/sstable.md describes it. `Packed` is
+the payload undecoded. A lookup finds its entry by the index and decodes nothing else, and a cache
+holds twice as many of them. `Columns` holds some or all entries, decoded by one C call; scans read
+this form. Both answer the same questions in the same way.
+"""
+
+from __future__ import annotations
+
+import struct
+import sys
+from bisect import bisect_left
+from itertools import accumulate, count, islice
+from operator import add
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgpack
+from xxhash import xxh3_64_intdigest
+
+from streambus_storage.errors import CorruptionError
+
+if TYPE_CHECKING:
+    from array import array
+    from collections.abc import Iterable, Sequence
+
+    from streambus_storage._sstable.cache import Place
+
+PACKED_BYTES = 200
+"""Python's memory overhead for a packed block."""
+
+ENTRY_BYTES = 120
+"""Python's overhead for a decoded entry: two bytes headers (66), list slots, allocation."""
+
+WIDE_BYTES = 1 << 16
+"""A payload of this size or more has places of 32 bits in its index, a smaller one of 16."""
+
+_COUNT = struct.Struct("<I")
+_NARROW, _WIDE = struct.Struct("<HH"), struct.Struct("<II")
+_ARRAY = struct.Struct(">BI")
+ARRAY_32 = 0xDD
+"""The first byte of a msgpack array whose length, of 32 bits, follows."""
+
+_PAIR = b"\x92"
+"""The first byte of a msgpack array of two."""
+
+SHORT_BYTES = 256
+"""Keys and values of less are short: see `short_ends`."""
+
+SHORT_HEAD = 0xC4
+SHORT_HEAD_BYTES = 2
+"""The msgpack header of a short key or value: this byte, and the length."""
+
+_SHORT_HEADS = [bytes((SHORT_HEAD, size)) for size in range(SHORT_BYTES)]
+
+_LOW_BYTE = 0 if sys.byteorder == "little" else 7
+
+
+class RawValue(NamedTuple):
+    """A raw value's location: in its table's file, or in a segment of the log that was kept."""
+
+    offset: int
+    length: int
+    checksum: int
+    segment: int = 0
+    """Number of the segment; 0: the table's own file."""
+
+
+StoredValue = bytes | RawValue | None
+
+
+class Missing:
+    """The type of `MISSING`."""
+
+    __slots__ = ()
+
+
+MISSING = Missing()
+"""Returned for a key that is not in a table, which is not the same as one deleted there."""
+
+
+def marks_of(hashes: array[int]) -> bytes:
+    """Return the least byte of each key's hash."""
+    return hashes.tobytes()[_LOW_BYTE::8]
+
+
+def encode_entries(
+    keys: list[bytes], values: list[Any], marks: bytes, ends: Iterable[int] | None = None
+) -> bytes:
+    """Return the payload of a data block of at least one entry.
+
+    Args:
+        keys: Ascending.
+        values: Beside them: bytes, `RawValue`, or None for a deleted key.
+        marks: The result of `marks_of` for the keys.
+        ends: Where each entry ends, if that is known already; see `short_ends`.
+    """
+    size = len(keys)
+    flat: list[Any] = [None] * (2 * size)
+    flat[::2], flat[1::2] = keys, values
+    packed: bytes = msgpack.packb(flat)
+    entries = packed[1 if size < 8 else 3 if size < 1 << 15 else 5 :]  # without the array's head
+    if ends is None:
+        ends = islice(accumulate(map(_packed_bytes, flat)), 1, None, 2)
+    is_narrow = len(entries) + 2 * (size + 1) + size + _COUNT.size < WIDE_BYTES
+    starts = struct.pack(f"<{size + 1}{'H' if is_narrow else 'I'}", 0, *ends)
+    return b"".join((entries, starts, marks, _COUNT.pack(size)))
+
+
+def short_ends(lengths: Sequence[int], before: int) -> Iterable[int]:
+    """Return where the entries of a block end, if all keys and values are short.
+
+    Args:
+        lengths: The cumulative length of keys and values up to each entry.
+        before: The total length of keys and values before the block.
+    """
+    heads = 2 * SHORT_HEAD_BYTES
+    if isinstance(lengths, range):  # entries of a fixed width
+        width = lengths.step + heads
+        return range(width, width * len(lengths) + 1, width)
+    return map(add, lengths, count(heads - before, heads))
+
+
+def _packed_bytes(item: Any) -> int:
+    """Return the size of a key or a value in msgpack."""
+    if type(item) is not bytes:
+        return len(msgpack.packb(item))
+    size = len(item)
+    return size + (SHORT_HEAD_BYTES if size < SHORT_BYTES else 3 if size < 1 << 16 else 5)
+
+
+class Columns:
+    """A decoded block, or a part of one.
+
+    Attributes:
+        keys: Ascending.
+        values: Beside the keys: bytes, `RawValue`, or None for a deleted key.
+        is_plain: All values are bytes: they can be handed on as they are.
+        count: The number of entries.
+        cost: Bytes that it takes in a cache.
+        used: Raised by readers that find it, cleared by the cache's clock hand.
+        place: For the cache.
+    """
+
+    __slots__ = ("cost", "count", "is_plain", "keys", "place", "used", "values")
+
+    def __init__(self, keys: list[bytes], values: list[Any], is_plain: bool, stored: int) -> None:
+        self.keys = keys
+        self.values = values
+        self.is_plain = is_plain
+        self.count = len(keys)
+        self.cost = stored + ENTRY_BYTES * len(keys)
+        self.used = 0
+        self.place: Place | None = None
+
+    def __len__(self) -> int:
+        return len(self.keys)
+
+    def entry(self, row: int) -> tuple[bytes, StoredValue]:
+        """Return one entry."""
+        return self.keys[row], self.values[row]
+
+    def get(self, key: bytes) -> StoredValue | Missing:
+        """Return the value of ``key``, or `MISSING`."""
+        keys = self.keys
+        row = bisect_left(keys, key)
+        if row < len(keys) and keys[row] == key:
+            value: StoredValue = self.values[row]
+            return value
+        return MISSING
+
+    def row(self, key: bytes) -> int:
+        """Return how many keys are less than ``key``."""
+        return bisect_left(self.keys, key)
+
+    def rows(self, begin: int, end: int) -> Columns:
+        """Return the entries from ``begin`` to before ``end``."""
+        if begin == 0 and end == len(self.keys):
+            return self
+        keys, values = self.keys[begin:end], self.values[begin:end]
+        return Columns(keys, values, self.is_plain, 0)
+
+    def lists(self, begin: int, end: int) -> tuple[list[bytes], list[Any], bool]:
+        """Return keys, values and `is_plain` of what `rows` returns."""
+        return self.keys[begin:end], self.values[begin:end], self.is_plain
+
+
+class Packed:
+    """A block as it was read.
+
+    Attributes:
+        count: The number of entries.
+        cost: Bytes that it takes in a cache.
+        used: Raised by readers that find it, cleared by the cache's clock hand.
+        place: For the cache.
+    """
+
+    __slots__ = (
+        "_marks",
+        "_offset",
+        "_pair",
+        "_path",
+        "_payload",
+        "_starts",
+        "_width",
+        "cost",
+        "count",
+        "place",
+        "used",
+    )
+
+    def __init__(self, payload: bytes, size: int, path: str, offset: int) -> None:
+        """Take a checked payload of ``size`` bytes; ``path`` and ``offset`` are for errors.
+
+        Raises:
+            CorruptionError: It is too short for the index of its entries.
+        """
+        (count,) = _COUNT.unpack_from(payload, size - 4) if size > 4 else (0,)
+        self._payload = payload
+        self._path = path
+        self._offset = offset
+        self.count: int = count
+        self._marks = marks = size - 4 - count
+        if size < WIDE_BYTES:
+            self._pair, self._width = _NARROW, 2
+        else:
+            self._pair, self._width = _WIDE, 4
+        self._starts = marks - (count + 1) * self._width
+        if count == 0 or self._starts <= 0:
+            raise CorruptionError(path, offset, "a block is too short for its index")
+        self.cost = size + PACKED_BYTES
+        self.used = 0
+        self.place: Place | None = None
+
+    def __len__(self) -> int:
+        return self.count
+
+    def entry(self, row: int) -> tuple[bytes, StoredValue]:
+        """Decode one entry.
+
+        Raises:
+            CorruptionError: There is none where the index says.
+        """
+        start, end = self._pair.unpack_from(self._payload, self._starts + row * self._width)
+        try:
+            key, value = msgpack.unpackb(_PAIR + self._payload[start:end])
+        except (ValueError, TypeError, msgpack.UnpackException) as exc:
+            raise CorruptionError(self._path, self._offset, f"entry {row}: {exc}") from exc
+        if type(key) is bytes and (type(value) is bytes or value is None):
+            return key, value
+        return key, self._checked([key], [value])[0]
+
+    def ends_with(self, key: bytes) -> bool:
+        """Report whether ``key`` is the last one; raises as `entry`."""
+        size = len(key)
+        if size >= SHORT_BYTES:
+            return self.entry(self.count - 1)[0] == key
+        start, _ = self._pair.unpack_from(self._payload, self._marks - 2 * self._width)
+        return self._payload[start : start + SHORT_HEAD_BYTES + size] == _SHORT_HEADS[size] + key
+
+    def get(self, key: bytes) -> StoredValue | Missing:
+        """Return the value of ``key``, or `MISSING`.
+
+        Raises:
+            CorruptionError: The entries are not where the index says.
+        """
+        payload, marks = self._payload, self._marks
+        end = marks + self.count
+        mark = xxh3_64_intdigest(key) & 0xFF
+        at = payload.find(mark, marks, end)
+        while at >= 0:
+            found, value = self.entry(at - marks)
+            if found == key:
+                return value
+            at = payload.find(mark, at + 1, end)
+        return MISSING
+
+    def row(self, key: bytes) -> int:
+        """Return how many keys are less than ``key``; raises as `get`."""
+        payload, starts, width = self._payload, self._starts, self._width
+        unpack = self._pair.unpack_from
+        low, high = 0, self.count
+        while low < high:  # a third faster than `bisect_left` with a function for the key
+            row = (low + high) >> 1
+            start, _ = unpack(payload, starts + row * width)
+            if payload[start] == SHORT_HEAD:
+                begin = start + SHORT_HEAD_BYTES
+                found = payload[begin : begin + payload[start + 1]]
+            else:
+                found = self.entry(row)[0]
+            if found < key:
+                low = row + 1
+            else:
+                high = row
+        return low
+
+    def rows(self, begin: int, end: int) -> Columns:
+        """Decode the entries from ``begin`` to before ``end``, at least one.
+
+        Raises:
+            CorruptionError: They are not keys and values.
+        """
+        keys, values, is_plain = self.lists(begin, end)
+        return Columns(keys, values, is_plain, self._starts * len(keys) // self.count)
+
+    def lists(self, begin: int, end: int) -> tuple[list[bytes], list[Any], bool]:
+        """Return keys, values and `Columns.is_plain` of what `rows` returns; raises as `rows`."""
+        unpack, whole, width = self._pair.unpack_from, self._payload, self._width
+        start, _ = unpack(whole, self._starts + begin * width)
+        _, stop = unpack(whole, self._starts + (end - 1) * width)
+        try:
+            flat = msgpack.unpackb(_ARRAY.pack(ARRAY_32, 2 * (end - begin)) + whole[start:stop])
+        except (ValueError, TypeError, msgpack.UnpackException) as exc:
+            raise CorruptionError(self._path, self._offset, f"not msgpack: {exc}") from exc
+        keys, values = flat[::2], flat[1::2]
+        try:
+            b"".join(flat)  # a third of the time that looking at each type takes
+        except TypeError:
+            return keys, self._checked(keys, values), False
+        return keys, values, True
+
+    def _checked(self, keys: list[Any], values: list[Any]) -> list[StoredValue]:
+        """Return the values with places instead of rows of three numbers.
+
+        Raises:
+            CorruptionError: Something is neither key nor value.
+        """
+        if set(map(type, keys)) != {bytes} or not set(map(type, values)) <= {
+            bytes,
+            type(None),
+            list,
+        }:
+            reason = "a block holds an item that is neither key nor value"
+            raise CorruptionError(self._path, self._offset, reason)
+        return [self._raw(value) if type(value) is list else value for value in values]
+
+    def _raw(self, row: list[Any]) -> RawValue:
+        if len(row) not in (3, 4) or set(map(type, row)) != {int}:
+            reason = "a raw value's place is not three or four numbers"
+            raise CorruptionError(self._path, self._offset, reason)
+        return RawValue(*row)

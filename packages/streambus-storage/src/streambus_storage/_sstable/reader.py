@@ -1,0 +1,528 @@
+"""`Table`: a table file, opened when it is first read.
+
+Rules:
+
+- Every block that comes from the disk is checked before it is used.
+- Thread-safe: lazy state is loaded under ``_lock``, and only ever replaced whole.
+- A table lives by reference: versions, snapshots and scans hold it. When the last of them releases
+  it, its file handle is closed. If the table was given up (`give_up`), its number is put on the
+  list of files to be removed.
+"""
+
+from __future__ import annotations
+
+import threading
+from array import array
+from bisect import bisect_left
+from typing import TYPE_CHECKING, NamedTuple
+
+from xxhash import xxh3_64_intdigest
+
+from streambus_storage._env.os_errors import translate, translated
+from streambus_storage._keys import successor
+from streambus_storage._merge import PlainSlice, Slice
+from streambus_storage._sstable.block import opened, unpack, unseal
+from streambus_storage._sstable.bloom import Filter, from_bytes
+from streambus_storage._sstable.cache import new_history
+from streambus_storage._sstable.data_block import (
+    MISSING,
+    Columns,
+    Missing,
+    Packed,
+    RawValue,
+    StoredValue,
+)
+from streambus_storage._sstable.format import FOOTER_BYTES, Footer, decode_footer
+from streambus_storage._sstable.legacy_block import COLUMNS_HEAD, columns_to_rows
+from streambus_storage.errors import CorruptionError, StorageIOError
+
+if TYPE_CHECKING:
+    from collections import deque
+    from collections.abc import Iterator
+
+    from streambus_storage._env.filesystem import FileSystem, ReadFile
+    from streambus_storage._env.open_files import OpenFiles
+    from streambus_storage._manifest.version import TableMeta
+    from streambus_storage._sstable.cache import BlockCache
+    from streambus_storage._value_log import KeptSegment
+
+
+SHORT_ROWS = 32
+"""A block of so few entries is decoded at once: that costs little time, and little memory."""
+
+ROWS_MAX = 1024
+"""A slice of so many entries, or more, is a whole block, which is decoded once for all."""
+
+
+class ValueLocation(NamedTuple):
+    """The location of a raw value in a file: for sendfile, or for reading it elsewhere.
+
+    Attributes:
+        path: The file. It stays as long as the tree, or a snapshot, has the value.
+        offset: The file offset of the first byte.
+        length: In bytes.
+    """
+
+    path: str
+    offset: int
+    length: int
+
+
+class TableIndex(NamedTuple):
+    """The rows of the index block as columns; numbers in arrays, because it stays in memory."""
+
+    last_keys: list[bytes]
+    offsets: array[int]
+    lengths: array[int]
+    counts: array[int]
+
+
+class Table:
+    """A table file, opened on its first read.
+
+    Attributes:
+        meta: The manifest's description of the table.
+        path: Its file.
+        blocks: The blocks that the cache keeps, by their number; managed by the cache.
+        kept: The segment of the log that holds its other values; None: there are none.
+    """
+
+    def __init__(
+        self,
+        file_system: FileSystem,
+        path: str,
+        meta: TableMeta,
+        cache: BlockCache,
+        unwanted: deque[str],
+        open_files: OpenFiles,
+        kept: KeptSegment | None = None,
+    ) -> None:
+        """Describe the table; ``kept`` is the log segment with its values, if it has one."""
+        self.meta = meta
+        self.path = path
+        self.number = meta.number
+        self.lower = meta.lower
+        self.upper = meta.upper
+        self.blocks: list[Packed | Columns | None] = []
+        self._file_system = file_system
+        self._cache = cache
+        self.kept = kept
+        self._unwanted = unwanted
+        self._given_up = False
+        self._held = False  # True: the handle stays, the name may go
+        self._open_files = open_files
+        self._lock = threading.Lock()
+        self._file: ReadFile | None = None
+        self._footer: Footer | None = None
+        self._index: TableIndex | None = None
+        self._last_keys: list[bytes] | None = None  # from the index: one step less for `get`
+        self._history = new_history(0)
+        self._filter: Filter | None = None
+        self._filter_known = False
+
+    def renew_in_child(self, cache: BlockCache, open_files: OpenFiles) -> None:
+        """Renew the locks in a forked child, where their holders do not exist."""
+        self._cache, self._open_files = cache, open_files
+        self._lock = threading.Lock()
+        self.blocks = [None] * len(self.blocks)
+        if self.kept is not None:
+            self.kept.renew_in_child(open_files)
+
+    def give_up(self) -> None:
+        """Let the file be removed as soon as nobody reads the table any more."""
+        self._given_up = True
+
+    def __del__(self) -> None:
+        file = getattr(self, "_file", None)
+        if file is not None:
+            file.close()
+        if getattr(self, "_given_up", False):
+            self._unwanted.append(self.path)
+        blocks = getattr(self, "blocks", None)
+        if blocks:
+            self._cache.leave(blocks)
+
+    def hold(self) -> None:
+        """Open the file now, so that it can be read even after its name is gone.
+
+        Raises:
+            CorruptionError, StorageIOError: It cannot be opened, or is not what it should be.
+        """
+        with self._lock:
+            self._held = True
+            self._open()
+        if self.kept is not None:
+            self.kept.hold()
+
+    def let_go(self) -> None:
+        """Drop the handle, unless it is held; reads in progress still finish."""
+        if not self._held:
+            self._file = None
+
+    def _open(self) -> ReadFile:
+        """Return the file, opened and with a checked footer. Call under the lock."""
+        file = self._file  # another thread may call `let_go` at any moment
+        if file is None:
+            try:
+                with translate(self.path, "open"):
+                    file = self._file_system.open_read(self.path)
+            except StorageIOError as exc:
+                if isinstance(exc.__cause__, FileNotFoundError):
+                    raise CorruptionError(self.path, 0, "the table is missing") from exc
+                raise
+            try:
+                with translate(self.path, "read"):
+                    size = file.size()
+                    if size != self.meta.size:
+                        raise CorruptionError(
+                            self.path,
+                            min(size, self.meta.size),
+                            f"{size} bytes long, not {self.meta.size} as the manifest says",
+                        )
+                    begin = max(0, size - FOOTER_BYTES)
+                    footer = decode_footer(file.read(begin, FOOTER_BYTES), self.path, begin)
+                    if footer.entries != self.meta.entries:
+                        raise CorruptionError(self.path, begin, "not the table of the manifest")
+            except BaseException:
+                file.close()
+                raise
+            self._file, self._footer = file, footer
+            self._open_files.add(self)
+        return file
+
+    def _stored(self, offset: int, length: int) -> bytes:
+        """Read one block."""
+        file = self._file
+        if file is None:
+            with self._lock:
+                file = self._open()
+        try:  # `translate`, inlined to save two calls
+            data = file.read(offset, length)
+        except OSError as exc:
+            raise translated(self.path, "read", exc) from exc
+        if len(data) != length:
+            raise CorruptionError(self.path, offset, "a block is cut short")
+        return data
+
+    def _payload(self, offset: int, length: int) -> memoryview:
+        """Read and check one block that is not data."""
+        return unseal(self._stored(offset, length), self.path, offset)
+
+    def index(self) -> TableIndex:
+        """Return the index, loading it the first time.
+
+        Raises:
+            CorruptionError: File, footer or index are damaged.
+            StorageIOError: The file cannot be read.
+        """
+        if self._index is not None:
+            return self._index
+        with self._lock:
+            self._open()
+            footer = self._footer
+        assert footer is not None
+        payload = self._payload(footer.index_offset, footer.index_length)
+        columns = unpack(payload, self.path, footer.index_offset)
+        if not (
+            isinstance(columns, list)
+            and len(columns) == 4
+            and all(isinstance(column, list) for column in columns)
+            and len({len(column) for column in columns}) == 1
+            and set(map(type, columns[0])) == {bytes}
+        ):
+            raise CorruptionError(self.path, footer.index_offset, "the index has no four columns")
+        try:
+            index = TableIndex(columns[0], *(array("Q", column) for column in columns[1:]))
+        except (OverflowError, TypeError) as exc:
+            reason = "the index has numbers that are none of a file"
+            raise CorruptionError(self.path, footer.index_offset, reason) from exc
+        with self._lock:
+            if self._index is None:
+                self.blocks = [None] * len(index.offsets)
+                self._history = new_history(len(index.offsets))
+                self._last_keys = index.last_keys
+                self._index = index
+        return self._index
+
+    def filter(self) -> Filter | None:
+        """Return the bloom filter, loading it the first time; None if the table has none."""
+        if not self._filter_known:
+            self.index()
+            footer = self._footer
+            assert footer is not None
+            if footer.filter_length:
+                self._filter = from_bytes(self._payload(footer.filter_offset, footer.filter_length))
+            self._filter_known = True
+        return self._filter
+
+    def block(self, number: int, *, keep: bool = True) -> Packed | Columns:
+        """Return a block, from the cache or from the disk; ``keep``: put it there.
+
+        Raises:
+            CorruptionError: It is damaged.
+            StorageIOError: It cannot be read.
+        """
+        if self._index is None:
+            self.index()
+        block = self.blocks[number]
+        if block is not None:
+            block.used += 1
+            return block
+        self._cache.misses += 1
+        block = self._packed(number)
+        return self._keep(number, block) if keep else block
+
+    def _missed(self, number: int) -> Packed | Columns:
+        """Read a block for a get or a short scan, and keep it if the cache admits it."""
+        block = self._packed(number)
+        if self._cache.admits(self._history, number, block.cost):
+            return self._keep(number, block)
+        return block
+
+    def _packed(self, number: int) -> Packed:
+        """Read and check a data block; raises as `block`."""
+        last_keys, offsets, lengths, _ = self._index or self.index()
+        offset, path = offsets[number], self.path
+        payload, size = opened(self._stored(offset, lengths[number]), path, offset)
+        if size and payload[0] == COLUMNS_HEAD:
+            payload = columns_to_rows(payload[:size], path, offset)
+            size = len(payload)
+        block = Packed(payload, size, path, offset)
+        if not block.ends_with(last_keys[number]):
+            raise CorruptionError(path, offset, "a block does not end as the index says")
+        return block
+
+    def _keep(self, number: int, packed: Packed) -> Packed | Columns:
+        """Put a block into the cache, decoded if it is short; return it in that form."""
+        block = packed.rows(0, packed.count) if packed.count <= SHORT_ROWS else packed
+        self._cache.put(self, number, block)
+        return block
+
+    def check_frame(self) -> int:
+        """Read footer, index and filter from the disk once more; return their size.
+
+        Raises:
+            CorruptionError: One of them is damaged now, or a file of the table is missing.
+            StorageIOError: The file cannot be read.
+        """
+        with self._lock:
+            file = self._open()
+        if not self._held and not self._file_system.exists(self.path):
+            raise CorruptionError(self.path, 0, "the table is missing")
+        if self.kept is not None:
+            self.kept.check_name()
+        begin = self.meta.size - FOOTER_BYTES
+        with translate(self.path, "read"):
+            footer = decode_footer(file.read(begin, FOOTER_BYTES), self.path, begin)
+        self._payload(footer.index_offset, footer.index_length)
+        if footer.filter_length:
+            self._payload(footer.filter_offset, footer.filter_length)
+        return FOOTER_BYTES + footer.index_length + footer.filter_length
+
+    def read_block(self, number: int) -> tuple[Columns, int]:
+        """Read a block from the disk, also where the cache has it; return it and its size.
+
+        Raises as `block`.
+        """
+        index = self.index()
+        offset, length = index.offsets[number], index.lengths[number]
+        block = self._packed(number)
+        if len(block) != index.counts[number]:
+            raise CorruptionError(self.path, offset, "a block has not as many keys as indexed")
+        return block.rows(0, len(block)), length
+
+    def columns(self, number: int, *, keep: bool = True) -> Columns:
+        """Return a block with all its entries decoded; else as `block`.
+
+        ``keep`` keeps it so in the cache, if that has room left.
+        """
+        block = self.block(number, keep=keep)
+        if type(block) is Packed:
+            block = block.rows(0, len(block))
+            if keep:
+                self._cache.put(self, number, block, evict=False)
+        return block  # type: ignore[return-value]  # what is not packed is decoded
+
+    def get(self, key: bytes) -> StoredValue | Missing:
+        """Return what the table holds for ``key``: a value, a place, None (deleted), `MISSING`."""
+        last_keys = self._last_keys
+        if last_keys is None:
+            last_keys = self.index().last_keys
+        number = bisect_left(last_keys, key)
+        if number == len(last_keys):
+            return MISSING
+        block = self.blocks[number]
+        if block is None:
+            bloom = self._filter if self._filter_known else self.filter()
+            if bloom is not None and not bloom.may_hold(key):
+                return MISSING
+            block = self._missed(number)
+        else:
+            block.used += 1
+        return block.get(key)
+
+    def edge(self, low: bytes, high: bytes, *, last: bool) -> tuple[bytes, StoredValue] | None:
+        """Return the first (or last) entry in [low, high), with which the table's range overlaps.
+
+        None: there is no key in it.
+
+        Raises:
+            CorruptionError: The block that holds the entry is damaged.
+            StorageIOError: It cannot be read.
+        """
+        last_keys = (self._index or self.index()).last_keys
+        if last:
+            number = min(bisect_left(last_keys, high), len(last_keys) - 1)
+            block = self.block(number)
+            at = block.row(high) - 1
+            if at < 0:  # all of it is beyond: so is not the table's first key
+                block = self.block(number - 1)
+                at = len(block) - 1
+        else:
+            block = self.block(bisect_left(last_keys, low))
+            at = block.row(low)
+        key, value = block.entry(at)
+        return (key, value) if low <= key < high else None
+
+    def some(self, low: bytes, high: bytes, count: int, *, reverse: bool) -> Slice:
+        """Return the first (or last) ``count`` entries of [low, high), ascending; raises as `edge`.
+
+        Fewer mean that there are no more. Values are as in `get`.
+        """
+        last_keys = (self._index or self.index()).last_keys
+        keys: list[bytes] = []
+        values: list[StoredValue] = []
+        is_plain = True
+        if reverse:
+            numbers = range(min(bisect_left(last_keys, high), len(last_keys) - 1), -1, -1)
+        else:
+            numbers = range(bisect_left(last_keys, low), len(last_keys))
+        for number in numbers:
+            block = self.blocks[number]
+            if block is None:
+                block = self._missed(number)
+            else:
+                block.used += 1
+            if reverse:
+                end = block.count if keys else block.row(high)
+                if not end:
+                    continue
+                more, found, are_plain = block.lists(max(0, end - count + len(keys)), end)
+                keys, values = more + keys, found + values
+            else:
+                begin = 0 if keys else block.row(low)
+                end = begin + count - len(keys)
+                more, found, are_plain = block.lists(begin, min(end, block.count))
+                if keys:
+                    keys += more
+                    values += found
+                else:
+                    keys, values = more, found
+            is_plain &= are_plain
+            if len(keys) == count or (keys[0] <= low if reverse else keys[-1] >= high):
+                break
+        if keys and (keys[0] < low or keys[-1] >= high):
+            inside = slice(bisect_left(keys, low), bisect_left(keys, high))
+            keys, values = keys[inside], values[inside]
+        return PlainSlice((keys, values)) if is_plain else (keys, values)
+
+    def read_raw(self, raw: RawValue) -> bytes:
+        """Read a raw value and check it.
+
+        Raises:
+            CorruptionError: It is damaged.
+            StorageIOError: It cannot be read.
+        """
+        if raw.segment:
+            file: ReadFile | None = self._segment(raw).file()
+        else:
+            file = self._file
+        if file is None:
+            with self._lock:
+                file = self._open()
+        with translate(file.path, "read"):
+            data = file.read(raw.offset, raw.length)
+        if len(data) != raw.length or xxh3_64_intdigest(data) != raw.checksum:
+            raise CorruptionError(file.path, raw.offset, "a raw value is damaged")
+        return data
+
+    def place(self, raw: RawValue) -> ValueLocation:
+        """Return where a raw value lies.
+
+        Raises:
+            CorruptionError: It is in a segment of the log that is not this table's.
+        """
+        path = self._segment(raw).path if raw.segment else self.path
+        return ValueLocation(path, raw.offset, raw.length)
+
+    def _segment(self, raw: RawValue) -> KeptSegment:
+        if self.kept is None or self.kept.number != raw.segment:
+            reason = f"a value is in segment {raw.segment}, of which the manifest says nothing"
+            raise CorruptionError(self.path, 0, reason)
+        return self.kept
+
+    def slices(
+        self, start: bytes, stop: bytes, few: int = 0, *, reverse: bool = False, keep: bool = True
+    ) -> Iterator[Slice]:
+        """Yield (keys, values) of [start, stop) by blocks; with ``reverse`` the last block first.
+
+        With ``few``, the first slice has at most that many entries, and each further slice is four
+        times as large. So a short scan does not decode a whole block. Values are as in `get`,
+        except that raw ones come as `Pending`.
+        """
+        last_keys = (self._index or self.index()).last_keys
+        first = number = bisect_left(last_keys, stop if reverse else start)
+        # The block that follows may lie under a range delete because it is damaged. It is not read
+        # where the range ends with the block before it.
+        if (
+            reverse
+            and number
+            and (number == len(last_keys) or successor(last_keys[number - 1]) >= stop)
+        ):
+            first = number = number - 1
+        few = few or ROWS_MAX
+        while 0 <= number < len(last_keys):
+            block = (self.block if few < ROWS_MAX else self.columns)(number, keep=keep)
+            if number == first:
+                row = block.row(stop if reverse else start)
+            else:
+                row = len(block) if reverse else 0
+            while row > 0 if reverse else row < len(block):
+                end = row if reverse else min(row + few, len(block))
+                begin = max(0, row - few) if reverse else row
+                part = block.rows(begin, end)
+                low, high = part.row(start), part.row(stop)
+                if low < high:
+                    yield self._slice(part.rows(low, high))
+                if low > 0 if reverse else high < len(part):
+                    return
+                row = begin if reverse else end
+                few = min(ROWS_MAX, few * 4)
+            if reverse:
+                if number and last_keys[number - 1] < start:
+                    return
+            elif successor(last_keys[number]) >= stop:
+                return
+            number += -1 if reverse else 1
+
+    def _slice(self, part: Columns) -> Slice:
+        """Return entries as a slice, raw values as `Pending`."""
+        if part.is_plain:
+            return PlainSlice((part.keys, part.values))
+        return part.keys, [
+            Pending(self, value) if type(value) is RawValue else value for value in part.values
+        ]
+
+
+class Pending:
+    """A raw value that was not read yet; a merge may still find that nobody wants it."""
+
+    __slots__ = ("raw", "table")
+
+    def __init__(self, table: Table, raw: RawValue) -> None:
+        self.table = table
+        self.raw = raw
+
+    def read(self) -> bytes:
+        """Read it; see `Table.read_raw`."""
+        return self.table.read_raw(self.raw)

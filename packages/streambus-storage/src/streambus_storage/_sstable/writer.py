@@ -1,0 +1,204 @@
+"""Writes one table file from ascending slices of entries.
+
+Everything is done in bulk. A slice of keys and values becomes blocks by list slicing and one
+msgpack call per block. Writing a slice takes few system calls.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left
+from itertools import accumulate
+from typing import TYPE_CHECKING, Any
+
+import msgpack
+from xxhash import xxh3_64_intdigest
+
+from streambus_storage._keys import successor
+from streambus_storage._manifest.version import TableMeta
+from streambus_storage._sstable.block import CODECS, seal
+from streambus_storage._sstable.bloom import build_slices, hash_key
+from streambus_storage._sstable.data_block import SHORT_BYTES, encode_entries, marks_of, short_ends
+from streambus_storage._sstable.format import Footer, encode_footer
+from streambus_storage._sstable.piece import Piece, longest, running_totals
+from streambus_storage._value_log import InLog
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_storage._env.filesystem import AppendFile, Buffer, FileSystem
+    from streambus_storage._options import Options
+    from streambus_storage._value_log import LogPart
+
+RAW_BYTES_PER_BLOCK = 1 << 20
+"""A block's raw values span about this much at most, so that a reader of one is near the next."""
+
+WRITE_BYTES = 1 << 20
+"""Blocks are written when there is so much of them: a system call of some hundred microseconds.
+
+A write ten times as large is not interrupted before the scheduler's next tick, 4 ms away perhaps.
+An event loop that has to share the core waits for it.
+"""
+
+
+class TableWriter:
+    """Writes one table. Not thread-safe; `abandon` or `finish` ends it.
+
+    Attributes:
+        path: The file.
+        entries: Entries so far.
+    """
+
+    def __init__(
+        self, file_system: FileSystem, path: str, options: Options, tick: Callable[[int], None]
+    ) -> None:
+        self.path = path
+        self.entries = 0
+        self._options = options
+        self._file_system = file_system
+        self._tick = tick
+        self._codec = CODECS[options.compression]
+        self._file: AppendFile = file_system.create(path)
+        self._tombstones = 0
+        self._hashes = array("Q")
+        self._last_keys: list[bytes] = []
+        self._offsets: list[int] = []
+        self._lengths: list[int] = []
+        self._counts: list[int] = []
+        self._lower = b""
+        self._left = Piece([], [])  # less than a block, waiting
+        self._log: LogPart | None = None
+
+    def extend(self, piece: Piece) -> None:
+        """Append entries, at least one, greater than all before.
+
+        A value is bytes, None (a delete), or `InLog`: then only its place is written.
+
+        Raises:
+            OSError: Writing failed; call `abandon`.
+        """
+        if not self.entries:
+            self._lower = piece.keys[0]
+        self.entries += len(piece.keys)
+        self._hashes.fromlist(list(map(hash_key, piece.keys)))
+        self._left.extend(piece)
+        self._write_blocks(final=False)
+
+    def _write_blocks(self, *, final: bool) -> None:
+        """Write the waiting entries in blocks; what does not fill one waits on, unless final."""
+        raw_least, left = self._options.raw_value_bytes, self._left
+        keys, values, sizes = left.keys, left.values, left.value_sizes
+        value_bytes_max = longest(sizes)
+        has_raw = value_bytes_max >= raw_least
+        inline = [size if size < raw_least else 24 for size in sizes] if has_raw else sizes
+        is_short = max(value_bytes_max, longest(left.key_sizes)) < SHORT_BYTES
+        is_short = is_short and not (has_raw or left.has_deletes)
+        ends = running_totals(left.key_sizes, inline)
+        raw_ends = list(accumulate(s if s >= raw_least else 0 for s in sizes)) if has_raw else []
+        begin, done, raw_done, count = 0, 0, 0, len(keys)
+        marks = marks_of(self._hashes[self.entries - count :])
+        target = self._options.block_bytes
+        parts: list[Buffer] = []
+        position = self._file.size
+        while begin < count:
+            end = bisect_left(ends, done + target, begin) + 1
+            if has_raw:
+                end = min(end, bisect_left(raw_ends, raw_done + RAW_BYTES_PER_BLOCK, begin) + 1)
+            if end > count:
+                if not final:
+                    break
+                end = count
+            block_values = values[begin:end]
+            if has_raw:
+                block_values, position = self._place_raw(block_values, parts, position)
+                raw_done = raw_ends[end - 1]
+            places = short_ends(ends[begin:end], done) if is_short else None
+            payload = encode_entries(keys[begin:end], block_values, marks[begin:end], places)
+            stored = seal(payload, position, self._codec)
+            parts.append(stored)
+            self._last_keys.append(keys[end - 1])
+            self._offsets.append(position)
+            self._lengths.append(len(stored))
+            self._counts.append(end - begin)
+            position += len(stored)
+            done = ends[end - 1]
+            begin = end
+            if position - self._file.size >= WRITE_BYTES:
+                self._file.append_parts(parts)
+                parts = []
+            self._tick(len(stored))
+        if left.has_deletes:
+            self._tombstones += values[:begin].count(None)
+        self._left = Piece(keys[begin:], values[begin:])
+        if parts:
+            self._file.append_parts(parts)
+
+    def _place_raw(
+        self, values: list[Any], parts: list[Buffer], position: int
+    ) -> tuple[list[Any], int]:
+        """Move large values out of a block: in front of it, one after the other."""
+        placed: list[Any] = []
+        least = self._options.raw_value_bytes
+        for value in values:
+            if value is None or len(value) < least:
+                placed.append(value)
+                continue
+            if type(value) is InLog:
+                placed.append(self._place_in_log(value))
+                self._tick(0)
+                continue
+            placed.append((position, len(value), xxh3_64_intdigest(value)))
+            parts.append(value)
+            position += len(value)
+            self._tick(len(value))
+        return placed, position
+
+    def _place_in_log(self, value: InLog) -> tuple[int, int, int, int]:
+        """Record that a value stays in the log; return the block's reference to it."""
+        before = self._log.bytes if self._log is not None else 0
+        self._log = value.part._replace(bytes=before + len(value))
+        return value.offset, len(value), xxh3_64_intdigest(value.data), value.part.segment
+
+    def finish(self, number: int, clean: int) -> TableMeta:
+        """Write the remaining entries, filter, index and footer; sync and close the file.
+
+        Raises:
+            OSError: Writing or syncing failed; call `abandon`.
+        """
+        if self._left.keys:
+            self._write_blocks(final=True)
+        filter_offset, filter_length = self._file.size, 0
+        if self._options.filter_bits_per_key:
+            for built in build_slices(self._hashes, self._options.filter_bits_per_key):
+                self._tick(0)
+                if built is not None:
+                    stored = seal(built.to_bytes(), filter_offset)
+                    filter_length = len(stored)
+                    self._file.append(stored)
+        index = msgpack.packb([self._last_keys, self._offsets, self._lengths, self._counts])
+        index_offset = self._file.size
+        stored = seal(index, index_offset, self._codec)
+        footer = Footer(
+            index_offset, len(stored), filter_offset, filter_length, self.entries, self._tombstones
+        )
+        self._file.append(stored + encode_footer(footer))
+        self._file.sync()
+        self._file.close()
+        return TableMeta(
+            number=number,
+            size=self._file.size,
+            entries=self.entries,
+            tombstones=self._tombstones,
+            lower=self._lower,
+            upper=successor(self._last_keys[-1]),
+            clean=clean,
+            log=self._log,
+        )
+
+    def abandon(self) -> None:
+        """Close and remove the unfinished file; a failure to remove it is left to the next open."""
+        self._file.close()
+        try:
+            self._file_system.unlink(self.path)
+        except OSError:
+            return

@@ -1,0 +1,142 @@
+"""Segments of the log that stay, because values of tables lie in them.
+
+With `Options.raw_values_in_log` a flush copies small entries into tables, and leaves large values
+where they were written first. Rules:
+
+- A table has values in one segment at most: the segment of the memtable which it was flushed from.
+  A merge writes its values into the new tables, so a segment goes when its tables were merged or
+  dropped.
+- The segment is durable before a table refers to it, and nothing is appended to it any more.
+- A segment is reference-counted, as tables are. Its handle closes when its last table releases it.
+  The file is then removed, unless a table of the current version refers to it.
+"""
+
+from __future__ import annotations
+
+import threading
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_storage._env.os_errors import translate
+from streambus_storage.errors import CorruptionError, StorageIOError
+
+if TYPE_CHECKING:
+    from collections import deque
+
+    from streambus_storage._env.filesystem import FileSystem, ReadFile
+    from streambus_storage._env.open_files import OpenFiles
+
+MISSING_SEGMENT = "a segment of the log that holds values of tables is missing"
+
+
+class LogPart(NamedTuple):
+    """A table's values that stay in the log.
+
+    Attributes:
+        segment: Number of the segment.
+        length: The segment's length, in bytes: tells how much of it is in use. After a loss of
+            power its end may be missing, behind the last value: a mark that nobody had synced.
+        bytes: The size of the table's values in the segment.
+    """
+
+    segment: int
+    length: int
+    bytes: int
+
+
+class InLog:
+    """A value on its way into a table, which is not copied there.
+
+    Attributes:
+        data: The value.
+        offset: Where it begins in the segment.
+        part: Which segment that is; its `bytes` do not count here.
+    """
+
+    __slots__ = ("data", "offset", "part")
+
+    def __init__(self, data: bytes, offset: int, part: LogPart) -> None:
+        self.data = data
+        self.offset = offset
+        self.part = part
+
+    def __len__(self) -> int:
+        return len(self.data)
+
+
+class KeptSegment:
+    """A log segment that tables refer to. Thread-safe: ``_lock`` guards the opening of the file."""
+
+    def __init__(
+        self,
+        file_system: FileSystem,
+        path: str,
+        part: LogPart,
+        unwanted: deque[str],
+        open_files: OpenFiles,
+    ) -> None:
+        self.number = part.segment
+        self.path = path
+        self._file_system = file_system
+        self._unwanted = unwanted
+        self._open_files = open_files
+        self._lock = threading.Lock()
+        self._file: ReadFile | None = None
+        self._held = False  # True: the handle stays, the name may go
+        self._given_up = False
+
+    def renew_in_child(self, open_files: OpenFiles) -> None:
+        """Renew the lock in a forked child: the thread that held it does not exist there."""
+        self._open_files = open_files
+        self._lock = threading.Lock()
+
+    def give_up(self) -> None:
+        """Let the file be removed as soon as no table that somebody reads refers to it."""
+        self._given_up = True
+
+    def __del__(self) -> None:
+        file = getattr(self, "_file", None)
+        if file is not None:
+            file.close()
+        if getattr(self, "_given_up", False):
+            self._unwanted.append(self.path)
+
+    def hold(self) -> None:
+        """Open the file now: it can be read then after its name is gone. Raises as `file`."""
+        self._held = True
+        self.file()
+
+    def check_name(self) -> None:
+        """Raise `CorruptionError` if the file was removed: an open handle would hide that."""
+        if not self._held and not self._file_system.exists(self.path):
+            raise CorruptionError(self.path, 0, MISSING_SEGMENT)
+
+    def let_go(self) -> None:
+        """Drop the handle, unless it is held; a read in progress still completes."""
+        if not self._held:
+            self._file = None
+
+    def file(self) -> ReadFile:
+        """Return the file, open.
+
+        Raises:
+            CorruptionError: It is missing.
+            StorageIOError: It cannot be opened.
+        """
+        file = self._file
+        if file is not None:
+            return file
+        with self._lock:
+            file = self._file  # another thread may call `let_go` at any moment
+            if file is None:
+                file = self._file = self._open()
+                self._open_files.add(self)
+            return file
+
+    def _open(self) -> ReadFile:
+        try:
+            with translate(self.path, "open"):
+                return self._file_system.open_read(self.path)
+        except StorageIOError as exc:
+            if isinstance(exc.__cause__, FileNotFoundError):
+                raise CorruptionError(self.path, 0, MISSING_SEGMENT) from exc
+            raise

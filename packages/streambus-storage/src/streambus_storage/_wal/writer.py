@@ -1,0 +1,71 @@
+"""Writes one segment of the write-ahead log."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING
+
+from streambus_storage._env.filenames import segment_path
+from streambus_storage._wal.format import encode_wal_header, wal_seed
+
+if TYPE_CHECKING:
+    from streambus_storage._env.filesystem import AppendFile
+    from streambus_storage._options import Options
+
+
+class SegmentWriter:
+    """A segment that is appended to. Appending is guarded by the tree's write lock.
+
+    Attributes:
+        number: The segment's number.
+        seed: The seed of its records' checksums.
+        file: The segment's file.
+        synced_size: How much of it is durable; guarded by the group commit's sync lock.
+    """
+
+    __slots__ = ("file", "number", "seed", "synced_size")
+
+    def __init__(self, number: int, seed: int, file: AppendFile) -> None:
+        self.number = number
+        self.seed = seed
+        self.file = file
+        self.synced_size = file.size
+
+    @classmethod
+    def create(
+        cls, options: Options, directory: str, number: int, room_bytes: int = 0
+    ) -> SegmentWriter:
+        """Create a segment whose header is durable; the caller syncs the directory.
+
+        Args:
+            options: The tree's options.
+            directory: The tree's directory.
+            number: The segment's number.
+            room_bytes: How much to set aside for it, if there is so much.
+
+        Raises:
+            OSError: That failed; a file may be left, which the next open removes.
+        """
+        header = encode_wal_header(number, options.randomness.getrandbits(32))
+        file = options.file_system.create(segment_path(directory, number))
+        try:
+            file.append(header)
+            if room_bytes:
+                with contextlib.suppress(OSError):  # then each append finds room for itself
+                    file.reserve(room_bytes)
+            file.sync()
+        except BaseException:
+            file.close()
+            raise
+        return cls(number, wal_seed(header), file)
+
+    def sync(self) -> None:
+        """Make everything appended so far durable. Call under the sync lock.
+
+        Raises:
+            OSError: It failed, which is final.
+        """
+        size = self.file.size
+        if size > self.synced_size:
+            self.file.sync()
+            self.synced_size = size

@@ -1,0 +1,390 @@
+"""The API of plyvel 1.5 on an `LSMTree`: to try your program with it, change one line.
+
+    from streambus_storage import plyvel
+
+There are differences: the files are not LevelDB's. Keys have 65,535 bytes at most, and are ordered
+as bytes: there are no comparators. Blocks are not compressed, regardless of ``compression``.
+Closing a database beside threads that use it is safe. For new code use `LSMTree` itself: it can do
+more.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from streambus_storage import LSMTree, Options, destroy, repair
+from streambus_storage import WriteBatch as _Operations
+from streambus_storage.plyvel._errors import (
+    CorruptionError,
+    Error,
+    IOError,  # noqa: A004 - plyvel's name
+    IteratorInvalidError,
+    with_their_errors,
+)
+from streambus_storage.plyvel._iterators import Iterator, NotAContainer, RawIterator
+
+if TYPE_CHECKING:
+    import os
+    from types import TracebackType
+
+    from streambus_storage import Snapshot as _Moment
+    from streambus_storage import TreeView
+    from streambus_storage._env.filesystem import Buffer
+
+__all__ = [
+    "DB",
+    "CorruptionError",
+    "Error",
+    "IOError",
+    "Iterator",
+    "IteratorInvalidError",
+    "PrefixedDB",
+    "RawIterator",
+    "Snapshot",
+    "WriteBatch",
+    "destroy_db",
+    "repair_db",
+]
+
+
+class _Readable(NotAContainer):
+    """The read methods of a database, a prefixed database and a snapshot."""
+
+    def __init__(self, entries: LSMTree | TreeView | _Moment) -> None:
+        self._entries = entries
+
+    def __iter__(self) -> Iterator:
+        return self.iterator()
+
+    def _moment(self) -> _Moment:
+        """Return a snapshot of its own for an iterator."""
+        entries = self._entries
+        return entries.prefixed(b"") if not hasattr(entries, "snapshot") else entries.snapshot()
+
+    @with_their_errors
+    def get(
+        self,
+        key: Buffer,
+        default: Any = None,
+        *,
+        verify_checksums: bool | None = False,
+        fill_cache: bool = True,
+    ) -> Any:
+        """Return the value of ``key``, or ``default``. Checksums are always verified."""
+        del verify_checksums, fill_cache
+        return self._entries.get(key, default)
+
+    @with_their_errors
+    def iterator(
+        self,
+        reverse: bool = False,
+        start: Buffer | None = None,
+        stop: Buffer | None = None,
+        include_start: bool = True,
+        include_stop: bool = False,
+        prefix: Buffer | None = None,
+        include_key: bool = True,
+        include_value: bool = True,
+        verify_checksums: bool | None = False,
+        fill_cache: bool = True,
+    ) -> Iterator:
+        """Return an iterator over a range, or over the keys with a prefix, as they are now."""
+        del verify_checksums, fill_cache
+        if prefix is not None and (start is not None or stop is not None):
+            raise TypeError("'start' and 'stop' cannot be used together with 'prefix'")
+        low = start if start is None or include_start else bytes(start) + b"\0"
+        high = stop if stop is None or not include_stop else bytes(stop) + b"\0"
+        if low is not None and high is not None and bytes(high) < bytes(low):
+            high = low
+        bounds = {"start": low, "stop": high, "prefix": prefix}
+        return Iterator(self._moment(), bounds, reverse, include_key, include_value)
+
+    @with_their_errors
+    def raw_iterator(
+        self,
+        verify_checksums: bool | None = False,
+        fill_cache: bool = True,
+    ) -> RawIterator:
+        """Return an iterator that is moved step by step; it is at no entry yet."""
+        del verify_checksums, fill_cache
+        return RawIterator(self._moment())
+
+
+class _Writable(_Readable):
+    """The write methods of a database and a prefixed database."""
+
+    _entries: LSMTree | TreeView
+
+    def _root(self) -> DB:
+        raise NotImplementedError  # pragma: no cover - each subclass has its own
+
+    @with_their_errors
+    def put(self, key: Buffer, value: Buffer, sync: bool = False) -> None:
+        """Store ``value`` under ``key``."""
+        self._entries.put(key, value, sync=sync)
+
+    @with_their_errors
+    def delete(self, key: Buffer, sync: bool = False) -> None:
+        """Remove ``key``, whether it is there or not."""
+        self._entries.delete(key, sync=sync)
+
+    def write_batch(
+        self,
+        transaction: bool = False,
+        sync: bool = False,
+    ) -> WriteBatch:
+        """Return an empty batch. ``transaction``: a block that raises writes nothing."""
+        prefix = self._entries._prefix
+        return WriteBatch(self._root(), prefix, transaction=transaction, sync=sync)
+
+    @with_their_errors
+    def snapshot(self) -> Snapshot:
+        """Return the entries as they are now; close it when done."""
+        return Snapshot(self._entries.snapshot())
+
+    @with_their_errors
+    def prefixed_db(self, prefix: Buffer) -> PrefixedDB:
+        """Return the keys with a prefix, without it, as a database of their own."""
+        return PrefixedDB(self._root(), self._entries.prefixed(prefix))
+
+
+class DB(_Writable):
+    """A database in a directory.
+
+    Attributes:
+        closed: Whether `close` was called.
+    """
+
+    _entries: LSMTree
+
+    @with_their_errors
+    def __init__(
+        self,
+        name: str | os.PathLike[str],
+        create_if_missing: bool = False,
+        error_if_exists: bool = False,
+        **options: Any,
+    ) -> None:
+        """Open a database; ``options`` are those of `repair_db`.
+
+        Raises:
+            Error: There is none, or there is one and ``error_if_exists``.
+            IOError: It is open already, or the system refused.
+            CorruptionError: A file is damaged.
+        """
+        self._name = name
+        self._entries = LSMTree.open(
+            name,
+            _options(**options),
+            create=create_if_missing,
+            error_if_exists=error_if_exists,
+        )
+        self.closed = False
+
+    def _root(self) -> DB:
+        return self
+
+    def __enter__(self) -> DB:
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        return f"<plyvel.DB with name {self._name!r}{' (closed)' if self.closed else ''}>"
+
+    @property
+    def name(self) -> str | os.PathLike[str]:
+        """The directory."""
+        return self._name
+
+    @with_their_errors
+    def close(self) -> None:
+        """Make everything durable and close the database. Closing twice does nothing."""
+        self.closed = True
+        self._entries.close()
+
+    @with_their_errors
+    def compact_range(self, start: Buffer | None = None, stop: Buffer | None = None) -> None:
+        """Bring a range into one level."""
+        self._entries.compact(start, stop)
+
+    @with_their_errors
+    def approximate_size(self, start: Buffer, stop: Buffer) -> int:
+        """Return about how many bytes a range has."""
+        return self._entries.estimate(start, stop).bytes
+
+    def approximate_sizes(self, *ranges: tuple[Buffer, Buffer]) -> list[int]:
+        """Return about how many bytes each of some ranges has."""
+        return [self.approximate_size(start, stop) for start, stop in ranges]
+
+    @with_their_errors
+    def get_property(self, name: bytes) -> bytes | None:
+        """Return one of LevelDB's properties as text, or None: there is no such property."""
+        if not isinstance(name, bytes):
+            raise TypeError(f"a property's name must be bytes, not {type(name).__name__}")
+        stats = self._entries.stats()
+        if name == b"leveldb.stats":
+            return str(stats).encode()
+        if name == b"leveldb.sstables":
+            return "\n".join(map(str, stats.levels)).encode()
+        if name == b"leveldb.approximate-memory-usage":
+            return b"%d" % (stats.memtable_bytes + stats.cache_bytes)
+        level = name.removeprefix(b"leveldb.num-files-at-level")
+        if level == name or not level.isdigit():
+            return None
+        return b"%d" % sum(found.tables for found in stats.levels if found.level == int(level))
+
+
+class PrefixedDB(_Writable):
+    """The keys of a database with one prefix, without it. Made by `DB.prefixed_db`.
+
+    Attributes:
+        db: The whole.
+    """
+
+    _entries: TreeView
+
+    def __init__(self, db: DB, entries: TreeView) -> None:
+        super().__init__(entries)
+        self.db = db
+
+    def _root(self) -> DB:
+        return self.db
+
+    @property
+    def prefix(self) -> bytes:
+        """The prefix that this view strips from the database's keys."""
+        return self._entries._prefix
+
+
+class Snapshot(_Readable):
+    """The entries of one moment. Made by `DB.snapshot`."""
+
+    _entries: _Moment
+
+    def __enter__(self) -> Snapshot:
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Release the snapshot. Closing twice does nothing."""
+        self._entries.close()
+
+    release = close
+
+
+class WriteBatch:
+    """Writes that are done together. Made by `DB.write_batch`."""
+
+    def __init__(self, db: DB, prefix: bytes, *, transaction: bool, sync: bool) -> None:
+        self._db = db
+        self._all = _Operations()
+        self._operations = self._all.prefixed(prefix)
+        self._transaction = transaction
+        self._sync = sync
+
+    def _check(self) -> None:
+        if self._db.closed:
+            raise RuntimeError("the database is closed")
+
+    def put(self, key: Buffer, value: Buffer) -> None:
+        """Add a put."""
+        self._check()
+        self._operations.put(key, value)
+
+    def delete(self, key: Buffer) -> None:
+        """Add a delete."""
+        self._check()
+        self._operations.delete(key)
+
+    def clear(self) -> None:
+        """Take everything out."""
+        self._all.clear()
+
+    def append(self, source: WriteBatch) -> None:
+        """Add what another batch holds, under the same keys."""
+        self._all.append(source._all)
+
+    def approximate_size(self) -> int:
+        """Return the size of the batch in bytes."""
+        return self._all.size_bytes
+
+    @with_their_errors
+    def write(self) -> None:
+        """Write everything at once. The batch can be written again."""
+        self._db._entries.write(self._all, sync=self._sync)
+
+    def __enter__(self) -> WriteBatch:
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        if not (self._transaction and kind is not None):
+            self.write()
+        self.clear()
+
+
+def _options(
+    paranoid_checks: bool | None = None,
+    write_buffer_size: int | None = None,
+    max_open_files: int | None = None,
+    lru_cache_size: int | None = None,
+    block_size: int | None = None,
+    block_restart_interval: int | None = None,
+    max_file_size: int | None = None,
+    compression: str | None = "snappy",
+    bloom_filter_bits: int = 0,
+    comparator: object = None,
+    comparator_name: object = None,
+) -> Options:
+    """Convert plyvel's options to ours, ignoring options that have no meaning here.
+
+    Raises:
+        TypeError: One is of a wrong type.
+        ValueError: The compression is unknown, or there is a comparator.
+    """
+    del paranoid_checks, block_restart_interval
+    if compression not in (None, "snappy"):
+        raise ValueError("'compression' must be None or 'snappy'")
+    if comparator is not None or comparator_name is not None:
+        if comparator is not None and not (
+            callable(comparator) and isinstance(comparator_name, bytes)
+        ):
+            raise TypeError("a comparator must be a function, and its name must be bytes")
+        raise ValueError("keys are ordered as bytes: there are no comparators")
+    given: dict[str, Any] = {
+        "memtable_bytes": write_buffer_size,
+        "open_files_max": max_open_files,
+        "cache_bytes": lru_cache_size,
+        "block_bytes": block_size,
+        "table_bytes": max_file_size,
+        "filter_bits_per_key": bloom_filter_bits or None,
+    }
+    return Options(**{name: value for name, value in given.items() if value is not None})
+
+
+@with_their_errors
+def repair_db(name: str | os.PathLike[str], **options: Any) -> None:
+    """Make a damaged database open again with all that can be read.
+
+    `streambus_storage.repair` does the same, and returns a report of the losses.
+
+    Args:
+        name: The directory.
+        options: Those of plyvel. ``write_buffer_size``, ``max_open_files``, ``lru_cache_size``,
+            ``block_size``, ``max_file_size`` and ``bloom_filter_bits`` mean the same here.
+    """
+    repair(name, _options(**options))
+
+
+@with_their_errors
+def destroy_db(name: str | os.PathLike[str]) -> None:
+    """Remove a database with all its files; do nothing if it does not exist."""
+    destroy(name)

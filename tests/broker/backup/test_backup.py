@@ -1,0 +1,229 @@
+"""Backups of real brokers, through the commands that operators type."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import time
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from streambus_broker.backup import ledger
+from streambus_broker.backup.format import OWNER, Sealing
+from streambus_broker.backup.repository import opener
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin, Consumer, Importer, Producer, TopicPartition
+from tests.broker.conftest import config_for
+from tests.broker.object_stores import bucket
+from tests.client.test_command_line import Done, streambus
+from tests.repository.conftest import ROOT
+from tests.repository.test_command_guide import run_line
+from tests.support.waiting import wait_until
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+GUIDE = (ROOT / "docs/operations/backup.md").read_text(encoding="utf-8")
+
+
+@pytest.fixture(params=["folder", "s3"])
+def url(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[str]:
+    if request.param == "folder":
+        (tmp_path / "backup").mkdir()
+        yield str(tmp_path / "backup")
+        return
+    with bucket("s3", tmp_path, monkeypatch) as proxy:
+        yield proxy.url
+
+
+def ran(broker: EmbeddedBroker, *arguments: str) -> Done:
+    done = streambus(*arguments, address=broker.address)
+    assert done.returncode == 0, done.stderr
+    return done
+
+
+def status(broker: EmbeddedBroker) -> dict[str, Any]:
+    found: dict[str, Any] = json.loads(ran(broker, "backup", "status", "-o", "json").stdout)
+    return found
+
+
+def saved(broker: EmbeddedBroker) -> None:
+    """Wait until everything until now can be restored.
+
+    Only a moment after now proves that: the next save may bring a moment from before the last
+    write. An idle broker notes such a moment within a second here.
+    """
+    with Admin(broker.address) as admin, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ledger, "QUIET_MS", 0)
+        admin.backup_status()  # a moment that the broker was just noting gets its time before now
+        now_ms = time.time() * 1000
+
+        def is_saved() -> bool:
+            found = admin.backup_status()
+            assert found.problem is None
+            is_whole = all(count == 0 for count in found.behind.values())
+            return (found.last_ms or 0) > now_ms and is_whole
+
+        wait_until(is_saved, timeout_s=60)
+
+
+def batches(broker: EmbeddedBroker, topic: str, partitions: int) -> list[bytes]:
+    with Importer(broker.address) as importer:
+        return [importer.read(TopicPartition(topic, each), 0).batches for each in range(partitions)]
+
+
+def fill(broker: EmbeddedBroker) -> None:
+    """Make a topic, with a transaction that counts and one that does not, and a group."""
+    with Admin(broker.address) as admin, Producer(broker.address) as producer:
+        admin.create_topic("orders", partitions=3, config={"retention_ms": "9d"})
+        producer.submit_many("orders", [b"%d" % number for number in range(500)])
+        producer.flush()
+        with producer.transaction() as kept:
+            kept.send("orders", b"counts", partition=0)
+        with pytest.raises(ZeroDivisionError), producer.transaction() as lost:
+            lost.send("orders", b"does not", partition=0)
+            raise ZeroDivisionError
+    with Consumer(broker.address, "orders", group="readers", start="earliest") as consumer:
+        assert consumer.poll(timeout=30)
+        consumer.commit()
+
+
+def test_a_cluster_comes_back_byte_for_byte(url: str, tmp_path: Path) -> None:
+    with EmbeddedBroker(config_for(tmp_path / "old")) as old:
+        ran(old, "backup", "start", url, "--keep", "30d")
+        fill(old)
+        saved(old)
+        before = batches(old, "orders", 3)
+        with Admin(old.address) as admin:
+            group = admin.describe_group("readers")
+            cluster_id = admin.cluster().cluster_id
+    with EmbeddedBroker(config_for(tmp_path / "new")) as new:
+        dry = ran(new, "restore", url, "--dry-run")
+        assert b"35 partitions" in dry.stdout
+        ran(new, "restore", url, "--yes")
+        assert batches(new, "orders", 3) == before
+        with Admin(new.address) as admin:
+            assert admin.cluster().cluster_id != cluster_id
+            assert admin.describe_topic("orders").config["retention_ms"] == str(9 * 86_400_000)
+            found = admin.describe_group("readers")
+            offsets = [(each.partition, each.offset) for each in found.partitions]
+            assert offsets == [(each.partition, each.offset) for each in group.partitions]
+        refused = streambus("backup", "start", url, address=new.address)
+        assert refused.returncode == 1
+        assert b"another cluster" in refused.stderr
+        again = streambus("restore", url, "--yes", address=new.address)
+        assert b"empty data directories" in again.stderr
+
+
+def test_a_topic_comes_back_beside_the_other(tmp_path: Path) -> None:
+    folder = tmp_path / "backup"
+    folder.mkdir()
+    with EmbeddedBroker(config_for(tmp_path / "data")) as broker:
+        ran(broker, "backup", "start", str(folder))
+        fill(broker)
+        saved(broker)
+        taken = streambus(
+            "restore", str(folder), "--topic", "orders", "--yes", address=broker.address
+        )
+        assert taken.returncode == 1
+        assert b"--as" in taken.stderr
+        ran(broker, "restore", str(folder), "--topic", "ord*", "--as", "old-ord*", "--yes")
+        assert values(broker, "old-orders") == values(broker, "orders")
+        with Producer(broker.address) as producer:
+            producer.send("old-orders", b"new")
+
+
+def values(broker: EmbeddedBroker, topic: str) -> dict[tuple[int, int], bytes | None]:
+    """What readers of committed records get."""
+    found: dict[tuple[int, int], bytes | None] = {}
+    with Consumer(broker.address, topic, start="earliest") as consumer:
+        while len(found) < 501:
+            for each in consumer.poll(timeout=30):
+                found[each.partition, each.offset] = each.value
+    return found
+
+
+def test_an_encrypted_backup_needs_its_key(tmp_path: Path) -> None:
+    folder, key = tmp_path / "backup", tmp_path / "key"
+    folder.mkdir()
+    assert streambus("backup", "key", str(key)).returncode == 0
+    assert streambus("backup", "key", str(key)).returncode == 6
+    with EmbeddedBroker(config_for(tmp_path / "data", backup_key=str(key))) as broker:
+        ran(broker, "backup", "start", str(folder))
+        fill(broker)
+        saved(broker)
+    assert not any(b"counts" in each.read_bytes() for each in folder.rglob("*") if each.is_file())
+    assert b"--key" in streambus("backup", "verify", str(folder)).stderr
+    assert streambus("backup", "verify", str(folder), "--key", str(key)).returncode == 0
+    plain = Sealing(OWNER, None)
+    plain.add(b'{"cluster_id": "forged"}')
+    (folder / OWNER).write_bytes(plain.finish())
+    forged = streambus("backup", "verify", str(folder), "--key", str(key))
+    assert b"is not encrypted" in forged.stderr, "the bucket's owner could forge any object"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "said"),
+    [
+        (("backup", "start", "prod"), "s3://BUCKET/PREFIX"),
+        (("backup", "start", "/no/such/folder"), "is no folder; make the folder"),
+        (("backup", "start", "s3://"), "s3://BUCKET/PREFIX"),
+        (("backup", "status"), "backup start URL"),
+        (("backup", "verify"), "has no backup"),
+        (("restore", "/"), "holds no backup"),
+        (("restore", "/", "--at", "tomorrow", "--yes"), "is not a time"),
+        (("restore", "/", "--as", "new"), "needs --topic"),
+    ],
+)
+def test_a_refusal_says_what_to_do(
+    broker: EmbeddedBroker, arguments: tuple[str, ...], said: str
+) -> None:
+    done = streambus(*arguments, address=broker.address)
+    assert done.returncode in (1, 2)
+    assert said in done.stderr.decode()
+
+
+def test_a_time_without_a_moment_is_refused(broker: EmbeddedBroker, tmp_path: Path) -> None:
+    folder = tmp_path / "backup"
+    folder.mkdir()
+    ran(broker, "backup", "start", str(folder))
+    saved(broker)
+    for at, until in (("-3h", rb"on\n"), ("+3h", rb"to \d")):
+        done = streambus("restore", str(folder), "--at", at, address=broker.address)
+        assert done.returncode == 1
+        assert re.search(rb"choose one from \S+ \S+ " + until, done.stderr)
+
+
+def test_the_guide_does_what_it_says(tmp_path: Path) -> None:
+    folder = tmp_path / "prod"
+    folder.mkdir()
+    lines = [
+        line.replace("/mnt/backup/prod", str(folder))
+        for block in re.findall(r"^```sh\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)
+        for line in block.splitlines()
+    ]
+    whole = [each for each in lines if "restore" in each and "--topic" not in each]
+    assert len(lines) > len(whole) > 1
+    with (
+        EmbeddedBroker(config_for(tmp_path / "old")) as old,
+        EmbeddedBroker(config_for(tmp_path / "new")) as new,
+    ):
+        run_line(lines.pop(0), old.address)
+        fill(old)
+        saved(old)
+        for line in lines:
+            run_line(line, (new if line in whole else old).address)
+
+
+def test_a_backup_without_a_moment_does_not_verify(tmp_path: Path) -> None:
+    """It was once called "as written", with exit code 0."""
+    asyncio.run(opener("", None)(str(tmp_path)).claim("a cluster"))
+    done = streambus("backup", "verify", str(tmp_path), address="127.0.0.1:1")
+    assert done.returncode == 8
+    assert b"no moment" in done.stderr
+    assert not done.stdout

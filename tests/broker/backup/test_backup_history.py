@@ -1,0 +1,133 @@
+"""The history of a backup: manifests, volumes, the horizon, and what may be deleted."""
+
+from __future__ import annotations
+
+import asyncio
+import tracemalloc
+from random import Random
+
+import pytest
+
+from streambus_broker.backup.coordinator import read_ledger
+from streambus_broker.backup.format import DATA, STANDING_EVERY, VOLUMES, End, Manifest, Moment
+from streambus_broker.backup.ledger import Leader
+from streambus_broker.backup.plan import NEWEST_MS, NoMomentError, Planner
+from streambus_broker.backup.reader import history, read_planner, verify
+from streambus_broker.backup.repository import Place
+from streambus_broker.backup.retention import GRACE_MS, fold, let_go
+from streambus_broker.controller.records import PartitionRecord, TopicRecord
+from streambus_broker.controller.state import ClusterState
+from streambus_broker.testing import SimulatedBucket
+from streambus_protocol import EpochStart, PartitionEnds, SavedObject, SavedPiece, encode_batch
+
+STEP_MS = 600_000
+KEPT = 300
+"""Offsets that retention keeps in the log."""
+
+
+async def write_history(place: Place, count: int) -> None:
+    """Save one batch of one record after the other, one each ten minutes."""
+    record = PartitionRecord(1, (1,), 1, 0, (1,))
+    state = ClusterState(topics={"t": TopicRecord("t", b"i" * 16, (record,))}).encode()
+    ledger = await read_ledger(place)
+    for offset in range(ledger.number, count):
+        start = max(0, offset - KEPT)
+        ledger.heard([PartitionEnds(1, 0, start, offset + 1, offset + 1, (EpochStart(0, 0),))])
+        assert ledger.note((offset + 1) * STEP_MS, state, {1: Leader(1, 0)})
+        batch = encode_batch([b"%d" % offset], base_timestamp_ms=0, base_offset=offset)
+        digest = await place.create(f"{DATA}/{offset:06}", batch)
+        piece = SavedPiece(1, offset, offset + 1, 0, len(batch), 0)
+        saved = SavedObject(f"{DATA}/{offset:06}", len(batch), digest, (piece,))
+        manifest = ledger.draft((saved,))
+        assert manifest is not None
+        ledger.created(manifest, await place.create_manifest(manifest))
+
+
+def test_what_a_moment_needs_is_never_deleted() -> None:
+    bucket = SimulatedBucket(Random(1))
+    bucket.answers_s = 0
+    place = Place("s3://b", bucket, None)
+    count, keep_ms = 10 * STANDING_EVERY, 2 * STANDING_EVERY * STEP_MS
+
+    async def live() -> int:
+        for stop in range(STANDING_EVERY // 2, count + 1, STANDING_EVERY // 2):
+            await write_history(place, stop)
+            await fold(place)
+            tidied = await let_go(place, stop * STEP_MS - keep_ms)
+        return tidied.first_ms
+
+    async def planned(at_ms: int) -> int:
+        planner = Planner(at_ms)
+        async for manifest, counts in history(place):
+            if not planner.take(manifest, counts=counts):
+                break
+        plan = planner.plan()
+        assert all(each.name in bucket.objects for each in plan.objects)
+        return plan.parts[1].end.end_offset
+
+    first_ms = asyncio.run(live())
+    left = [name for name in bucket.objects if name.startswith(DATA)]
+    needed = (keep_ms + GRACE_MS) // STEP_MS + KEPT
+    assert needed <= len(left) < needed + 3 * STANDING_EVERY
+    for at in range(count - keep_ms // STEP_MS, count, 37):
+        assert asyncio.run(planned(at * STEP_MS)) == at
+    assert asyncio.run(planned(first_ms)) == first_ms // STEP_MS
+    with pytest.raises(NoMomentError, match="before the first"):
+        asyncio.run(planned(first_ms - 1))
+    assert asyncio.run(verify(place, 1.0, Random(2), lambda _: None)).problems == []
+
+
+def test_a_missing_volume_before_the_horizon_is_found() -> None:
+    """A bucket's own expiry rule deletes the oldest objects, although the logs still have them."""
+    bucket = SimulatedBucket(Random(1))
+    bucket.answers_s = 0
+    place = Place("s3://b", bucket, None)
+
+    async def problems() -> list[str]:
+        await write_history(place, 2 * STANDING_EVERY)
+        await fold(place)
+        await let_go(place, 2 * STANDING_EVERY * STEP_MS + GRACE_MS)
+        del bucket.objects[min(name for name in bucket.objects if name.startswith(VOLUMES))]
+        return (await verify(place, 1.0, Random(2), lambda _: None)).problems
+
+    [problem] = asyncio.run(problems())
+    assert "the offsets 0 to 127 of t[0] are in no object" in problem
+
+
+def test_a_rehearsal_plans_with_the_newest_volumes_alone() -> None:
+    bucket = SimulatedBucket(Random(1))
+    bucket.answers_s = 0
+    place, count = Place("s3://b", bucket, None), 2 * STANDING_EVERY + 5
+
+    async def offsets(volumes_max: int) -> tuple[int, int, int]:
+        await write_history(place, count)
+        await fold(place)
+        plan = (await read_planner(place, NEWEST_MS, volumes_max)).plan(recent=True)
+        return plan.parts[1].end.start_offset, plan.parts[1].end.end_offset, len(plan.objects)
+
+    assert asyncio.run(offsets(2)) == (0, count, count)
+    assert asyncio.run(offsets(1)) == (STANDING_EVERY, count, count - STANDING_EVERY)
+
+
+def test_a_plan_takes_little_memory_for_each_piece() -> None:
+    """A hundred busy partitions leave three million pieces a day."""
+    keys, count, step = range(1, 101), 100, 100_000
+    records = tuple(PartitionRecord(key, (1,), 1, 0, (1,)) for key in keys)
+    state = ClusterState(topics={"t": TopicRecord("t", bytes(16), records)}).encode()
+    tracemalloc.start()
+    try:
+        planner = Planner(NEWEST_MS)
+        for number in range(count):
+            pieces = tuple(
+                SavedPiece(key, number * step, (number + 1) * step, key * step, step, 0)
+                for key in keys
+            )
+            moment = Moment(number, dict.fromkeys(keys, End(0, 0, (number + 1) * step)), state)
+            saved = SavedObject(f"{DATA}/{number}", step * len(keys), bytes(16), pieces)
+            planner.take(Manifest(number, b"", (), (saved,), (moment,), None))
+        plan = planner.plan()
+        held_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert plan.size_bytes == count * len(keys) * step
+    assert held_bytes / (count * len(keys)) < 100

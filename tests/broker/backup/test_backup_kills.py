@@ -1,0 +1,43 @@
+"""A real broker that is killed again and again while it saves."""
+
+from __future__ import annotations
+
+import random
+import signal
+import time
+from typing import TYPE_CHECKING
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin, Producer
+from tests.broker.backup.test_backup import batches, ran, saved
+from tests.broker.conftest import config_for
+from tests.broker.lifecycle.test_process import Process
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+def test_kills_leave_no_gap(tmp_path: Path) -> None:
+    folder, data, seed = tmp_path / "backup", tmp_path / "data", random.getrandbits(32)
+    print("seed", seed)
+    dice = random.Random(seed)
+    folder.mkdir()
+    for life in range(4):
+        process = Process(data)
+        ends_s = time.monotonic() + 3 + dice.random()  # it saves every three seconds
+        with Producer(process.address) as producer:
+            if not life:
+                with Admin(process.address) as admin:
+                    admin.create_topic("t")
+                    admin.start_backup(str(folder))
+            while time.monotonic() < ends_s:
+                producer.submit_many("t", [dice.randbytes(1_000)] * 500)
+                producer.flush()
+        process.end(signal.SIGKILL)
+    with EmbeddedBroker(config_for(data)) as old:
+        saved(old)
+        ran(old, "backup", "verify")
+        before = batches(old, "t", 1)
+    with EmbeddedBroker(config_for(tmp_path / "new")) as new:
+        ran(new, "restore", str(folder), "--yes")
+        assert batches(new, "t", 1) == before, seed

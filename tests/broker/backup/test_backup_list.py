@@ -1,0 +1,71 @@
+"""The commands that read a backup, where somebody or something has changed its folder."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.backup.format import OWNER, Manifest, manifest_name
+from streambus_broker.backup.repository import opener
+from streambus_broker.commands.backup import EXIT_CHECK_FAILED, when
+from streambus_protocol import SavedObject, SavedPiece
+from tests.broker.backup.test_backup_history import STEP_MS, write_history
+from tests.client.test_command_line import streambus
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+MANIFESTS = 4
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    """A backup with one moment in each manifest."""
+    place = opener("", None)(str(tmp_path))
+    asyncio.run(place.create(OWNER, b'{"cluster_id": "old"}'))
+    asyncio.run(write_history(place, MANIFESTS))
+    return tmp_path
+
+
+@pytest.mark.parametrize("is_missing", [False, True], ids=["damaged", "missing"])
+def test_the_moments_before_a_damaged_manifest_are_listed(folder: Path, is_missing: bool) -> None:
+    (folder / manifest_name(2)).write_bytes(b"damaged")
+    if is_missing:
+        (folder / manifest_name(2)).unlink()
+    table, document = (streambus("backup", "list", str(folder), "-o", o) for o in ("table", "json"))
+    for done in (table, document):
+        assert done.returncode == EXIT_CHECK_FAILED
+        assert manifest_name(2) in done.stderr.decode()
+    assert len(table.stdout.splitlines()) == 2
+    assert [each["last_ms"] for each in json.loads(document.stdout)] == [STEP_MS, 2 * STEP_MS]
+    planned = streambus("restore", str(folder), "--at", when(2 * STEP_MS), "--dry-run")
+    assert planned.returncode == 0, planned.stderr
+
+
+def test_bytes_before_the_first_moment_count_as_saved(tmp_path: Path) -> None:
+    place = opener("", None)(str(tmp_path))
+
+    async def begin() -> None:
+        await place.create(OWNER, b'{"cluster_id": "old"}')
+        early = SavedObject("early", 1_000_000, b"", (SavedPiece(1, 0, 1, 0, 1_000_000, 0),))
+        await place.create_manifest(Manifest(0, b"", (), (early,), (), None))
+        await write_history(place, 2)
+
+    asyncio.run(begin())
+    [stretch] = json.loads(streambus("backup", "list", str(tmp_path), "-o", "json").stdout)
+    assert 1_000_000 < stretch["saved_bytes"] < 1_001_000
+
+
+@pytest.mark.parametrize("stray", [".DS_Store", "000000000002.bak", "old/000000000001"])
+def test_a_stray_file_among_the_manifests_is_ignored(folder: Path, stray: str) -> None:
+    path = (folder / manifest_name(0)).parent / stray
+    path.parent.mkdir(exist_ok=True)
+    path.write_bytes(b"stray")
+    asyncio.run(write_history(opener("", None)(str(folder)), MANIFESTS + 1))
+    listed = streambus("backup", "list", str(folder))
+    assert (listed.returncode, len(listed.stdout.splitlines())) == (0, MANIFESTS + 1)
+    assert streambus("backup", "verify", str(folder)).returncode == 0
+    assert streambus("restore", str(folder), "--dry-run").returncode == 0

@@ -1,0 +1,141 @@
+"""Ledger, tidying and planner against a model of logs: each kept moment restores its records.
+
+A record is its leader epoch here. Logs grow, expire, go offline, lose their tails, and are deleted
+at random, also while pieces are on their way.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from dataclasses import dataclass, field
+from random import Random
+
+import pytest
+
+from streambus_broker.backup.coordinator import read_ledger
+from streambus_broker.backup.format import DATA, STANDING_EVERY
+from streambus_broker.backup.ledger import Leader, Ledger
+from streambus_broker.backup.plan import NEWEST_MS, Plan, Planner
+from streambus_broker.backup.reader import history
+from streambus_broker.backup.repository import Place
+from streambus_broker.backup.retention import GRACE_MS, fold, let_go
+from streambus_broker.controller.records import PartitionRecord, TopicRecord
+from streambus_broker.controller.state import ClusterState
+from streambus_broker.testing import SimulatedBucket
+from streambus_protocol import EpochStart, PartitionEnds, SavedObject, SavedPiece
+
+Records = dict[int, int]
+"""Offset → the leader epoch that wrote it."""
+
+
+@dataclass
+class Log:
+    records: list[int] = field(default_factory=list)
+    start: int = 0
+    deleted_to: int = 0  # the highest start that a leader had
+    epoch: int = 0
+    online: bool = True
+
+    def change(self, random: Random) -> None:
+        dice = random.randrange(60)
+        if dice < 4:
+            self.epoch, self.online = self.epoch + 1, dice > 0
+            self.start = max(0, self.start - random.randrange(3))
+        if dice == 1:
+            del self.records[random.randint(self.deleted_to, len(self.records)) :]
+        if self.online:
+            self.records += [self.epoch] * random.randrange(4)
+        if self.online and dice == 4:
+            self.start = self.deleted_to = random.randint(self.deleted_to, len(self.records))
+
+    def ends(self, partition_id: int) -> PartitionEnds:
+        records, end = self.records, len(self.records)
+        epochs = tuple(EpochStart(each, records.index(each)) for each in dict.fromkeys(records))
+        return PartitionEnds(partition_id, self.epoch, self.start, end, end, epochs)
+
+
+class Model:
+    def __init__(self, seed: int) -> None:
+        self.random = Random(seed)
+        self.bucket = SimulatedBucket(self.random)
+        self.bucket.answers_s = 0
+        self.place, self.ledger = Place("s3://b", self.bucket, None), Ledger()
+        self.logs: dict[int, Log] = {}
+        self.numbers = itertools.count(1)
+        self.contents: dict[str, Records] = {}
+        self.past: dict[int, dict[int, Records]] = {}
+
+    def change(self) -> None:
+        if self.random.random() < 0.1:
+            self.logs[next(self.numbers)] = Log([0] * self.random.randrange(30))
+        if len(self.logs) > 4:
+            del self.logs[self.random.choice(list(self.logs))]
+        for log in self.logs.values():
+            log.change(self.random)
+
+    def note(self) -> int:
+        time_ms, logs = next(self.numbers), self.logs.items()
+        self.ledger.heard([log.ends(key) for key, log in logs if log.online])
+        topics = {
+            str(key): TopicRecord(str(key), bytes(16), (PartitionRecord(key, (1,), 1, 0, (1,)),))
+            for key in self.logs
+        }
+        leaders = {key: Leader(1 if log.online else -1, log.epoch) for key, log in logs}
+        assert self.ledger.note(time_ms, ClusterState(topics=topics).encode(), leaders)
+        self.past[time_ms] = {
+            key: dict(enumerate(log.records[log.deleted_to :], log.deleted_to))
+            for key, log in logs
+            if log.online
+        }
+        return time_ms
+
+    def upload(self, records_max: int) -> tuple[SavedObject, ...]:
+        objects = []
+        for key, (start, end) in self.ledger.missing().items():
+            name, stop = f"{DATA}/{next(self.numbers)}", min(end, start + records_max)
+            records = self.logs[key].records[start:stop]
+            self.bucket.objects[name], self.contents[name] = b"", dict(enumerate(records, start))
+            piece = SavedPiece(key, start, stop, 0, 0, records[-1])
+            objects.append(SavedObject(name, 0, b"", (piece,)))
+        return tuple(objects)
+
+    async def commit(self, objects: tuple[SavedObject, ...]) -> None:
+        if manifest := self.ledger.draft(objects):
+            self.ledger.created(manifest, await self.place.create_manifest(manifest))
+
+    def check(self, plan: Plan) -> None:
+        restored: dict[int, Records] = {key: {} for key in plan.parts}
+        for each in plan.objects:
+            assert each.name in self.bucket.objects
+            for offset, epoch in self.contents[each.name].items():
+                _, start, end = plan.parts[each.pieces[0].partition_id].end
+                if start <= offset < end:
+                    restored[each.pieces[0].partition_id].setdefault(offset, epoch)
+        for key, records in self.past[plan.time_ms].items():
+            assert restored[key].items() >= records.items()
+
+    async def run(self) -> None:
+        while self.ledger.number < 3 * STANDING_EVERY:
+            objects = self.upload(6)
+            self.change()
+            self.note()
+            await self.commit(objects)
+            if self.random.random() < 0.01:  # another controller takes over
+                self.ledger = await read_ledger(self.place)
+        self.logs[next(self.numbers)] = Log([0])
+        now_ms = self.note()
+        await self.commit(self.upload(10**6))
+        assert self.ledger.last_ms == now_ms, "the backup stands still"
+        await fold(self.place)
+        await let_go(self.place, now_ms + GRACE_MS)
+        planner = Planner(NEWEST_MS)
+        async for manifest, counts in history(self.place):
+            planner.take(manifest, counts=counts)
+            if counts and manifest.moments:
+                self.check(planner.plan())
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_each_kept_moment_restores_the_records_of_its_time(seed: int) -> None:
+    asyncio.run(Model(seed).run())

@@ -1,0 +1,100 @@
+"""Moments go on whatever happens to logs and clocks: a backup that stands still is none."""
+
+from __future__ import annotations
+
+import zlib
+
+import msgpack
+
+from streambus_broker.backup.coordinator import behind
+from streambus_broker.backup.format import End, Manifest, Moment, decode_manifest, encode_manifest
+from streambus_broker.backup.ledger import Leader, Ledger
+from streambus_protocol import EpochStart, PartitionEnds, SavedObject, SavedPiece
+
+LEADERS = {1: Leader(1, 0), 2: Leader(1, 0)}
+
+
+def ends(partition_id: int, start: int, end: int) -> PartitionEnds:
+    return PartitionEnds(partition_id, 0, start, end, end, (EpochStart(0, 0),))
+
+
+def piece(partition_id: int, start: int, end: int) -> SavedObject:
+    return SavedObject("data/1", 9, b"", (SavedPiece(partition_id, start, end, 0, 9, 0),))
+
+
+def note(ledger: Ledger, time_ms: int, objects: tuple[SavedObject, ...] = ()) -> None:
+    assert ledger.note(time_ms, b"state", LEADERS)
+    manifest = ledger.draft(objects)
+    if manifest is not None:
+        ledger.created(manifest, b"")
+
+
+def test_records_that_retention_deleted_unsaved_do_not_hold_later_moments() -> None:
+    ledger = Ledger()
+    ledger.heard([ends(1, 0, 10), ends(2, 0, 0)])
+    note(ledger, 1_000)  # the store is away: nothing is saved
+    assert ledger.last_ms == -1
+    ledger.heard([ends(1, 10, 10), ends(2, 0, 5)])  # nobody writes to partition 1 any more
+    assert ledger.missing() == {2: (0, 5)}
+    note(ledger, 2_000, (piece(2, 0, 5),))
+    assert ledger.last_ms == 2_000
+
+
+def test_a_clock_that_is_set_back_does_not_end_the_backup() -> None:
+    ledger = Ledger()
+    ledger.heard([ends(1, 0, 0), ends(2, 0, 0)])
+    note(ledger, 10**12)
+    assert ledger.last_ms == 10**12
+    ledger.heard([ends(1, 0, 5)])
+    note(ledger, 10**9, (piece(1, 0, 5),))
+    assert ledger.last_ms > 10**12
+    assert ledger.draft(()) is None
+
+
+def test_nobody_is_told_that_all_is_saved_before_all_leaders_have_spoken() -> None:
+    ledger = Ledger()
+    topics = {1: "t", 2: "t", 3: "u"}
+    assert behind(ledger, topics) == {"t": -1, "u": -1}
+    ledger.heard([ends(1, 0, 5), ends(3, 0, 7)])
+    assert behind(ledger, topics) == {"t": -1, "u": 7}
+    ledger.heard([ends(2, 0, 1)])
+    assert behind(ledger, topics) == {"t": 6, "u": 7}
+
+
+def test_a_piece_of_a_log_that_was_replaced_meanwhile_does_not_count() -> None:
+    ledger = Ledger()
+    ledger.heard([ends(1, 0, 5)])
+    ledger.heard([PartitionEnds(1, 1, 0, 8, 8, (EpochStart(1, 0),))])
+    ledger.draft((piece(1, 0, 5),))
+    assert ledger.missing() == {1: (0, 8)}
+
+
+def test_the_moment_before_the_deletion_of_a_saved_topic_is_kept() -> None:
+    ledger = Ledger()
+    ledger.heard([ends(1, 0, 5), ends(2, 0, 0)])
+    note(ledger, 1_000)
+    assert ledger.note(2_000, b"without partition 2", {1: LEADERS[1]})
+    manifest = ledger.draft((piece(1, 0, 5),))
+    assert manifest is not None
+    assert [each.time_ms for each in manifest.moments] == [1_000, 2_000]
+
+
+def test_a_new_leader_knows_all_commits_once_it_has_committed_what_it_inherited() -> None:
+    ledger, elected = Ledger(), {1: Leader(2, 1)}
+    ledger.heard([ends(1, 0, 10)])
+    assert ledger.knows_commits({1: Leader(1, 0)})
+    assert not ledger.knows_commits(elected)
+    assert not ledger.knows_commits({1: Leader(-1, 0)})
+    ledger.heard([PartitionEnds(1, 1, 0, 12, 15, (EpochStart(0, 0),))])
+    assert not ledger.knows_commits(elected)  # its predecessor may have committed up to 15
+    ledger.heard([PartitionEnds(1, 1, 0, 15, 20, (EpochStart(0, 0), EpochStart(1, 15)))])
+    assert ledger.knows_commits(elected)
+
+
+def test_the_mark_of_a_moment_is_stored_where_an_earlier_release_ignores_it() -> None:
+    moments = (Moment(1, {1: End(0, 0, 5)}, b"state", is_exact=False), Moment(2, {}, b""))
+    manifest = Manifest(0, b"", (), (), moments, None)
+    body = encode_manifest(manifest)
+    assert decode_manifest("manifest", body) == manifest
+    stored = msgpack.unpackb(zlib.decompress(body), strict_map_key=False)[5]
+    assert stored == [[1, {1: [0, 0, 5], 0: [0, 0, 0]}, b"state"], [2, {}, b""]]

@@ -1,0 +1,94 @@
+"""The controller restores its own backup, and says so."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from random import Random
+from typing import TYPE_CHECKING
+
+from streambus_broker.backup.plan import NEWEST_MS
+from streambus_broker.backup.repository import Place, opener
+from streambus_broker.backup.sampling import sampled
+from streambus_broker.backup.topics import restore_cluster
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin, Consumer, Producer
+from tests.broker.backup.test_backup import ran
+from tests.cluster.backup.test_backup import URL, planned
+from tests.links.sites import TOPIC, Site
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from streambus_client import BackupStatus
+    from tests.links.sites import Records
+
+PATIENCE_S = 50
+
+
+def status_when(admin: Admin, holds: Callable[[BackupStatus], object]) -> BackupStatus:
+    ends_s = time.monotonic() + PATIENCE_S
+    while not holds(status := admin.backup_status()):
+        assert time.monotonic() < ends_s, status
+        time.sleep(0.1)
+    return status
+
+
+def test_a_rehearsal_restores_the_newest_moment_and_notices_a_lost_object(tmp_path: Path) -> None:
+    folder, key = tmp_path / "backup", tmp_path / "key"
+    folder.mkdir()
+    key.write_text("ab" * 32)
+    with (
+        EmbeddedBroker(backup_rehearsal_ms=1_000, backup_key=str(key)) as broker,
+        Admin(broker.address) as admin,
+        Producer(broker.address) as producer,
+    ):
+        admin.create_topic("t", partitions=2)
+        with producer.transaction() as transaction:
+            transaction.send("t", b"first")
+        with Consumer(broker.address, "t", group="readers", start="earliest") as consumer:
+            next(iter(consumer))
+        admin.start_backup(str(folder))
+        status = status_when(admin, lambda now: now.restored_ms or now.problem)
+        assert status.problem is None
+        assert b" ago" in ran(broker, "backup", "status").stdout.partition(b"rehearsed")[2]
+        plan = asyncio.run(planned(opener(str(key), None)(str(folder)), NEWEST_MS))
+        oldest = next(iter(plan.objects))
+        (folder / oldest.name).unlink()
+        status = status_when(admin, lambda now: now.problem)
+        assert f"the rehearsal of a restore has failed: file://{folder}/{oldest.name}" in str(
+            status.problem
+        )
+
+
+def test_a_sample_restores_a_stretch_of_the_records_within_its_bytes() -> None:
+    old = Site(0, brokers=1)
+
+    async def live() -> Records:
+        async with old.connected():
+            await old.admin.create_topic(TOPIC, partitions=2)
+            await old.admin.start_backup(URL)
+            for number in range(20):
+                await old.producer.send(TOPIC, old.random.randbytes(1_000), partition=number % 2)
+                await asyncio.sleep(3)
+            await asyncio.sleep(10)
+            return await old.records()
+
+    def restored(bytes_max: int, seed: int) -> Records:
+        new = Site(1, brokers=1)
+
+        async def restore() -> Records:
+            plan = sampled(await planned(place, NEWEST_MS), bytes_max, Random(seed))
+            async with new.connected():
+                await restore_cluster(place, plan, new.admin, new.importer, lambda _: None)
+                return await new.records()
+
+        return new.run(restore)
+
+    everything, place = old.run(live), Place(URL, old.bucket, None)
+    old.bucket.answers_s = 0
+    assert restored(1 << 20, 0) == everything
+    samples = [restored(3_000, seed) for seed in range(4)]
+    assert all(3 <= len(each) <= 5 and each.items() <= everything.items() for each in samples)
+    assert len(set(map(min, samples))) > 1

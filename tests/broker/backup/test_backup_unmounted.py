@@ -1,0 +1,46 @@
+"""A share that is unmounted leaves an empty folder, where nothing may be saved."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin, Producer
+from tests.broker.backup.test_backup import batches, ran, saved
+from tests.broker.conftest import config_for
+from tests.support.waiting import wait_until
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+@pytest.mark.parametrize("restarted", [False, True], ids=["running", "restarted"])
+def test_a_backup_goes_on_when_its_share_is_mounted_again(tmp_path: Path, restarted: bool) -> None:
+    folder, away = tmp_path / "backup", tmp_path / "away"
+    folder.mkdir()
+    with EmbeddedBroker(config_for(tmp_path / "old")) as broker:
+        with Admin(broker.address) as admin, Producer(broker.address) as producer:
+            admin.create_topic("t")
+            admin.start_backup(str(folder))
+            producer.send("t", b"before")
+            saved(broker)
+        folder.rename(away)
+        folder.mkdir()
+        if restarted:
+            broker.restart()
+        with Admin(broker.address) as admin, Producer(broker.address) as producer:
+            producer.send("t", b"meanwhile")
+            wait_until(lambda: "mount" in (admin.backup_status().problem or ""), timeout_s=60)
+            assert not list(folder.iterdir())
+            folder.rmdir()
+            away.rename(folder)
+            wait_until(lambda: admin.backup_status().problem is None, timeout_s=60)
+            producer.send("t", b"after")
+        saved(broker)
+        ran(broker, "backup", "verify")
+        before = batches(broker, "t", 1)
+    with EmbeddedBroker(config_for(tmp_path / "new")) as new:
+        ran(new, "restore", str(folder), "--yes")
+        assert batches(new, "t", 1) == before

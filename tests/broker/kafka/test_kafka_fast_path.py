@@ -1,0 +1,222 @@
+"""The broker gives a repeated Kafka request the same answer as a new request."""
+
+from __future__ import annotations
+
+import random
+import time
+from contextlib import suppress
+from itertools import count
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.kafka.connection import KafkaConnection
+from streambus_broker.kafka.table import SERVED
+from streambus_client import Admin, Producer
+from streambus_protocol import Codec, ProducerStamp, kafka
+from streambus_protocol.kafka import KafkaErrorCode as Code
+from streambus_protocol.kafka.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from streambus_protocol.kafka.messages.init_producer_id import InitProducerIdRequest
+from streambus_protocol.kafka.messages.produce import (
+    PartitionProduceData,
+    ProduceRequest,
+    TopicProduceData,
+)
+from tests.broker.requests.test_pipeline import Stage
+from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+NOW_MS = time.time_ns() // 1_000_000
+PRODUCE, FETCH = (range(SERVED[key].version_min, SERVED[key].version_max + 1) for key in (0, 1))
+
+
+class Place:
+    """A broker with the topic ``t``, and a client that stays connected."""
+
+    def __init__(self, embedded: EmbeddedBroker, admin: Admin, client: KafkaClient) -> None:
+        assert embedded.broker is not None
+        self.broker, self.admin, self.client = embedded.broker, admin, client
+        self.embedded = embedded
+        self._changes = count(1)
+
+    def unlike_any(self, request: Any) -> Any:
+        """The same request with a limit that no other has, so that it takes the general way."""
+        limit = "timeout_ms" if isinstance(request, ProduceRequest) else "max_bytes"
+        return request._replace(**{limit: getattr(request, limit) - next(self._changes)})
+
+    def lanes(self) -> list[Any]:
+        """The lanes of the client that stays. The general way replaces a lane."""
+        mine = self.client.socket.getsockname()
+        [found] = (
+            each
+            for each in list(self.broker.node.server.connections)
+            if isinstance(each, KafkaConnection)
+            and each.transport.get_extra_info("peername") == mine
+        )
+        return [lane for lane in list(found.lanes.values()) if lane is not None]
+
+    def producing(self, records: bytes, topic: str = "t", acks: int = 1) -> ProduceRequest:
+        data = (PartitionProduceData(0, records),)
+        return ProduceRequest(None, acks, 30_000, (TopicProduceData(topic, self._id(topic), data),))
+
+    def fetching(self, offset: int, isolation: int = 0, wait_ms: int = 0) -> FetchRequest:
+        wanted = (FetchPartition(0, fetch_offset=offset, partition_max_bytes=400),)
+        topics = (FetchTopic("t", self._id("t"), wanted),)
+        return FetchRequest(
+            max_wait_ms=wait_ms, min_bytes=1, isolation_level=isolation, topics=topics
+        )
+
+    def _id(self, topic: str) -> bytes:
+        return self.broker.node.state.topics[topic].topic_id
+
+
+@pytest.fixture(scope="module")
+def running() -> Iterator[EmbeddedBroker]:
+    with EmbeddedBroker(kafka=True) as embedded:
+        yield embedded
+
+
+@pytest.fixture
+def place(running: EmbeddedBroker) -> Iterator[Place]:
+    running.clear()
+    with Admin(running.address) as admin, KafkaClient(str(running.kafka_address)) as client:
+        admin.create_topic("t", partitions=1)
+        yield Place(running, admin, client)
+
+
+@pytest.fixture(scope="module")
+def other(running: EmbeddedBroker) -> Iterator[KafkaClient]:
+    with KafkaClient(str(running.kafka_address)) as client:
+        yield client
+
+
+@pytest.fixture
+def dice() -> random.Random:
+    seed = random.randrange(2**32)
+    print(f"seed {seed}")
+    return random.Random(seed)
+
+
+def batch(*values: bytes, **options: Any) -> bytes:
+    return kafka.encode_record_batch(values or [b"v"], base_timestamp_ms=NOW_MS, **options)
+
+
+def produced(response: Any) -> Any:
+    return response.responses[0].partition_responses[0]
+
+
+def fetched(response: Any) -> Any:
+    return response.responses[0].partitions[0]
+
+
+@pytest.mark.parametrize("version", PRODUCE)
+def test_good_and_bad_batches_have_the_same_outcome_in_a_lane(
+    place: Place, other: KafkaClient, dice: random.Random, version: int
+) -> None:
+    place.admin.create_topic("twin", partitions=1)
+    producer_id = other.ask(InitProducerIdRequest(None), 4).producer_id
+    acks = dice.choice([1, -1])
+    for _ in range(30):
+        values = [b"v" * dice.choice([0, 50, 70, 5_000, 9_000]) for _ in range(dice.randint(1, 3))]
+        good = batch(*values, codec=dice.choice([Codec.NONE, Codec.LZ4]))
+        stamped = batch(producer=ProducerStamp(producer_id, 0, dice.randrange(4)))
+        odd = [good[:-1], good + good, good[:-1] + b"x", b"", batch(b"v" * 2_000_000)]
+        records = dice.choice([good, good, stamped, dice.choice(odd)])
+        again = place.client.ask(place.producing(records, acks=acks), version)
+        first = other.ask(place.unlike_any(place.producing(records, "twin", acks)), version)
+        assert str(produced(again)) == str(produced(first)).replace("twin", "t")
+    assert [each[1:] for each in other.read("t")] == [each[1:] for each in other.read("twin")]
+
+
+@pytest.mark.parametrize("version", FETCH)
+def test_repeated_fetches_are_answered_as_new_ones(
+    place: Place, other: KafkaClient, dice: random.Random, version: int
+) -> None:
+    isolation, log = dice.randrange(2), place.broker.node.logs["t", 0]
+    with Producer(place.embedded.address) as producer:
+        for round_number in range(8):
+            other.produce("t", batch(b"k" * dice.choice([1, 100, 20_000])), acks=1)
+            end = producer.send("t", b"native").offset + 1
+            if round_number == 5:
+                with suppress(InterruptedError), producer.transaction() as transaction:
+                    for _ in range(3):  # a full batch leaves before the transaction ends
+                        transaction.send("t", b"a" * 600_000)
+                    wait_until(lambda: log.transactions.open)
+                    raise InterruptedError
+                wait_until(lambda: not log.transactions.open)
+                end = producer.send("t", b"behind it").offset + 1
+            for offset in (dice.randrange(end), dice.randrange(end), end, end + 9, 0, -1):
+                request = place.fetching(offset, isolation)
+                again = place.client.ask(request, version)
+                assert again == other.ask(place.unlike_any(request), version)
+
+
+@pytest.mark.parametrize(("produce", "fetch"), [(7, 11), (PRODUCE[-1], FETCH[-1])])
+def test_repeated_requests_stay_in_their_lanes(place: Place, produce: int, fetch: int) -> None:
+    seen = []
+    for offset in range(6):
+        value = b"v" * 6**offset
+        answer = produced(place.client.ask(place.producing(batch(value)), produce))
+        records = fetched(place.client.ask(place.fetching(offset), fetch)).records
+        assert answer.base_offset == offset
+        assert kafka.decode_record_batch(records).values == [value]
+        seen.append(place.lanes())
+    assert len(seen[1]) == 2
+    assert seen[1:] == [seen[1]] * 5
+
+
+def test_a_waiting_fetch_and_its_produce_are_answered_in_order(place: Place) -> None:
+    for offset in range(4):
+        place.client.send(place.fetching(offset, wait_ms=30_000), 12)
+        place.client.send(place.producing(batch(b"%d" % offset)), 9)
+        records = fetched(place.client.receive()).records
+        assert kafka.decode_record_batch(records).values == [b"%d" % offset]
+        assert produced(place.client.receive()).base_offset == offset
+
+
+def test_a_topic_that_was_made_again_is_not_reached_by_its_old_id(place: Place) -> None:
+    asked = ((place.producing(batch()), 13, produced), (place.fetching(1), 13, fetched))
+    for request, version, outcome in asked * 2:
+        assert outcome(place.client.ask(request, version)).error_code == 0
+    place.admin.delete_topic("t")
+    place.admin.create_topic("t", partitions=1)
+    for request, version, outcome in asked:
+        assert outcome(place.client.ask(request, version)).error_code == Code.UNKNOWN_TOPIC_ID
+    assert not place.lanes()
+
+
+def test_a_topic_that_has_become_compacted_names_the_records_without_keys(place: Place) -> None:
+    for _ in range(2):
+        assert place.client.produce("t", batch()).error_code == 0
+    place.admin.alter_topic("t", config={"cleanup_policy": "compact"})
+    assert [each.batch_index for each in place.client.produce("t", batch()).record_errors] == [0]
+
+
+def test_a_changed_rule_holds_at_once(place: Place) -> None:
+    for _ in range(2):
+        assert place.client.produce("t", batch()).error_code == 0
+        assert place.client.fetch("t", offset=1, wait_ms=0).error_code == 0
+    place.broker.pipeline.use_rules(Stage("authorise"))
+    try:
+        assert place.client.produce("t", batch()).error_code == Code.INVALID_REQUEST
+        assert place.client.fetch("t", offset=1).error_code == Code.INVALID_REQUEST
+    finally:
+        place.broker.pipeline.use_rules(None)
+    assert place.client.produce("t", batch()).base_offset == 2
+
+
+def test_a_padded_request_is_not_kept(place: Place) -> None:
+    for behind in (b"", bytes(2000)):
+        assert fetched(place.client.ask(place.fetching(0), 11, behind)).error_code == 0
+        assert len(place.lanes()) == (not behind)
+
+
+def test_a_batch_behind_the_request_is_not_taken_for_its_records(place: Place) -> None:
+    real, smuggled = batch(b"real"), batch(b"else")
+    for behind in (real, smuggled):
+        place.client.ask(place.producing(real), 8, len(behind).to_bytes(4) + behind)
+    assert [each.values for each in place.client.read("t")] == [[b"real"], [b"real"]]

@@ -1,0 +1,79 @@
+"""Bugs planted in the compaction of logs: replicas that lag, crash and clean find each of them."""
+
+from __future__ import annotations
+
+import pytest
+
+from streambus_broker.log.producers import SequenceError
+from tests.broker.log.test_compaction import (
+    test_replicas_that_clean_at_different_times_end_up_equal,
+)
+from tests.cluster.mutant_planting import planted
+from tests.support.seeded_bugs import Mutant
+
+SEEDS_MAX = 300
+MUTANTS = [
+    Mutant(
+        "keeps-the-first",
+        "log.thinning",
+        "superseded",
+        "newest is None or newest <= offset",
+        "newest is None or newest > offset",
+        "the oldest record of a key stays",
+    ),
+    Mutant(
+        "deletion-goes-early",
+        "log.cleaning",
+        "clean",
+        "log.compaction.mark(log.high_watermark).forget_to",
+        "log.compaction.mark(log.high_watermark).clean_to",
+        "a deletion goes with the first run",
+    ),
+    Mutant(
+        "away-and-back",
+        "log.compaction",
+        "Copies.admits",
+        "return compaction.forgetting_to <= max(end, self._clean_to.get(follower, 0))",
+        "return True",
+        "a replica that was away for long goes on, with deleted keys",
+    ),
+    Mutant(
+        "numbers-cleaned-away",
+        "log.producer_marks",
+        "take_mark",
+        "log.producers.load(producers)",
+        "pass",
+        "a producer is refused after a run",
+    ),
+    Mutant(
+        "aborted-supersedes",
+        "log.cleaning",
+        "_is_aborted",
+        "return bool(header.flags & TRANSACTIONAL)",
+        "return False and bool(header.flags & TRANSACTIONAL)",
+        "an aborted record removes a committed one",
+    ),
+    Mutant(
+        "cleans-unstable",
+        "log.store",
+        "LogStore.dirt",
+        "stop, position = (stable_offset, log.end_position)",
+        "stop, position = (log.high_watermark, log.end_position)",
+        "records above the stable offset supersede older ones",
+    ),
+    Mutant(
+        "flag-outlives-marker",
+        "log.cleaning",
+        "_Sweep._thin",
+        "if kept is None and (not header.flags & TRANSACTIONAL):",
+        "if kept is None:",
+        "committed records without a marker stop every new replica's readers",
+    ),
+]
+
+
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_seeded_bug_is_found(mutant: Mutant) -> None:
+    with planted(mutant), pytest.raises((AssertionError, SequenceError)):
+        for seed in range(SEEDS_MAX):
+            test_replicas_that_clean_at_different_times_end_up_equal(seed)

@@ -1,0 +1,470 @@
+"""Passwords: who may log in, for how long, and which facts stay secret."""
+
+from __future__ import annotations
+
+import base64
+import io
+import shutil
+import statistics
+import time
+import urllib.error
+import urllib.request
+from contextlib import ExitStack
+from http.client import HTTPSConnection
+from typing import TYPE_CHECKING, Any
+
+import anyio
+import pytest
+
+from streambus_broker.controller.commands import (
+    AlterCredentials,
+    AlterGrants,
+    RemoveUser,
+    SetPassword,
+    decode_command,
+    encode_command,
+)
+from streambus_broker.controller.state import ClusterState
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.errors import RefusedError
+from streambus_broker.security.attempts import PLACES, Attempts, network_of
+from streambus_client import (
+    Admin,
+    AsyncAdmin,
+    AsyncConsumer,
+    AsyncProducer,
+    Consumer,
+    Producer,
+    Security,
+)
+from streambus_client.errors import BrokerError, InvalidArgumentError, NotAllowedError
+from streambus_protocol import (
+    AuthenticateRequest,
+    ErrorCode,
+    ErrorResponse,
+    HealthRequest,
+    MetadataRequest,
+)
+from streambus_protocol.sasl import PLAIN, SCRAM_SHA_256, SCRAM_SHA_512, make_keys, write_plain
+from tests.broker.conftest import config_for
+from tests.broker.raw import RawClient
+from tests.broker.secured import Certificates
+from tests.broker.security.test_grants import FREE, TABLE
+from tests.support.waiting import wait_until
+
+if TYPE_CHECKING:
+    import ssl
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from streambus_broker.controller.commands import Command
+
+PASSWORD = "correct-horse-battery-staple"
+
+
+class World:
+    """A broker with certificates, its administrator, and ann, who has a password."""
+
+    def __init__(self, path: Path, held: ExitStack, **settings: Any) -> None:
+        certificates = Certificates(path / "certificates")
+        self.log = io.StringIO()
+        given = {"security": certificates.broker(1), "auto_create_topics": True} | settings
+        config = config_for(path / "data", **given)
+        self.running = held.enter_context(EmbeddedBroker(config, log_stream=self.log))
+        self.address = self.running.address
+        self.authority = certificates.path / "user-admin" / "ca.crt"
+        self.admin = held.enter_context(Admin(self.address, security=certificates.user("admin")))
+        self.admin.add_user("ann", PASSWORD)
+        self.admin.alter_grants("ann", add=["admin"])
+
+    def security(self, user: str = "ann", password: Any = PASSWORD) -> Security:
+        return Security(self.authority, user=user, password=password)
+
+    def raw(self, security: Security | None = None) -> RawClient:
+        """Connect without a certificate; log in where a name and a password are given."""
+        client = RawClient(self.address, tls=Security(self.authority).context())
+        if security is not None:
+            assert type(client.log_in(security)) is not ErrorResponse
+        return client
+
+
+@pytest.fixture(scope="module")
+def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
+    with ExitStack() as held:
+        yield World(tmp_path_factory.mktemp("logins"), held)
+
+
+@pytest.fixture(autouse=True)
+def _forgiven(world: World) -> None:
+    """Wrong logins of earlier tests make nobody wait."""
+    assert world.running.broker is not None
+    world.running.broker.logins.attempts = Attempts()
+
+
+# --- getting in --------------------------------------------------------------------------------
+
+
+def test_blocking_clients_log_in_with_a_password(world: World) -> None:
+    with Producer(world.address, security=world.security()) as producer:
+        producer.send("blocking", b"one")
+        producer.submit("blocking", b"two").result()
+    with Consumer(world.address, "blocking", start="earliest", security=world.security()) as found:
+        records = iter(found)
+        assert [next(records).value, next(records).value] == [b"one", b"two"]
+
+
+@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+def test_async_clients_log_in_with_a_password(world: World, backend: str) -> None:
+    topic = f"async-{backend}"
+
+    async def talk() -> list[bytes | None]:
+        async with AsyncProducer(world.address, security=world.security()) as producer:
+            await producer.send(topic, b"one")
+        async with AsyncAdmin(world.address, security=world.security()) as admin:
+            assert topic in [each.name for each in await admin.list_topics()]
+        async with AsyncConsumer(
+            world.address, topic, start="earliest", security=world.security()
+        ) as consumer:
+            return [each.value for each in await consumer.poll(timeout=20.0)]
+
+    assert anyio.run(talk, backend=backend) == [b"one"]
+
+
+def test_a_profile_with_a_password_is_read_for_each_login(world: World, tmp_path: Path) -> None:
+    shutil.copy(world.authority, tmp_path / "ca.crt")
+    (tmp_path / "username").write_text("ann\n")
+    (tmp_path / "password").write_text("old\n")
+    found = Security.from_profile(str(tmp_path))
+    with Admin(world.address, security=found) as admin:
+        with pytest.raises(NotAllowedError, match="name or the password is wrong"):
+            admin.list_topics()
+        (tmp_path / "password").write_text(f"{PASSWORD}\n")
+        admin.list_topics()
+
+
+def test_halves_of_a_login_are_refused_at_once() -> None:
+    for rest in ({"user": "ann"}, {"password": "x"}, {"certificate": "c"}, {"key": "k"}):
+        with pytest.raises(InvalidArgumentError, match="security names"):
+            Security("ca.crt", **rest)
+
+
+def test_plain_is_served_with_tls_and_on_no_open_connection(tmp_path: Path) -> None:
+    request = AuthenticateRequest(PLAIN, write_plain("ann", PASSWORD))
+    wrong = AuthenticateRequest(PLAIN, write_plain("ann", "wrong"))
+    with ExitStack() as held:
+        world = World(tmp_path, held, security_optional=True)
+        with RawClient(world.address) as plain:
+            answer = plain.call(request)
+            assert answer.error == ErrorCode.NOT_AUTHENTICATED
+            assert "use it with TLS" in answer.detail
+        with world.raw() as encrypted:
+            assert encrypted.call(wrong).error == ErrorCode.NOT_AUTHENTICATED
+            assert encrypted.call(request).session_ms > 0
+
+
+def test_http_takes_the_same_password(tmp_path: Path) -> None:
+    with ExitStack() as held:
+        world = World(tmp_path, held, http="127.0.0.1:0")
+        world.admin.add_user("bob", PASSWORD)
+        context = Security(world.authority).context()
+
+        def status(user: str, password: str) -> int:
+            login = base64.b64encode(f"{user}:{password}".encode()).decode()
+            request = urllib.request.Request(f"https://{world.running.http_address}/metrics")
+            request.add_header("Authorization", f"Basic {login}")
+            try:
+                with urllib.request.urlopen(request, context=context, timeout=20) as answer:
+                    return int(answer.status)
+            except urllib.error.HTTPError as refused:
+                with refused:
+                    return refused.code
+
+        def is_up() -> bool:
+            try:
+                return status("ann", PASSWORD) == 200
+            except OSError:
+                return False
+
+        wait_until(is_up)
+        _check_one_connection(world, context)
+        assert [status("ann", "wrong"), status("nobody", PASSWORD), status("", "")] == [401] * 3
+        assert status("bob", PASSWORD) == 403
+
+
+def _check_one_connection(world: World, context: ssl.SSLContext) -> None:
+    """A login is checked again if the password of its user has changed meanwhile."""
+    world.admin.add_user("eve", PASSWORD)
+    world.admin.alter_grants("eve", add=["monitor"])
+    connection = HTTPSConnection(str(world.running.http_address), timeout=20, context=context)
+
+    def status(password: str = PASSWORD) -> int:
+        login = base64.b64encode(f"eve:{password}".encode()).decode()
+        connection.request("GET", "/metrics", headers={"Authorization": f"Basic {login}"})
+        answer = connection.getresponse()
+        answer.read()
+        return answer.status
+
+    assert [status(), status(), status("wrong"), status()] == [200, 200, 401, 200]
+    world.admin.change_password("eve", "another-one")
+    assert [status(), status("another-one")] == [401, 200]
+    connection.close()
+
+
+# --- staying out -------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("api", list(TABLE), ids=lambda api: api.name.lower())
+def test_nobody_calls_an_api_without_a_login(world: World, api: Any) -> None:
+    with world.raw() as client:
+        assert client.call(TABLE[api][0]).error == ErrorCode.NOT_AUTHENTICATED
+        assert all(part.reason is None for part in client.call(HealthRequest()).components)
+
+
+def test_wrong_names_and_wrong_passwords_are_answered_alike(world: World) -> None:
+    def attempt(user: str) -> str:
+        with world.raw() as client:
+            answer = client.log_in(world.security(user, "wrong"))
+            assert answer.error == ErrorCode.NOT_AUTHENTICATED
+            return str(answer.detail)
+
+    assert attempt("ann") == attempt("nobody") == attempt("admin")
+
+
+def test_the_broker_works_as_long_for_names_that_nobody_has(world: World) -> None:
+    assert world.running.broker is not None
+    users = world.running.broker.node.state.users
+
+    def work_ns(user: str) -> int:
+        began = time.process_time_ns()
+        for _ in range(50):
+            users.keys(SCRAM_SHA_256, user)
+        return time.process_time_ns() - began
+
+    known, unknown = ([work_ns(user) for _ in range(21)] for user in ("ann", "nobody"))
+    per_login_us = (statistics.median(unknown) - statistics.median(known)) / 50 / 1000
+    assert per_login_us < 50  # the network's own noise is larger
+
+
+def test_messages_before_a_login_stay_small(world: World) -> None:
+    # whatever TLS makes of a closed connection
+    with world.raw() as client, pytest.raises(OSError):  # noqa: PT011 - see above
+        client.call(AuthenticateRequest(PLAIN, b"x" * 100_000))
+
+
+def test_a_broken_conversation_lets_nobody_in(world: World) -> None:
+    with world.raw() as client:
+        first = next(world.security().log_in(client.socket.getpeercert(binary_form=True)))  # type: ignore[attr-defined]  # with TLS
+        assert client.call(first).session_ms == -1
+        for request in (first, AuthenticateRequest("GSSAPI", b""), AuthenticateRequest(PLAIN, b"")):
+            assert client.call(request).error == ErrorCode.NOT_AUTHENTICATED
+        assert client.call(MetadataRequest(None)).error == ErrorCode.NOT_AUTHENTICATED
+
+
+# --- sessions ----------------------------------------------------------------------------------
+
+
+def test_an_old_session_may_do_nothing_until_it_is_renewed(tmp_path: Path) -> None:
+    with ExitStack() as held:
+        world = World(tmp_path, held, session_ms_max=1000)
+        client = held.enter_context(world.raw(world.security()))
+        assert client.produce("t", b"v").error in (0, ErrorCode.UNKNOWN_TOPIC)
+
+        def has_ended() -> bool:
+            answer = client.call(MetadataRequest(()))
+            return type(answer) is ErrorResponse and answer.error == ErrorCode.NOT_AUTHENTICATED
+
+        wait_until(has_ended)
+        assert set(TABLE) | FREE  # the table is held to be whole by its own test
+        for request, _ in TABLE.values():
+            answer = client.call(request)
+            assert answer.error == ErrorCode.NOT_AUTHENTICATED
+            assert answer.detail == "the session has ended; log in again"
+        world.admin.add_user("bob", PASSWORD)
+        assert client.log_in(world.security("bob")).error == ErrorCode.NOT_AUTHENTICATED
+        assert client.log_in(world.security()).session_ms == 1000
+        assert type(client.call(MetadataRequest(()))) is not ErrorResponse
+
+
+def test_clients_outlive_their_sessions(tmp_path: Path) -> None:
+    with ExitStack() as held:
+        world = World(tmp_path, held, session_ms_max=1000)
+        producer = held.enter_context(Producer(world.address, security=world.security()))
+        consumer = held.enter_context(
+            Consumer(world.address, "t", start="earliest", security=world.security())
+        )
+        assert world.running.broker is not None
+        server, stats = world.running.broker.node.server, world.running.broker.pipeline.stats
+
+        def late() -> int:
+            return stats["produce"].errors + stats["fetch"].errors
+
+        end_s = time.monotonic() + 60
+        sent = renewals = 0
+        before = server.accepted, late()
+        while renewals < 3:
+            assert time.monotonic() < end_s, "clients log in again before a session ends"
+            producer.send("t", b"%d" % sent)
+            assert next(iter(consumer)).value == b"%d" % sent
+            sent += 1
+            now = server.accepted, late()
+            if now[0] > before[0]:
+                renewals += now[1] == before[1]
+                before = now
+
+        async def talk() -> None:
+            async with AsyncProducer(world.address, security=world.security()) as awaited:
+                await awaited.send("t", b"v")
+                accepted, since_s = server.accepted, time.monotonic()
+                while time.monotonic() < since_s + 2.5:
+                    assert time.monotonic() < end_s, "sessions are renewed on their connection"
+                    await anyio.sleep(0.01)
+                    await awaited.send("t", b"v")
+                    if server.accepted != accepted:  # a stall of 0.2 s makes a renewal late
+                        accepted, since_s = server.accepted, time.monotonic()
+
+        anyio.run(talk)
+
+
+def test_another_password_and_removal_end_sessions_at_once(world: World) -> None:
+    world.admin.add_user("carl", PASSWORD)
+    world.admin.alter_grants("carl", add=["operate"])
+    carl = world.security("carl")
+    with world.raw(carl) as client, world.raw(world.security()) as other:
+        world.admin.change_password("carl", "new")
+        assert client.is_closed()
+        with world.raw() as late:
+            assert late.log_in(carl).error == ErrorCode.NOT_AUTHENTICATED
+        with world.raw(world.security("carl", "new")) as again:
+            world.admin.remove_user("carl")
+            assert again.is_closed()
+        assert type(other.call(MetadataRequest(()))) is not ErrorResponse
+    assert "carl" not in [each.name for each in world.admin.list_users()]
+    world.admin.add_user("carl", "other")
+    (carl_now,) = (each for each in world.admin.list_users() if each.name == "carl")
+    assert carl_now == ("carl", True, ())  # the grants of the former one are gone
+
+
+def test_a_login_that_spans_a_change_of_the_password_fails(world: World) -> None:
+    world.admin.add_user("dora", PASSWORD)
+    with world.raw() as client:
+        steps = world.security("dora").log_in(client.socket.getpeercert(binary_form=True))  # type: ignore[attr-defined]  # with TLS
+        proof = steps.send(client.call(next(steps)))
+        world.admin.change_password("dora", "new")
+        assert client.call(proof).error == ErrorCode.NOT_AUTHENTICATED
+
+
+# --- what nobody gets to know ------------------------------------------------------------------
+
+
+def test_no_password_is_in_a_log_or_a_representation(world: World, tmp_path: Path) -> None:
+    planted = "planted-secret-31337"
+    security = world.security("ann", planted)
+    with world.raw() as client:
+        for request in (
+            AuthenticateRequest(PLAIN, write_plain("ann", planted)),
+            AuthenticateRequest(PLAIN, planted.encode()),
+            AuthenticateRequest(planted[:20], b""),
+        ):
+            answer = client.call(request)
+            assert planted not in str(answer)
+            assert planted not in repr(request)
+    with Admin(world.address, security=security) as admin:
+        with pytest.raises(NotAllowedError) as caught:
+            admin.list_topics()
+        assert planted not in repr(caught.value) + repr(security) + str(vars(admin))
+    world.admin.add_user("eve", planted)
+    assert world.running.broker is not None
+    state = world.running.broker.node.state
+    assert planted not in repr(state)
+    assert planted.encode() not in state.encode()
+    kept = state.users.passwords["eve"][SCRAM_SHA_256]
+    assert repr(kept.stored_key) not in repr(state)
+    for path in (tmp_path.parent).rglob("*"):
+        assert not path.is_file() or planted.encode() not in path.read_bytes()
+    assert planted not in world.log.getvalue()
+
+
+# --- the decisions -----------------------------------------------------------------------------
+
+
+def keys_of(password: str) -> tuple[Any, ...]:
+    return ((SCRAM_SHA_256, *make_keys(SCRAM_SHA_256, password, b"s" * 16, 4096)),)
+
+
+def test_changes_of_two_mechanisms_merge_in_the_log_and_keep_their_order_in_a_snapshot():
+    sha_512 = ((SCRAM_SHA_512, *make_keys(SCRAM_SHA_512, "b", b"s" * 16, 4096)),)
+    state, restored = ClusterState(), ClusterState()
+    for index, keys in enumerate((keys_of("a"), sha_512)):
+        command = AlterCredentials("ann", keys, (), b"secret")
+        state.adopt(state.judge(index, decode_command(encode_command(command))))
+    restored.load(state.encode())
+    assert list(restored.users.passwords["ann"]) == [SCRAM_SHA_512, SCRAM_SHA_256]
+    state.adopt(state.judge(2, SetPassword("ann", False, keys_of("c"), b"")))
+    assert list(state.users.passwords["ann"]) == [SCRAM_SHA_256]
+
+
+def test_users_survive_a_snapshot_and_the_log() -> None:
+    state = ClusterState()
+    commands: tuple[Command, ...] = (
+        SetPassword("ann", True, keys_of("a"), b"first"),
+        SetPassword("bob", True, keys_of("b"), b"second"),
+        AlterGrants("ann", (("operate", "", ""),), ()),
+        SetPassword("ann", False, keys_of("c"), b"third"),
+        RemoveUser("bob"),
+    )
+    for index, command in enumerate(commands):
+        state.adopt(state.judge(index, decode_command(encode_command(command))))
+    read = ClusterState()
+    read.load(state.encode())
+    assert read.users == state.users
+    assert read.users.secret == b"first"
+    assert list(read.users.passwords) == ["ann"]
+    state.adopt(state.judge(9, RemoveUser("ann")))
+    assert not state.grants
+
+
+@pytest.mark.parametrize(
+    ("command", "problem"),
+    [
+        (SetPassword("a b", True, keys_of("a"), b""), "is no name of a user"),
+        (SetPassword("ann", True, keys_of("a"), b""), "user ann exists"),
+        (SetPassword("bob", False, keys_of("a"), b""), "there is no user 'bob'"),
+        (RemoveUser("bob"), "there is no user 'bob'"),
+        (SetPassword("bob", True, (), b""), "no keys of a password"),
+        (SetPassword("bob", True, (("MD5", b"s" * 16, 4096, b"", b""),), b""), "no keys"),
+        (SetPassword("bob", True, ((SCRAM_SHA_256, b"s" * 16, 1, b"", b""),), b""), "no keys"),
+    ],
+)
+def test_what_is_no_user_is_refused(command: Any, problem: str) -> None:
+    state = ClusterState()
+    state.adopt(state.judge(1, SetPassword("ann", True, keys_of("a"), b"")))
+    with pytest.raises(RefusedError, match=problem):
+        state.judge(2, command)
+
+
+def test_guessing_takes_longer_and_longer_and_costs_nobody_else_anything() -> None:
+    attempts = Attempts()
+    waits = [attempts.failed("10.0.0.1", now) for now in range(8)]
+    assert waits == sorted(waits)
+    assert waits[0] < 0.2 < 4 < waits[-1] <= 5
+    for _ in range(PLACES):
+        attempts.failed("10.0.0.1", 8.0)
+    assert not attempts.may_try("10.0.0.1", 8.1)
+    assert attempts.may_try("10.0.0.2", 8.1)
+    assert attempts.may_try("10.0.0.1", 14.0)
+    assert attempts.failed("10.0.0.1", 100.0) < 0.2
+
+
+def test_half_of_an_ipv6_address_counts_as_one() -> None:
+    assert network_of("2001:db8::1") == network_of("2001:db8::ffff:1") != network_of("2001:db9::1")
+    assert network_of("::ffff:10.0.0.1") == network_of("10.0.0.1")
+    assert network_of("fe80::1%eth0") == network_of("fe80::2")
+
+
+def test_refusals_tell_what_is_wrong(world: World) -> None:
+    with pytest.raises(BrokerError, match="user ann exists"):
+        world.admin.add_user("ann", "x")
+    with pytest.raises(BrokerError, match="no user 'zoe'"):
+        world.admin.remove_user("zoe")
+    with pytest.raises(InvalidArgumentError, match="password is empty"):
+        world.admin.add_user("zoe", "")

@@ -1,0 +1,347 @@
+"""Tokens that others have signed: which are taken, and everything that must not be."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import hmac
+import http.server
+import json
+import ssl
+import threading
+import time
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec, rsa, utils
+from hypothesis import given
+from hypothesis import strategies as st
+
+from streambus_broker import BrokerConfig
+from streambus_broker.errors import ConfigError
+from streambus_client import Admin, Producer, Security
+from streambus_client.errors import NotAllowedError
+from streambus_protocol.sasl import SaslError, read_bearer, write_bearer
+from tests.broker.secured import Certificates
+from tests.broker.security.test_logins import World
+
+pytest.importorskip("jwt", reason="hatch run test has PyJWT")
+
+from streambus_broker.security.tokens import IssuerKeys, Tokens, TokensError, fetch
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from pathlib import Path
+
+ISSUER, AUDIENCE = "https://issuer.example", "streambus"
+YEAR_S = 365 * 86_400
+KEY, OTHER = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
+MODULUS = rsa.generate_private_key(65537, 2048)
+
+
+def packed(data: bytes) -> str:
+    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+
+
+def jwks() -> str:
+    """The public keys, as an issuer shows them."""
+    point, numbers = KEY.public_key().public_numbers(), MODULUS.public_key().public_numbers()
+    elliptic = {"kty": "EC", "crv": "P-256", "kid": "one", "use": "sig"}
+    elliptic |= {"x": packed(point.x.to_bytes(32, "big")), "y": packed(point.y.to_bytes(32, "big"))}
+    other = {"kty": "RSA", "kid": "two", "e": "AQAB", "n": packed(numbers.n.to_bytes(256, "big"))}
+    secret = {"kty": "oct", "kid": "shared", "k": packed(b"secret" * 8)}
+    return json.dumps({"keys": [elliptic, other, secret]})
+
+
+def token_of(
+    key: ec.EllipticCurvePrivateKey = KEY,
+    header: dict[str, Any] | None = None,
+    drop: str = "",
+    **claims: Any,
+) -> str:
+    """Sign a token by hand; good unless told otherwise."""
+    now = int(time.time())
+    given = {"iss": ISSUER, "aud": AUDIENCE, "sub": "shop", "exp": now + 600} | claims
+    given.pop(drop, None)
+    first = {"alg": "ES256", "kid": "one"} | (header or {})
+    said = f"{packed(json.dumps(first).encode())}.{packed(json.dumps(given).encode())}"
+    r, s = utils.decode_dss_signature(key.sign(said.encode(), ec.ECDSA(hashes.SHA256())))
+    return f"{said}.{packed(r.to_bytes(32, 'big') + s.to_bytes(32, 'big'))}"
+
+
+@pytest.fixture(scope="module")
+def keys_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    path = tmp_path_factory.mktemp("issuer") / "keys.json"
+    path.write_text(jwks())
+    return path
+
+
+def settings_of(keys: object) -> dict[str, str]:
+    return {"oauth_issuer": ISSUER, "oauth_audience": AUDIENCE, "oauth_keys": str(keys)}
+
+
+@pytest.fixture(scope="module")
+def tokens(keys_file: Path) -> Tokens:
+    config = BrokerConfig(**settings_of(keys_file))  # type: ignore[arg-type]  # by keyword
+    return Tokens(config, lambda: int(time.time() * 1000))
+
+
+# --- what is taken -----------------------------------------------------------------------------
+
+
+def test_a_good_token_names_the_user_until_it_ends(tokens: Tokens) -> None:
+    now = int(time.time())
+    assert tokens.judge(token_of(exp=now + 60)) == ("shop", b"", (now + 60) * 1000)
+    assert tokens.judge(token_of(aud=["other", AUDIENCE], iat=now, jti="x")).user == "shop"
+
+
+@pytest.mark.parametrize(
+    "strange",
+    [
+        {"kty": "OKP", "crv": "X25519", "x": packed(bytes(32))},
+        json.loads(jwks())["keys"][1] | {"alg": "RSA-OAEP", "key_ops": ["wrapKey"]},
+    ],
+    ids=["curve", "algorithm"],
+)
+def test_a_key_of_an_unknown_kind_spoils_no_other(tmp_path: Path, strange: dict[str, Any]) -> None:
+    listed = [strange | {"kid": "strange"}, *json.loads(jwks())["keys"]]
+    (tmp_path / "keys.json").write_text(json.dumps({"keys": listed}))
+    keys = IssuerKeys(str(tmp_path / "keys.json"))
+    assert keys.find("one") is not None
+    assert keys.find("strange") is None
+
+
+def test_a_token_of_another_library_is_taken(tokens: Tokens) -> None:
+    pytest.importorskip("joserfc", reason="hatch run test has joserfc")
+    from joserfc import jwk, jwt
+
+    now = int(time.time())
+    for kind, key, algorithm, key_id in (
+        (jwk.ECKey, KEY, "ES256", "one"),
+        (jwk.RSAKey, MODULUS, "RS256", "two"),
+    ):
+        pem = key.private_bytes(
+            serialization.Encoding.PEM,
+            serialization.PrivateFormat.PKCS8,
+            serialization.NoEncryption(),
+        )
+        claims = {"iss": ISSUER, "aud": AUDIENCE, "sub": "shop", "exp": now + 60}
+        header = {"alg": algorithm, "kid": key_id}
+        signed = jwt.encode(header, claims, kind.import_key(pem))
+        assert tokens.judge(signed).user == "shop"
+
+
+# --- what is not -------------------------------------------------------------------------------
+
+PUBLIC = KEY.public_key().public_bytes(
+    serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
+)
+
+
+def with_secret(secret: bytes, key_id: str) -> str:
+    said, _, _ = token_of(header={"alg": "HS256", "kid": key_id}).rpartition(".")
+    return f"{said}.{packed(hmac.digest(secret, said.encode(), hashlib.sha256))}"
+
+
+def without_signature(algorithm: str) -> str:
+    return token_of(header={"alg": algorithm}).rpartition(".")[0] + "."
+
+
+HOSTILE: dict[str, Callable[[], str]] = {
+    "no signature": lambda: without_signature("none"),
+    "no signature, spelt otherwise": lambda: without_signature("nOnE"),
+    "an empty signature": lambda: without_signature("ES256"),
+    "the public key as a secret": lambda: with_secret(PUBLIC, "one"),
+    "a shared secret among the keys": lambda: with_secret(b"secret" * 8, "shared"),
+    "another key": lambda: token_of(OTHER),
+    "an unknown key": lambda: token_of(header={"kid": "three"}),
+    "no name of a key": lambda: token_of(header={"kid": None}),
+    "a key that it brings along": lambda: token_of(
+        OTHER, {"kid": None, "jwk": json.loads(jwks())["keys"][0], "jku": "https://evil.example"}
+    ),
+    "the algorithm of another key": lambda: token_of(header={"alg": "RS256"}),
+    "a header that must be understood": lambda: token_of(header={"crit": ["new"], "new": 1}),
+    "another issuer": lambda: token_of(iss="https://evil.example"),
+    "another audience": lambda: token_of(aud="billing"),
+    "no issuer": lambda: token_of(drop="iss"),
+    "no audience": lambda: token_of(drop="aud"),
+    "no user": lambda: token_of(drop="sub"),
+    "no end": lambda: token_of(drop="exp"),
+    "an end in the past": lambda: token_of(exp=int(time.time()) - 1),
+    "a negative end": lambda: token_of(exp=-1),
+    "an end that is no number": lambda: token_of(exp="tomorrow"),
+    "an end that is a truth value": lambda: token_of(exp=True),
+    "an end that never comes": lambda: token_of(exp=float("inf")),
+    "an end that compares with nothing": lambda: token_of(exp=float("nan")),
+    "a beginning in the future": lambda: token_of(nbf=int(time.time()) + 600),
+    "the administrator": lambda: token_of(sub="admin"),
+    "a name that is none": lambda: token_of(sub="shop\nadmin"),
+    "a name that is a list": lambda: token_of(sub=["shop"]),
+    "nothing": lambda: "",
+    "two dots": lambda: "..",
+    "deep nesting": lambda: f"{packed(b'[' * 20_000)}.e30.",
+    "a long name of a key": lambda: token_of(header={"kid": "x" * 20_000}),
+}
+
+
+@pytest.mark.parametrize("what", HOSTILE)
+def test_a_token_is_refused_with(tokens: Tokens, what: str) -> None:
+    token = HOSTILE[what]()
+    with pytest.raises(SaslError) as caught:
+        tokens.judge(token)
+    assert not token or token not in str(caught.value)
+
+
+@given(st.data())
+def test_no_changed_token_is_taken(tokens: Tokens, data: st.DataObject) -> None:
+    good = token_of()
+    at = data.draw(st.integers(0, len(good) - 2))  # the last character has bits to spare
+    other = data.draw(st.characters(codec="ascii"))
+    if other == good[at]:
+        return
+    with pytest.raises(SaslError):
+        tokens.judge(good[:at] + other + good[at + 1 :])
+
+
+@given(st.binary(max_size=300))
+def test_any_message_is_a_token_or_refused(data: bytes) -> None:
+    for message in (data, b"n,,\x01auth=" + data + b"\x01\x01", data + b"\x01\x01"):
+        try:
+            _, token = read_bearer(message)
+        except SaslError:
+            continue
+        assert token
+    assert read_bearer(write_bearer("x.y.z")) == ("", "x.y.z")
+
+
+def test_a_clock_four_years_ahead_takes_no_old_token(keys_file: Path) -> None:
+    config = BrokerConfig(**settings_of(keys_file))  # type: ignore[arg-type]  # by keyword
+    ahead = Tokens(config, lambda: int((time.time() + 4 * YEAR_S) * 1000))
+    with pytest.raises(SaslError, match="counts no more"):
+        ahead.judge(token_of())
+    assert ahead.judge(token_of(exp=int(time.time()) + 4 * YEAR_S + 60)).user == "shop"
+
+
+# --- keys --------------------------------------------------------------------------------------
+
+
+class Issuer(http.server.BaseHTTPRequestHandler):
+    """Shows its keys, or whatever a test wants."""
+
+    def do_GET(self) -> None:
+        if self.path == "/moved":
+            self.send_response(302)
+            self.send_header("Location", "/keys")
+            self.end_headers()
+            return
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(b" " * 70_000 if self.path == "/long" else jwks().encode())
+
+    def log_message(self, *_: object) -> None:
+        """Say nothing."""
+
+
+@pytest.fixture
+def issuer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[str, Any]]:
+    certificates = Certificates(tmp_path)
+    folder = certificates.broker(1)
+    monkeypatch.setenv("SSL_CERT_FILE", f"{folder}/ca.crt")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(f"{folder}/broker.crt", f"{folder}/broker.key")
+    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Issuer)
+    server.socket = context.wrap_socket(server.socket, server_side=True)
+    serving = threading.Thread(target=server.serve_forever)
+    serving.start()
+    yield f"https://127.0.0.1:{server.server_port}", server
+    server.shutdown()
+    server.server_close()
+    serving.join()
+
+
+def test_keys_come_by_https_from_the_named_place_alone(issuer: tuple[str, Any]) -> None:
+    address, _ = issuer
+    assert json.loads(fetch(f"{address}/keys"))["keys"]
+    for path, problem in (("/moved", "302"), ("/long", "too long")):
+        with pytest.raises(ValueError, match=problem):
+            fetch(address + path)
+    for url in ("file:///etc/passwd", address.replace("https", "http"), "https:///keys"):
+        with pytest.raises(ValueError, match="only https"):
+            fetch(url)
+
+
+def test_old_keys_count_while_the_issuer_is_away(issuer: tuple[str, Any]) -> None:
+    address, server = issuer
+    keys = IssuerKeys(f"{address}/keys")
+    assert keys.find("one") is not None
+    server.shutdown()
+    server.server_close()
+    keys._tried_s = keys._fetched_s = -1e9  # an hour later
+    assert keys.find("one") is not None
+    assert keys.find("three") is None
+    with pytest.raises(TokensError):
+        IssuerKeys(f"{address}/keys").find("one")
+
+
+@pytest.mark.parametrize("missing", ["oauth_issuer", "oauth_audience", "oauth_keys"])
+def test_no_part_of_the_settings_may_be_missing(missing: str) -> None:
+    with pytest.raises(ConfigError, match=f"{missing}.*is missing"):
+        BrokerConfig(**settings_of("keys.json") | {missing: ""})  # type: ignore[arg-type]  # by keyword
+    with pytest.raises(ConfigError, match="neither an https URL nor a file"):
+        BrokerConfig(**settings_of("http://issuer.example/keys"))  # type: ignore[arg-type]  # by keyword
+
+
+# --- clients -----------------------------------------------------------------------------------
+
+
+def test_a_client_logs_in_with_a_token(keys_file: Path, tmp_path: Path) -> None:
+    with ExitStack() as held:
+        world = World(tmp_path, held, **settings_of(keys_file))
+        world.admin.alter_grants("shop", add=["write t", "manage t"])
+        (tmp_path / "token").write_text(token_of(exp=int(time.time()) + 2) + "\n")
+        security = Security(world.authority, token=tmp_path / "token")
+        with Producer(world.address, security=security) as producer:
+            producer.send("t", b"v")
+            (tmp_path / "token").write_text(token_of(exp=int(time.time()) + 600))
+            end_s = time.monotonic() + 3
+            while time.monotonic() < end_s:
+                producer.send("t", b"v")
+        made = Security(world.authority, token=lambda: token_of(OTHER))
+        signed_wrongly = pytest.raises(NotAllowedError, match="InvalidSignatureError")
+        with Admin(world.address, security=made) as admin, signed_wrongly:
+            admin.list_topics()
+        assert "eyJ" not in world.log.getvalue() + repr(security)
+
+
+def test_a_token_function_that_fails_for_a_moment_costs_no_record(
+    keys_file: Path, tmp_path: Path
+) -> None:
+    outages = iter([True, False, True, True])
+
+    def ask_provider() -> str:
+        if next(outages, False):
+            raise RuntimeError("the identity provider is away")
+        return token_of()
+
+    with ExitStack() as held:
+        world = World(tmp_path, held, **settings_of(keys_file))
+        world.admin.alter_grants("shop", add=["write t", "manage t"])
+        security = Security(world.authority, token=ask_provider)
+        for offset in range(2):
+            with Producer(world.address, security=security) as producer:
+                assert producer.submit("t", b"v").result().offset == offset
+
+
+def test_a_token_file_is_found_after_the_program_has_changed_its_directory(
+    keys_file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with ExitStack() as held:
+        world = World(tmp_path, held, **settings_of(keys_file))
+        (tmp_path / "token").write_text(token_of())
+        monkeypatch.chdir(tmp_path)
+        security = Security(world.authority, token=(tmp_path / "token").relative_to(tmp_path))
+        monkeypatch.chdir(tmp_path.parent)
+        with Admin(world.address, security=security) as admin:
+            assert not admin.list_topics()

@@ -1,0 +1,39 @@
+"""A consumer met an answer at the moment when it became late, and ended with a KeyError.
+
+The answer counted as late and as arrived. It was taken in twice, and the second time nothing was
+left to take. Found by an hour of chaos with a busy machine.
+"""
+
+from __future__ import annotations
+
+import socket
+from random import Random
+
+from streambus_client._addresses import Address
+from streambus_client._blocking._connection import BlockingConnection
+from streambus_client._blocking._flight import Flight, readable
+from streambus_client._consumer.fetcher import FetchCall
+from streambus_client._network.arrival import Arrival
+from streambus_client._options import ClientOptions
+from streambus_protocol import FetchRequest
+
+
+def test_a_late_answer_that_has_come_is_given_once() -> None:
+    options = ClientOptions.make(
+        "a:1", client_id="test", connect_timeout_ms=1000, request_timeout_ms=30_000,
+        retry_backoff_ms=100, retry_backoff_ms_max=1000, metadata_age_ms_max=60_000,
+        random=Random(1),
+    )  # fmt: skip
+    flights, brokers = [], []
+    for node in (1, 2):
+        connection = BlockingConnection(Address("127.0.0.1", node), options, None)
+        connection.socket, broker = socket.socketpair()
+        call = FetchCall(node, FetchRequest(0, 0, 0, ()), ())
+        late = Arrival(connection.core, began=0.0, patience_s=0.0)
+        flights.append(Flight(call, connection, 0.0, late))
+        brokers.append(broker)
+    brokers[0].send(b"an answer")
+    assert readable(flights, 0.0) == flights
+    for flight, broker in zip(flights, brokers, strict=True):
+        flight.connection.close()
+        broker.close()

@@ -1,0 +1,39 @@
+"""A producer that its partition had forgotten gave up a batch that had only waited for a leader.
+
+The failed search for the leader counted as an attempt that may have been written.
+"""
+
+from __future__ import annotations
+
+from streambus_client._producer.encoding import encode_pending
+from streambus_client._producer.idempotence import Sequencer
+from streambus_client._types import TopicPartition
+from streambus_client.errors import BrokerUnreachableError
+from streambus_protocol import ProduceResponse
+from tests.client.test_idempotence import LossyRun
+from tests.client.test_sender import learn
+
+
+def test_it_is_written_under_a_new_number() -> None:
+    run = LossyRun(0, delivery_timeout_ms=100_000)
+    core, sender, log = run.core, run.core.sender, run.logs[0]
+    sender.sequencer = Sequencer(1)
+
+    def deliver() -> None:
+        while not core.accumulator.empty:
+            run.clock.now += 2  # beyond each pause between attempts
+            learn(core, [1], now=run.clock.now)
+            call = sender.take(1, run.clock.now)
+            assert call is not None
+            answer = log.produce(encode_pending(call.batches[0], 0))
+            sender.succeeded(call, ProduceResponse(0, (answer,)), run.clock.now)
+
+    core.append(TopicPartition("t", 0), None, b"before", None, 5, 20)
+    deliver()
+    log.producers.clear()  # as a broker does after a silent day
+    core.append(TopicPartition("t", 0), None, b"after", None, 5, 20)
+    core.session.cluster.mark_stale("t")
+    outage = BrokerUnreachableError({"a:1": "Connection refused"})
+    sender.leaders_asked(["t"], outage, run.clock.now)
+    deliver()
+    assert log.values == [b"before", b"after"]

@@ -1,0 +1,27 @@
+"""The storage's helper process imported ``signal.py`` from the working directory."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_storage import LSMTree
+from streambus_storage._engine.worker_process import LEAST_ENTRIES
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    import pytest
+
+
+def test_helper_imports_nothing_from_the_working_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "signal.py").write_text("open('it ran', 'w').close()", "ascii")
+    with LSMTree.open(tmp_path / "tree") as tree:
+        monkeypatch.chdir(tmp_path)
+        with tree.batch() as batch:
+            for number in range(LEAST_ENTRIES):
+                batch.put(b"%d" % number, b"")
+        tree.flush()
+        assert not (tmp_path / "it ran").exists()
+        assert tree._flusher._helper._process is not None

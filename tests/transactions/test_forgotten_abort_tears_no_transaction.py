@@ -1,0 +1,52 @@
+"""A program paused for hours within a transaction, which was aborted and then forgotten.
+
+Its next batch opened the transaction again, and the commit counted for the later records alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+
+import pytest
+
+from streambus_broker import broker
+from streambus_broker.coordinators.txn import state
+from streambus_client import AsyncAdmin, AsyncProducer
+from streambus_client._producer import transactions as _transactions
+from streambus_client.errors import TransactionAbortedError
+from tests.cluster.calm import CalmCluster
+
+
+@pytest.mark.parametrize("pause", ["for hours", "for weeks", "for weeks, suspended"])
+def test_a_transaction_that_has_paused_is_not_committed(
+    pause: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(broker, "EXPIRE_S", 0.5)
+    monkeypatch.setattr(state, "KEEP_MS", 1000)
+    if pause != "for hours":
+        monkeypatch.setattr(state, "KEEP_ABORTED_MS", 1000)
+    if pause == "for weeks":
+        monkeypatch.setattr(_transactions, "AGE_S_MAX", 9.0)
+    cluster = CalmCluster(3)
+    address = cluster.hosts.bootstrap
+    clock = {"now_ms": 1_700_000_000_000}
+
+    async def script() -> None:
+        await cluster.ready()
+        async with (
+            AsyncAdmin(address, random=Random(1)) as admin,
+            AsyncProducer(
+                address, batch_bytes_max=200, random=Random(2), now_ms=lambda: clock["now_ms"]
+            ) as producer,
+        ):
+            await admin.create_topic("t", partitions=2)
+            with pytest.raises(TransactionAbortedError):
+                async with producer.transaction() as transaction:
+                    await transaction.send("t", bytes(300), partition=0)  # a full batch leaves
+                    await asyncio.sleep(12)  # it is aborted after 8 s
+                    if pause == "for weeks, suspended":  # the monotonic clock misses that time
+                        clock["now_ms"] += 14 * 86_400_000
+                    await transaction.send("t", bytes(150), partition=1)
+
+    cluster.run(script)

@@ -1,0 +1,81 @@
+"""Write the Helm chart in ``deploy/kubernetes``: ``python -m tools.chart_files``."""
+
+from __future__ import annotations
+
+import json
+
+from streambus_broker import __version__
+from streambus_broker.kubernetes.documents import documents
+from streambus_broker.kubernetes.values import CHOICES, TOO_FEW_REPLICAS, type_of
+from streambus_broker.kubernetes.writing import write
+from tools import ROOT
+
+FOLDER = ROOT / "deploy" / "kubernetes"
+HEAD = "# Written by `python -m tools.chart_files`; do not edit by hand.\n"
+CHART = f"""{HEAD}apiVersion: v2
+name: streambus
+description: A cluster of StreamBus brokers.
+type: application
+version: {__version__}
+appVersion: "{__version__}"
+kubeVersion: ">=1.29.0-0"
+"""
+# JSON Schema cannot compare two values. Without `replicas`, Kubernetes starts one pod.
+CHECKS = """\
+{{- $replicas := ternary 1 (int .Values.replicas) (kindIs "invalid" .Values.replicas) }}
+{{- $voters := int .Values.voters }}
+{{- if and (gt $replicas 0) (lt $replicas $voters) }}
+{{- fail (printf MESSAGE $replicas $voters) }}
+{{- end }}
+""".replace("MESSAGE", json.dumps(TOO_FEW_REPLICAS))
+
+
+def values() -> str:
+    """The defaults, each with what it is for."""
+    lines = [HEAD.rstrip()]
+    for name, choice in CHOICES.items():
+        lines += ["", f"# {choice.meaning}", f"{name}: {json.dumps(choice.default)}"]
+    return "\n".join(lines) + "\n"
+
+
+def schema() -> str:
+    """The JSON Schema by which Helm refuses unknown names and wrong types."""
+    properties = {
+        name: {"description": choice.meaning, **type_of(name).schema()}
+        for name, choice in CHOICES.items()
+    }
+    properties["global"] = {"description": "Helm passes it to every subchart. Not used."}
+    properties["enabled"] = {"description": "For the `condition` of a parent chart. Not used."}
+    document = {
+        "$schema": "http://json-schema.org/draft-07/schema#",
+        "$comment": HEAD.strip("# \n"),
+        "type": "object",
+        "additionalProperties": False,
+        # Helm removes a value that is set to null before it validates.
+        "required": [name for name in CHOICES if not type_of(name).accepts(None)],
+        "properties": properties,
+    }
+    return json.dumps(document, indent=2) + "\n"
+
+
+def defaults_of_chart() -> dict[str, object]:
+    """The values that the written chart has."""
+    lines = (FOLDER / "values.yaml").read_text(encoding="utf-8").splitlines()
+    pairs = (line.split(": ", 1) for line in lines if line and not line.startswith("#"))
+    return {name: json.loads(value) for name, value in pairs}
+
+
+def files() -> dict[str, str]:
+    """Path within the chart → content."""
+    return {
+        "Chart.yaml": CHART,
+        "values.yaml": values(),
+        "values.schema.json": schema(),
+        "templates/cluster.yaml": HEAD + CHECKS + write(documents()),
+    }
+
+
+if __name__ == "__main__":
+    (FOLDER / "templates").mkdir(parents=True, exist_ok=True)
+    for path, content in files().items():
+        (FOLDER / path).write_text(content, encoding="utf-8")

@@ -1,0 +1,191 @@
+"""Write docs/kafka/compatibility.md: ``python -m tools.kafka_document``."""
+
+from __future__ import annotations
+
+from streambus_broker.kafka.sasl import SASL_HANDSHAKE
+from streambus_broker.kafka.settings import FIXED, SHARED, WITHOUT_EFFECT
+from streambus_broker.kafka.table import API_VERSIONS, SERVED, answer_versions
+from streambus_protocol import kafka
+from tools import ROOT
+
+DOCUMENT = ROOT / "docs/kafka/compatibility.md"
+
+_INTRODUCTION = """# What Kafka's clients can do
+
+Made from the tables in `streambus_broker.kafka`; do not edit by hand.
+
+`streambus serve --kafka-listen HOST:PORT` listens for clients of Apache Kafka. They use the same
+topics as StreamBus's own clients. A record has the same key, value, headers, timestamp and offset
+for both.
+[The guide](clients.md) shows how to begin.
+
+## APIs
+
+All of these are served since StreamBus 0.1.0.
+
+| API | versions | Kafka's newest | |
+|---|---|---|---|
+"""
+
+_NOTES = {
+    "Produce": "Stored as sent, compressed or not. One batch a partition, as in Kafka. Versions 0"
+    " to 2 are on offer and refused, as Kafka does it (KAFKA-18659).",
+    "ConsumerGroupHeartbeat": "Members with `group.protocol=consumer` (KIP-848) share groups with"
+    " StreamBus's own clients.",
+    "DescribeAcls": "Lists the stored ACLs, and the grants of users as ACLs.",
+    "CreateAcls": "[Stored as written](../operations/security.md#kafkas-acls): all of a request, or none.",
+    "AlterPartitionReassignments": "All moves of a request, or none.",
+    "DescribeLogDirs": "One directory for each broker.",
+    "ListConfigResources": "Topics and brokers.",
+    "Fetch": "Sessions (KIP-227) are declined, so each request names its partitions. Consumers"
+    " read from a replica in their rack (KIP-392).",
+    "Metadata": "By name or by id. Each broker names itself as the controller: it takes"
+    " administrative requests.",
+    "ListOffsets": "Earliest, latest, by time, and the largest timestamp (KIP-734).",
+    "OffsetCommit": "Offsets are those of StreamBus's own groups: a group goes on where it was with"
+    " clients of the other kind.",
+    "FindCoordinator": "For groups and transactions.",
+    "JoinGroup": "Groups of any kind, with fixed names (KIP-345). After the loss of a coordinator"
+    " members go on at the next one.",
+    "CreateTopics": "The cluster places the replicas: assignments are refused.",
+    "InitProducerId": "Each start of a transactional producer raises its epoch, which fences its"
+    " predecessor.",
+    "AddPartitionsToTxn": "A late batch for a partition that was not added again is refused.",
+    "EndTxn": "Version 5 raises the epoch (transactions v2, KIP-890). Answered when every partition"
+    " has its marker.",
+    "ListTransactions": "Producers with a `transactional.id`; `streambus transaction list` shows"
+    " native transactions too.",
+    "DescribeProducers": "The coordinator epoch is always -1.",
+    "DescribeQuorum": "Without times, directory ids and listeners.",
+    "AlterReplicaLogDirs": "Accepts only the broker's one directory.",
+    "DescribeConfigs": "Topics and brokers.",
+    "IncrementalAlterConfigs": "Topics.",
+    "AlterConfigs": "Topics.",
+    "DeleteRecords": "To the exact offset. A batch that holds the offset stays whole on disk and"
+    " in backups.",
+}
+
+_SETTINGS = """
+## Settings of topics
+
+These have their Kafka names and values: {settings}.
+`max.message.bytes` can be at most 15 MiB.
+
+These tune Kafka's files or its tiered storage. They are accepted, have no effect, and are not
+stored: {without_effect}.
+
+These control features that StreamBus lacks. Only the value that turns the feature off is accepted,
+and it is not stored:
+
+| Setting | Accepted value | Why no other |
+|---|---|---|
+{fixed}
+
+Kafka 4's default for `message.timestamp.after.max.ms`, one hour, is a limit too, and is refused.
+
+Any other setting or value is refused with `INVALID_CONFIG`, and the topic is not created or
+changed. Deleting a setting that is not set succeeds.
+
+MirrorMaker 2 cannot create or update the copy of a topic that has a refused value. Add the setting
+to its `config.properties.exclude`, and leave `auto_create_topics` off: otherwise the copy is
+created with the default retention and cleanup policy.
+
+## What is tested
+
+`hatch run kafka:test` runs these programs, unchanged:
+
+- Kafka's Java client 4.4, franz-go 1.22, KafkaJS 2.2, confluent-kafka 2.16, kafka-python 3.0 and
+  aiokafka 0.14: produce, and consume in a group over transactions and compacted batches
+- kcat 1.7, and Kafka's tools for topics, settings, groups, transactions and the quorum
+- VerifiableProducer, VerifiableConsumer and TransactionalMessageCopier, while brokers are killed
+- [Connect, Streams, Flink, Spark and Debezium](connectors.md)
+- TLS with a login: kcat, confluent-kafka, kafka-python and Kafka's console producer
+
+[25 bugs of other implementations](../testing/kafka-failures.md) each have a test.
+[The benchmarks](../bench/README.md#kafkas-clients) compare speed and memory with Apache Kafka.
+
+## The clients' own test suites
+
+Run by hand in December 2026, each on a fresh broker without TLS, with `auto_create_topics`, four
+partitions by default (aiokafka: two), and, as franz-go needs it, 5,000 connections per address.
+Tests of share groups were left out. The counts include tests that need no broker.
+
+| suite | passed | skipped | fail because of the setup | fail because of StreamBus |
+|---|---:|---:|---|---|
+| kafka-python 3, integration | 54 | 1 | 1 needs ACLs | none |
+| librdkafka 2.15, quick mode | 82 | 14 | 5 need Kafka's scripts, 1 needs ACLs | none |
+| aiokafka 0.14 | 206 | 0 | 2 need TLS, 1 broker id 0, 1 a higher minimum session | none |
+| franz-go 1.22, `pkg/kgo` | 148 | 4 | none | none |
+
+Three tests needed `__consumer_offsets`, which was added later: only they were run again.
+The suite of franz-go was run again after the fast lanes were added; the others were not.
+In an earlier run with this setup,
+Apache Kafka 4.4 failed 4 tests of kafka-python, 11 of librdkafka, 4 of aiokafka and none of
+franz-go; that run selected fewer tests of the last two.
+
+The machine was overloaded: one test of each suite failed once, and counts by its repetition.
+librdkafka's transaction test ran with one replica. Its admin test ends at the ACLs; three of its
+later parts fail too, because they use settings of brokers or groups.
+
+## What differs
+
+- `acks=all` is answered when the records are on the disks of the in-sync replicas. Kafka answers
+  when they are in memory.
+- Topics are created on first use only where `auto_create_topics` is set.
+- `min.insync.replicas` is a majority unless it is set.
+- The records of a batch may take four times `max.message.bytes` when they are decompressed.
+- A request may name 100,000 topics, partitions, replicas and groups together, or five times
+  `partitions_max` if that is more. Produce, Fetch, Metadata, the requests about offsets and a few
+  others may name half as many. The broker closes the connection of a larger request.
+- An ACL for a single host is refused, and with it the whole request. An ACL that denies Create on
+  a topic also overrides Create on the cluster.
+- A broker accepts 256 connections from one address (`connections_per_address_max`).
+- `__consumer_offsets` is a read-only view of [`__coordination`](../formats/coordination.md), and needs
+  an ACL or the grant `read __coordination`. It shows the committed offsets of all groups, and their
+  deletions. The offsets of a deleted topic get no tombstones. It has no records of a group's
+  members, and a group's partition is not the one that Kafka would choose.
+- There is no `__transaction_state`.
+- Leader epochs begin above 0. An offset committed with the epoch 0 comes back without an epoch.
+- A batch without timestamps (-1) counts as written when it arrived, for retention and for searches
+  by time. Kafka's retention uses the time of the segment's file, and its searches skip them.
+- The broker leaves aborted records out for `read_committed`. Clients see markers as control
+  records of an unknown type.
+- Compaction appends such control records, too. So the last offset of a compacted partition may hold
+  no record. To read to the end, compare the consumer's position with the end offset.
+- The `Reader` of segmentio's kafka-go 0.4 skips no control record, from Kafka either. It delivers
+  ours as tombstones with the key `00 00 ff ff`: ignore them.
+  Empty batches in their place would make kafka-go repeat records, and KafkaJS spin.
+- Settings of brokers and groups cannot be changed through Kafka's APIs. Quotas apply to Kafka's
+  clients, but only `streambus quota` shows and changes them.
+- Share groups (KIP-932), streams groups (KIP-1071), two-phase commit (KIP-939), client telemetry
+  (KIP-714), delegation tokens and Kerberos are not served.
+"""
+
+
+def render() -> str:
+    """The whole document."""
+    rows = [
+        (row.key, f"{row.version_min} to {row.version_max}")
+        for row in sorted(SERVED.values(), key=lambda row: row.key)
+    ]
+    _, newest = answer_versions(4)
+    rows.append((API_VERSIONS, f"0 to {newest}"))
+    rows.append((SASL_HANDSHAKE, "0 to 1"))
+    lines = [
+        f"| {kafka.APIS[key].name} ({key}) | {versions} | {kafka.APIS[key].version_max} |"
+        f" {_NOTES.get(kafka.APIS[key].name, '')} |"
+        for key, versions in sorted(rows)
+    ]
+    settings = _SETTINGS.format(
+        settings=", ".join(f"`{name}`" for name in SHARED),
+        without_effect=", ".join(f"`{name}`" for name in sorted(WITHOUT_EFFECT)),
+        fixed="\n".join(
+            f"| `{name}` | {f'`{value}`' if value else 'empty'} | {reason} |"
+            for name, (value, reason) in FIXED.items()
+        ),
+    )
+    return _INTRODUCTION + "\n".join(lines) + "\n" + settings
+
+
+if __name__ == "__main__":
+    DOCUMENT.write_text(render(), encoding="utf-8")

@@ -1,0 +1,145 @@
+"""Make the pictures of the console that the documents show: ``hatch run screenshots``.
+
+Starts a broker with invented orders, a working group and a hanging group. Captures its pages with
+the Chromium that the tests use, too.
+"""
+
+from __future__ import annotations
+
+import json
+import tempfile
+import threading
+import time
+from random import Random
+from typing import TYPE_CHECKING
+from urllib.parse import urlencode
+
+from playwright.sync_api import sync_playwright
+
+from streambus_broker import BrokerConfig, EmbeddedBroker
+from streambus_client import Admin, Consumer, Producer
+from tests.broker.console.chromium import CHROMIUM, FLAGS
+from tools import ROOT
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+FOLDER = ROOT / "docs" / "pictures"
+SEED = 7
+WIDTH, HEIGHT = 1280, 720
+_PATIENCE_MS = 120_000
+_CURVES_S = 90.0
+"""The group hangs for more than a minute by then, and the curves have some length."""
+PICTURES: Mapping[str, tuple[str, dict[str, str], str]] = {
+    "console-topic": ("topic", {"name": "orders", "q": "value.status = failed"}, "light"),
+    "console-group": ("group", {"name": "shipping"}, "light"),
+    "console-overview": ("", {}, "dark"),
+}
+"""File → page, its parameters, colour scheme."""
+
+
+def order(random: Random, number: int) -> bytes:
+    """Invent an order."""
+    items = [
+        {"sku": f"A-{random.randrange(1000)}", "count": random.randrange(1, 5)}
+        for _ in range(random.randrange(1, 4))
+    ]
+    thing = {
+        "id": number,
+        "user": random.choice(("alice", "bob", "carol", "dave")),
+        "status": random.choice(("new", "paid", "paid", "sent", "failed")),
+        "total": round(random.random() * 300, 2),
+        "items": items,
+    }
+    return json.dumps(thing).encode()
+
+
+class Shop:
+    """Programs that write orders and read them, until they are told to stop."""
+
+    def __init__(self, address: str) -> None:
+        self._address = address
+        self._over = threading.Event()
+        self._threads = [
+            threading.Thread(target=self._write),
+            threading.Thread(target=self._read, args=("billing", "billing-worker", 0)),
+            threading.Thread(target=self._read, args=("shipping", "label-printer", 400)),
+        ]
+
+    def __enter__(self) -> None:
+        for each in self._threads:
+            each.start()
+
+    def __exit__(self, *_: object) -> None:
+        self._over.set()
+        for each in self._threads:
+            each.join()
+
+    def _write(self) -> None:
+        random = Random(SEED)
+        number = 20_000
+        with Producer(self._address) as producer:
+            while not self._over.wait(0.2):
+                for _ in range(random.randrange(1, 30)):
+                    number += 1
+                    producer.submit("orders", order(random, number), key=b"order-%d" % number)
+                producer.flush()
+
+    def _read(self, group: str, client: str, hangs_after: int) -> None:
+        """Read as a member; hang at a record where that is asked for."""
+        with Consumer(
+            self._address, "orders", group=group, start="earliest", client_id=client
+        ) as consumer:
+            count = 0
+            while not self._over.is_set():
+                for _ in consumer.poll(max_records=1, timeout=0.5):
+                    count += 1
+                    if count == hangs_after:
+                        self._over.wait()
+                        return
+
+
+def main() -> int:
+    """Write the pictures; returns an exit code."""
+    if not CHROMIUM:
+        print("there is no Chromium here: apt-get install chromium")
+        return 1
+    FOLDER.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="streambus-pictures-") as folder:
+        config = BrokerConfig(
+            data_dir=folder, listen="127.0.0.1:0", http="127.0.0.1:0", console_name="shop"
+        )
+        with EmbeddedBroker(config) as broker, Admin(broker.address) as admin:
+            for name, partitions in (("orders", 6), ("payments", 3), ("customers", 3)):
+                admin.create_topic(name, partitions=partitions)
+            with Shop(broker.address):
+                time.sleep(_CURVES_S)
+                _take(f"http://{broker.http_address}/console/")
+    return 0
+
+
+def _take(console: str) -> None:
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=FLAGS)
+        for name, (path, query, scheme) in PICTURES.items():
+            context = browser.new_context(
+                viewport={"width": WIDTH, "height": HEIGHT},
+                color_scheme=scheme,  # type: ignore[arg-type]  # one of its words
+            )
+            context.set_default_timeout(_PATIENCE_MS)
+            page = context.new_page()
+            page.goto(f"{console}{path}?{urlencode(query)}")
+            if path == "topic":
+                page.keyboard.press("j")
+                page.keyboard.press("Enter")
+                page.wait_for_selector("#record h2")
+            if not path:
+                page.wait_for_selector(".curve canvas")
+            page.screenshot(path=FOLDER / f"{name}.png")
+            print(FOLDER / f"{name}.png")
+            context.close()
+        browser.close()
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

@@ -1,0 +1,78 @@
+"""Write docs/reference/versions.md: ``python -m tools.versions_document``."""
+
+from __future__ import annotations
+
+from streambus_broker import __version__
+from streambus_broker.controller import commands, state
+from streambus_broker.coordinators.entries import ENTRY_VERSION
+from streambus_broker.quorum import identity
+from streambus_protocol import APIS
+from streambus_raft._model import codec
+from streambus_storage._manifest.format import MANIFEST_VERSION
+from streambus_storage._sstable.format import TABLE_VERSION
+from streambus_storage._wal.format import WAL_VERSION
+from tools import ROOT
+
+DOCUMENT = ROOT / "docs/reference/versions.md"
+
+INTRODUCTION = """# Versions
+
+Written from the tables in the code; do not edit by hand. [Upgrading](../operations/upgrading.md) says how
+to get from one release to the next.
+
+## Which releases go together
+
+A cluster is at one *level*. It says which commands and formats its brokers use. A release takes
+part in a range of levels, and a broker is let in if the cluster's level is in its range.
+
+| release | levels | joins clusters at level | may go back to a release with level |
+|---|---|---|---|
+"""
+
+FORMATS = (
+    ("[write-ahead log](../formats/wal.md)", WAL_VERSION),
+    ("[table](../formats/sstable.md)", TABLE_VERSION),
+    ("[manifest](../formats/manifest.md)", MANIFEST_VERSION),
+    ("[entries of the metadata log](../formats/raft-log.md)", codec.FORMAT_VERSION),
+    ("commands of the metadata", commands.FORMAT_VERSION),
+    ("snapshots of the metadata", state.SNAPSHOT_VERSION),
+    ("identity of a data directory", identity.FORMAT_VERSION),
+    ("[groups and transactions](../formats/coordination.md)", ENTRY_VERSION),
+)
+
+
+def _release() -> str:
+    low, high = commands.LEVEL_MIN, commands.LEVEL_MAX
+    back = "until the upgrade is final: " + ", ".join(map(str, range(low, high)))
+    return f"| {__version__} | {low} to {high} | {low} to {high} | {back} |"
+
+
+def _levels() -> list[str]:
+    lines = ["| level | what it brought |", "|---|---|"]
+    for level in range(1, commands.LEVEL_MAX + 1):
+        brought = commands.brought_by(level)
+        named = ", ".join(f"`{each}`" for each in brought) if level > 1 else "what there was before"
+        lines.append(f"| {level} | {named} |")
+    return lines
+
+
+def render() -> str:
+    """The whole document."""
+    lines = [INTRODUCTION + _release(), "\n## Levels\n", *_levels()]
+    lines += ["\n## Formats on disk\n", "| format | version |", "|---|---|"]
+    lines += [f"| {name} | {version} |" for name, version in FORMATS]
+    lines += [
+        "\n## Requests\n",
+        "Both sides of a connection speak the newest version that both know.\n",
+        "| API | number | versions |",
+        "|---|---|---|",
+    ]
+    lines += [
+        f"| {api.key.name.lower()} | {api.key.value} | {api.version_min} to {api.version_max} |"
+        for api in APIS.values()
+    ]
+    return "\n".join(lines) + "\n"
+
+
+if __name__ == "__main__":
+    DOCUMENT.write_text(render(), encoding="utf-8")
