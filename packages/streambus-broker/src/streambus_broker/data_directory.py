@@ -78,7 +78,7 @@ class DataDirectory:
                 os.chmod(self.path, 0o700)  # file access would bypass authentication
 
     def open_meta(self) -> LSMTree:
-        """Open the tree of the metadata; raises as `errors`."""
+        """Open the metadata tree; see `errors` for exceptions."""
         return self._open(
             "meta",
             memtable_bytes=_META_MEMTABLE_BYTES,
@@ -87,14 +87,14 @@ class DataDirectory:
         )
 
     def open_data(self) -> LSMTree:
-        """Open the tree of the records; raises as `errors`."""
+        """Open the data tree; see `errors` for exceptions."""
         return self._open(
             "data",
             memtable_bytes=self._config.memtable_bytes,
             cache_bytes=self._config.block_cache_bytes,
             key_partitioner=partition_of,
             stall_seconds_max=0.0,  # a write that has to wait is refused; the loop never waits
-            filter_bits_per_key=0,  # reads are by order, a filter would only cost memory
+            filter_bits_per_key=0,  # reads are range scans, so a Bloom filter is useless
         )
 
     @contextlib.contextmanager
@@ -147,7 +147,7 @@ class DataDirectory:
         return sorted(each for each in names if each.endswith(".damaged"))
 
     def open_audit(self, logger: Logger) -> AuditLog:
-        """Open the audit log, which others on this machine may not read; raises as `errors`."""
+        """Open the audit log with owner-only permissions; see `errors` for exceptions."""
         files, folder = self._doors.file_system or RealFileSystem(), f"{self.path}/audit"
         with self.errors():
             if self._doors.file_system is None:

@@ -1,7 +1,6 @@
-"""The ways in which the outside world reaches a broker, beside the event loop's network.
+"""The broker's injectable dependencies: clocks, randomness, file system and threads.
 
-The real ones by default; a simulation gives its own, and a broker then runs under virtual time on a
-disk that forgets.
+The defaults are the real ones. A simulation passes virtual time and a simulated disk.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def event_loop() -> asyncio.AbstractEventLoop:
-    """Make the fastest event loop there is: uvloop where it exists."""
+    """Create an event loop, using uvloop if it is installed."""
     try:
         import uvloop
     except ImportError:
@@ -36,11 +35,11 @@ def wall_clock_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-if hasattr(time, "CLOCK_BOOTTIME"):  # there is none on some systems
+if hasattr(time, "CLOCK_BOOTTIME"):  # not available on every system
 
     def steady_clock_s() -> float:
-        """A clock that never jumps, seconds."""
-        return time.clock_gettime(time.CLOCK_BOOTTIME)  # it continues while the machine sleeps
+        """Return monotonic time in seconds."""
+        return time.clock_gettime(time.CLOCK_BOOTTIME)  # keeps counting during system suspend
 
 else:
     steady_clock_s = time.monotonic
@@ -110,7 +109,7 @@ class Doors:
         return real_disk_space(path) if self.file_system is None else self.disk_space()
 
     async def aside(self, work: Callable[..., Any], *arguments: Any) -> Any:
-        """Run a function that waits for the disk, in a thread, where there are threads."""
+        """Run a blocking function in a worker thread, or inline in a simulation."""
         if self.scheduler is not None:
             return work(*arguments)
         return await anyio.to_thread.run_sync(work, *arguments, abandon_on_cancel=True)

@@ -102,7 +102,7 @@ class DataDirectoryError(BrokerError):
 
 
 class StoredStateError(DataDirectoryError):
-    """The stored metadata was read without damage but makes no sense to this version."""
+    """The stored metadata is intact, but this version cannot use it."""
 
 
 class RecoveryError(BrokerError):
@@ -193,7 +193,7 @@ class SchemaError(BrokerError):
 
     @property
     def status(self) -> int:
-        """The status over HTTP."""
+        """The HTTP status code."""
         return int(str(self.code)[:3])
 
 
@@ -202,7 +202,7 @@ class UncertainError(BrokerError):
 
 
 class CompactionError(BrokerError):
-    """Some logs cannot be compacted, because of damage; they are served as they are."""
+    """Some logs are corrupt and cannot be compacted; they are still served."""
 
     def __init__(self, problems: list[str]) -> None:
         super().__init__("not compacted: " + "; ".join(problems))

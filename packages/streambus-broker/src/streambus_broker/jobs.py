@@ -1,10 +1,10 @@
-"""The broker's background work: every job runs repeatedly, even after errors.
+"""The broker's periodic background jobs.
 
-No failing job ends the broker. Its error goes to the log, and the job is tried again after a
-growing pause. Until it succeeds, the broker's health names it.
+A failing job does not stop the broker. The error is logged and reported by the health check, and
+the job is retried with backoff.
 
-A broker without work uses hardly any processor time. So a job may say that nothing will be due for
-a while. It rests then, until that time is over or `Jobs.stir` wakes it.
+To keep an idle broker's CPU use low, a job may return how long it has nothing to do. It then sleeps
+until that time has passed or `Jobs.stir` wakes it.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ async def set_or_later(event: asyncio.Event, timeout_s: float) -> None:
 
 
 class Job:
-    """One piece of background work.
+    """The state of one background job.
 
     Attributes:
-        name: Its name in health, logs and metrics.
-        interval_s: Time between two runs; 0 for work that continues by itself.
-        runs: How often it was begun.
-        failures: How often it failed.
-        problem: Why it failed last; None once it has succeeded again.
-        stirred: Set to end its rest.
+        name: The job's name in health checks, logs and metrics.
+        interval_s: Time between two runs; 0 for a long-running task.
+        runs: The number of runs started.
+        failures: The number of failed runs.
+        problem: The last error; None after a successful run.
+        stirred: Set to wake the job.
     """
 
     __slots__ = ("failures", "interval_s", "name", "problem", "runs", "stirred", "work")
@@ -131,7 +131,7 @@ class Jobs:
 
     @property
     def failing(self) -> dict[str, str]:
-        """Job → why it does not succeed at present."""
+        """The error of each failing job, by name."""
         return {job.name: job.problem for job in self.jobs if job.problem is not None}
 
     def _begin(self, job: Job) -> None:

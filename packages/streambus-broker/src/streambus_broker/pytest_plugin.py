@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Make the marker known."""
+    """Register the ``streambus`` marker."""
     config.addinivalue_line(
         "markers", "streambus(**settings): give this test a StreamBus broker with these settings"
     )

@@ -55,7 +55,7 @@ def is_loopback(host: str) -> bool:
 
 
 def is_every_address(host: str) -> bool:
-    """Tell whether ``host`` means "every address of this machine": clients cannot connect to it."""
+    """Whether ``host`` is a wildcard address, to which clients cannot connect."""
     try:
         return ipaddress.ip_address(host).is_unspecified
     except ValueError:

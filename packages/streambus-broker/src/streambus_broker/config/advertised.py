@@ -1,4 +1,4 @@
-"""The addresses that clients are told to connect to."""
+"""Validation of advertised addresses."""
 
 from __future__ import annotations
 

@@ -497,7 +497,7 @@ class BrokerConfig(ConfigAliases):
             raise ConfigError(problems)
 
     def topic_defaults(self) -> TopicSettings:
-        """Return the settings of a topic that decides nothing for itself."""
+        """Return the default topic settings."""
         return TopicSettings(**{key: getattr(self, f"default_{key}") for key in _TOPIC_DEFAULTS})
 
     def levels(self) -> dict[str, str]:

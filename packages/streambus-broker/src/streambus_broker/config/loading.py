@@ -1,6 +1,6 @@
-"""Load the broker's configuration: file, environment, flags, in growing strength.
+"""Load the broker's configuration. Flags override the environment, which overrides the file.
 
-Every wrong value of every source is reported at once, with its key, value, source and remedy.
+All invalid values are reported together, each with its key, value, source and remedy.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ def find_security(data_dir: str) -> str:
         except (FileNotFoundError, NotADirectoryError):
             continue
         except OSError:
-            return folder  # the broker will say why it cannot be read, and not start without it
+            return folder  # the broker then reports the read error and refuses to start
         return folder
     return ""
 

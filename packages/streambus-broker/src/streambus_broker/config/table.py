@@ -164,7 +164,7 @@ def parse_settings(
 
 
 def unknown_key(key: str, known: Iterable[str], source: str = "") -> SettingError:
-    """Build the error for a key that does not exist, with the nearest that does."""
+    """Build the error for an unknown key, suggesting the closest known one."""
     names = list(known)
     near = nearest(key.replace(".", "_").replace("-", "_"), names)
     remedy = f"did you mean {near}?" if near else f"known settings: {', '.join(names)}"
@@ -172,7 +172,7 @@ def unknown_key(key: str, known: Iterable[str], source: str = "") -> SettingErro
 
 
 def nearest(key: str, known: list[str], cutoff: float = 0.6) -> str:
-    """Find the known name that looks most like ``key``; empty where none does."""
+    """Return the known name most similar to ``key``, or an empty string."""
     import difflib
 
     found = difflib.get_close_matches(key, known, n=1, cutoff=cutoff)

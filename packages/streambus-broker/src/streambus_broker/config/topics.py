@@ -30,7 +30,7 @@ CLEANUP_POLICIES = ("delete", "compact", "compact,delete")
 SINGLE_TOPIC_SETTINGS = frozenset({"importing", "imported_from", "schema_validation"})
 """These settings describe a single topic, so brokers have no default for them."""
 MOVED_TO = "moved to "
-"""Before an address in ``imported_from``: a link has closed the topic for its copy there."""
+"""Prefix of ``imported_from`` after a link promotion has closed the topic; an address follows."""
 MAX_MESSAGE_BYTES_MAX = 15 * MIB  # leaves room for the rest of a 16 MiB request
 
 

@@ -1,4 +1,4 @@
-"""``streambus demo``: the main job for all to see, with a kill -9 in the middle.
+"""``streambus demo``: stream files through a broker, kill it, and verify every byte.
 
-Start with `run` (the course of it), then `pump` (sending) and `reader` (the second process).
+`run` has the steps, `pump` the producer, and `reader` the consumer process.
 """

@@ -135,13 +135,13 @@ class ClusterProcesses:
         return max((each for each in known if each is not None), default=None)
 
     def check(self) -> None:
-        """Notice an unexpected end; raises as a single broker's does."""
+        """Raise `BrokerDiedError` if a broker has exited unexpectedly."""
         for node, server in self.servers.items():
             if node != self.killed_node:
                 server.check()
 
     def stop(self) -> None:
-        """End all of them."""
+        """Stop all brokers."""
         for server in self.servers.values():
             server.ask_to_stop()
         for server in self.servers.values():
@@ -185,7 +185,7 @@ def local_addresses(count: int) -> list[str]:
         addresses: list[str] = []
         while len(addresses) < count:
             probe = stack.enter_context(contextlib.closing(socket.socket()))
-            with contextlib.suppress(OSError):  # somebody listens there
+            with contextlib.suppress(OSError):  # the port is in use
                 probe.bind(("127.0.0.1", choice.choice(_PORTS)))
                 _reserve(probe)
                 addresses.append(f"127.0.0.1:{probe.getsockname()[1]}")

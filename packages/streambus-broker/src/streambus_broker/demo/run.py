@@ -1,4 +1,4 @@
-"""The course of the demo: start, create, stream, kill, start again, finish, count, compare."""
+"""The steps of the demo: start, stream, kill, restart, count and verify."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ class Demo:
             with Admin(server.address) as admin:
                 admin.create_topic(TOPIC, partitions=PARTITIONS)
             with Consumer(server.address, TOPIC, start="latest") as consumer:
-                consumer.latest()  # every leader has heard of the topic when it has answered
+                consumer.latest()  # a response proves that each leader knows the topic
             pump = Pump(server.address, TOPIC)
             reader = Reader(TOPIC, self._progress, read_bar)
             self._first_acknowledged = lambda: reader.start(server.address)
@@ -172,7 +172,7 @@ class Demo:
     def _send_singly(
         self, pump: Pump, partition: int, key: bytes, lines: list[bytes]
     ) -> list[bytes]:
-        """Send the first lines of all one by one, for their latency; return the others."""
+        """Send the first lines one by one to measure latency; return the rest."""
         alone = 0
         for line in lines:
             enough = len(pump.latencies_s) >= _SINGLE_SENDS_MAX
@@ -189,7 +189,7 @@ class Demo:
         return pump.bytes_sent / self._total_bytes
 
     def _kill(self, pump: Pump) -> None:
-        """SIGKILL with records in flight; start again or fail over; wait for their answers."""
+        """Kill a broker with records in flight, recover, and wait for their acknowledgements."""
         self._killed = True
         self._server.kill()
         self.report.unanswered = pump.unanswered()

@@ -18,7 +18,7 @@ _LOG_LINES_SHOWN = 20
 
 
 class BrokerDiedError(Exception):
-    """The broker's process ended although nobody killed it; holds the end of its log."""
+    """The broker process exited unexpectedly; the message has the end of its log."""
 
 
 class ServerProcess:
@@ -83,7 +83,7 @@ class ServerProcess:
         self.address = line.split()[-1]
 
     def kill(self) -> None:
-        """End it with SIGKILL: it can finish nothing."""
+        """Kill the process with SIGKILL."""
         process = self._running()
         process.kill()
         self._reap(process)
@@ -94,7 +94,7 @@ class ServerProcess:
             self._process.kill()
 
     def pause(self) -> None:
-        """Stop it with SIGSTOP: it is there, and does nothing."""
+        """Suspend the process with SIGSTOP."""
         self._running().send_signal(signal.SIGSTOP)
 
     def resume(self) -> None:
@@ -120,7 +120,7 @@ class ServerProcess:
         self._reap(process)
 
     def resume_and_stop(self) -> None:
-        """End it, also where it is paused, or has ended already."""
+        """Stop the process, even if it is suspended or has already exited."""
         if self._process is not None and self._process.poll() is None:
             self.resume()
         self.stop()

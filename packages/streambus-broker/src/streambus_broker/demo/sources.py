@@ -1,4 +1,4 @@
-"""Where the demo's lines come from: files given, standard input, or the source files around it."""
+"""The demo's input: the given files, stdin, or the project's own source files."""
 
 from __future__ import annotations
 

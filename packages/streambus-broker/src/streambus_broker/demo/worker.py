@@ -30,7 +30,7 @@ def result_of(run: list[Record]) -> bytes:
 
 
 def main() -> None:
-    """Work."""
+    """Run the worker."""
     address, topic, results = sys.argv[1:]
     with (
         Producer(address) as producer,

@@ -1,4 +1,4 @@
-"""``streambus kubernetes``: print what runs a cluster in Kubernetes."""
+"""``streambus kubernetes``: print the Kubernetes manifests of a cluster."""
 
 from importlib import import_module
 from pathlib import Path

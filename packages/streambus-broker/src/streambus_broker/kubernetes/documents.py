@@ -59,12 +59,12 @@ exec streambus "$@"
 
 
 def documents() -> list[Any]:
-    """Everything that is applied, in this order."""
+    """Return all resources, in the order in which they are applied."""
     return [
         _named("ConfigMap", "v1", f"{NAME}-scripts", {"start.sh": START}, "data"),
         _service(
             f"{NAME}-brokers",
-            # Brokers find each other before they are ready: they get ready by finding each other.
+            # Brokers need to resolve each other's addresses in order to become ready.
             {"clusterIP": "None", "publishNotReadyAddresses": True},
             EACH,
         ),
@@ -109,7 +109,7 @@ def _network() -> dict[str, Any]:
 
 
 def _monitor() -> dict[str, Any]:
-    """Names the jobs as alerts and dashboards expect them; both would have the service's name."""
+    """Set the job labels that alerts and dashboards expect; the default is the service name."""
     job = f"streambus-{NAMESPACE}-{NAME}"
     endpoints = [
         {
@@ -135,7 +135,7 @@ def _probe(path: str, **more: int) -> dict[str, Any]:
 
 
 def _probes() -> dict[str, Any]:
-    """Each speaks of this broker alone: where another one is away, this one still serves."""
+    """Each probe checks only this broker, so another broker's outage does not fail it."""
     return {
         # Until the replicas here are in sync, the next pod is not replaced. The broker says yes
         # after ten minutes in any case: a probe that fails for longer would kill it as it copies.
@@ -180,8 +180,8 @@ def _container() -> dict[str, Any]:
             {"name": "http", "containerPort": HTTP},
         ],
         **_probes(),
-        # The service stops to send new connections here. Then SIGTERM has the broker hand over what
-        # it leads, before it closes.
+        # Wait until the service routes no new connections here. On SIGTERM, the broker then
+        # transfers its leaderships and stops.
         "lifecycle": {"preStop": {"exec": {"command": ["sleep", "3"]}}},
         "resources": Value("resources"),
         "securityContext": {
@@ -250,7 +250,7 @@ def _brokers() -> dict[str, Any]:
     spec = {
         "replicas": Value("replicas"),
         "serviceName": f"{NAME}-brokers",
-        # One after the other, the first would wait for ever for the majority that it needs.
+        # With ordered startup, the first pod would wait forever for a quorum.
         "podManagementPolicy": "Parallel",
         "selector": {"matchLabels": LABELS},
         "template": {"metadata": {"labels": LABELS, "annotations": Value("podAnnotations")},

@@ -18,19 +18,19 @@ NAME, NAMESPACE = "$(release)", "$(namespace)"
 
 
 class Value(NamedTuple):
-    """Stands for a value."""
+    """A placeholder for a chart value."""
 
     name: str
 
 
 class Text(NamedTuple):
-    """Stands for a value as text, where Kubernetes takes no numbers."""
+    """A placeholder for a chart value that Kubernetes requires as a string."""
 
     name: str
 
 
 class Either(NamedTuple):
-    """One of two texts: the first where a value is given and not empty."""
+    """A choice of two strings: the first if a chart value is set and not empty."""
 
     name: str
     given: str
@@ -38,7 +38,7 @@ class Either(NamedTuple):
 
 
 class Only(NamedTuple):
-    """An entry of a map or a list, or a document, that is there only where a value is given."""
+    """A map entry, list item or document that is present only if a chart value is set."""
 
     name: str
     content: Any

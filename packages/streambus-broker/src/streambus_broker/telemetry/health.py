@@ -1,7 +1,6 @@
-"""How the broker does, component by component: a pure function of facts.
+"""The health of each component of a broker. Pure.
 
-``live`` means that the loop turns, ``ready`` that clients should be sent here: everything that a
-request needs works.
+``live`` means that the event loop is running. ``ready`` means that the broker can serve requests.
 """
 
 from __future__ import annotations
@@ -63,7 +62,7 @@ class Facts(NamedTuple):
 
 
 class Component(NamedTuple):
-    """One part. ``status``: ``ok``, ``degraded`` (works, look at it) or ``failed``."""
+    """One component's health; ``status`` is ``ok``, ``degraded`` or ``failed``."""
 
     name: str
     status: str
@@ -71,7 +70,7 @@ class Component(NamedTuple):
 
 
 class Health(NamedTuple):
-    """The judgement."""
+    """The result of a health check."""
 
     live: bool
     ready: bool
@@ -80,7 +79,7 @@ class Health(NamedTuple):
 
 
 def judge(facts: Facts) -> Health:
-    """Judge the facts."""
+    """Derive a broker's health from its facts."""
     components = (
         _network(facts),
         _storage(facts),

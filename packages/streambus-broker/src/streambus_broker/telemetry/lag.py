@@ -1,4 +1,4 @@
-"""How late the event loop is: the time by which a timer misses its moment."""
+"""Event loop lag, measured as the delay of a periodic timer."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class LoopLag:
         self._turned_s = time.monotonic()
 
     def since_turn_s(self) -> float:
-        """Seconds since the loop last turned; callable from any thread."""
+        """Seconds since the timer last fired; callable from any thread."""
         return time.monotonic() - self._turned_s
 
     async def watch(

@@ -62,14 +62,14 @@ class Logger:
 
 
 class LogSink:
-    """Takes events of every component to one stream.
+    """Writes the events of all components to one stream.
 
     Args:
-        stream: Where lines go.
+        stream: The output stream.
         clock_ms: The wall clock.
 
     Attributes:
-        dropped: Events that were not written: beyond the ration, or nobody takes them.
+        dropped: Events lost to rate limiting or to write errors.
     """
 
     def __init__(self, stream: TextIO | None, clock_ms: Callable[[], int]) -> None:
@@ -120,10 +120,10 @@ class LogSink:
 
 
 class LibraryMessages(logging.Handler):
-    """Writes warnings and errors of libraries, which use `logging`, into the broker's own log.
+    """Forwards library warnings and errors from `logging` to the broker's log.
 
     Args:
-        logger: Takes them, rationed: strangers can provoke some of them.
+        logger: Receives them with rate limiting, because untrusted clients can trigger some.
     """
 
     def __init__(self, logger: Logger) -> None:
@@ -154,7 +154,7 @@ def open_log(config: BrokerConfig) -> TextIO:
     """
     if not config.log_file:
         return sys.stderr
-    from streambus_broker.telemetry.rotation import RotatingLog  # few want it, and it takes 40 ms
+    from streambus_broker.telemetry.rotation import RotatingLog  # optional, and takes 40 ms
 
     try:
         stream: TextIO = RotatingLog(  # type: ignore[assignment]  # it has all that is used of one
