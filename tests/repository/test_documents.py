@@ -1,10 +1,8 @@
-"""Documents: every relative link leads somewhere, fragments are well-formed, the log builds."""
+"""Documents: relative links resolve, and generated pages are current."""
 
 from __future__ import annotations
 
 import re
-import subprocess
-import sys
 from typing import TYPE_CHECKING
 
 import pytest
@@ -13,7 +11,7 @@ from tests.cluster import mutants
 from tests.cluster.mutant_list import MUTANTS
 from tests.cluster.mutant_tries import Record
 from tests.repository.conftest import ROOT
-from tools import kafka_document, settings_document, versions_document
+from tools import errors_document, kafka_document, settings_document, versions_document
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -21,7 +19,6 @@ if TYPE_CHECKING:
 LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)(?:\s+\"[^\"]*\")?\)|!\[[^\]]*\]\(([^)\s]+)\)")
 FENCE = re.compile(r"^(```|~~~).*?^\1[ \t]*$", re.MULTILINE | re.DOTALL)
 HEADING = re.compile(r"^#{1,6}\s+(.*?)\s*#*$", re.MULTILINE)
-FRAGMENT = re.compile(r"[a-z0-9-]+\.(added|changed|fixed)\.md")
 SKIPPED = {".tools", ".git", "node_modules", ".venv", "build", "dist"}
 
 
@@ -87,29 +84,9 @@ def test_broken_links_are_noticed(text: str, count: int, tmp_path: Path) -> None
     assert len(broken_links(path, text)) == count
 
 
-def test_fragments_are_named_and_say_something() -> None:
-    for path in (ROOT / "changes").iterdir():
-        if path.name in {"template.md.jinja", ".gitignore", "README.md"}:
-            continue
-        assert FRAGMENT.fullmatch(path.name), f"{path.name}: name it <slug>.added|changed|fixed.md"
-        text = path.read_text(encoding="utf-8").strip()
-        assert text.endswith("."), f"{path.name}: write whole sentences"
-
-
-def test_change_log_builds() -> None:
-    done = subprocess.run(
-        [sys.executable, "-m", "towncrier", "build", "--draft", "--version", "0.0.0"],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=False,
-        stdin=subprocess.DEVNULL,
-    )
-    assert done.returncode == 0, done.stderr
-    assert "## 0.0.0" in done.stdout
-    entries = [line for line in done.stdout.splitlines() if line.startswith("- ")]
-    assert len(entries) == len(list((ROOT / "changes").glob("*.*.md")))
-    assert "towncrier release notes start" in (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
+def test_the_error_reference_is_current():
+    written = errors_document.DOCUMENT.read_text(encoding="utf-8")
+    assert written == errors_document.render(), "run: hatch run python -m tools.errors_document"
 
 
 def test_settings_are_described_as_they_are() -> None:

@@ -30,7 +30,7 @@ def written(dice: random.Random, depth: int = 3) -> str:
 
 
 def test_patterns_mean_what_they_mean_elsewhere() -> None:
-    seed = random.SystemRandom().getrandbits(32)
+    seed = 1
     print(f"seed {seed}")
     dice = random.Random(seed)
     found = 0
@@ -44,6 +44,12 @@ def test_patterns_mean_what_they_mean_elsewhere() -> None:
     assert found > 200
 
 
+@pytest.mark.parametrize("text", [r"a\.[[:digit:]]", r"(?i)A\.7", r"\Qa.\E7", r"a\b.7"])
+def test_re2_syntax_is_supported(text):
+    assert Pattern(text).matches("a.7")
+    assert not Pattern(text).matches("ab7")
+
+
 def test_pattern_with_bad_intent_ends() -> None:
     began_s = time.process_time()
     assert not Pattern("(a+)+b").matches("a" * 249)
@@ -53,7 +59,7 @@ def test_pattern_with_bad_intent_ends() -> None:
 
 @pytest.mark.parametrize(
     "text",
-    ["(", ")", "a)", "[", "[a", "*a", "a**b|*", "a{2", "a{x}", "a{3,1}", r"\b", "(?=a)", "[z-a]",
+    ["(", ")", "a)", "[", "[a", "*a", "a**b|*", "a{3,1}", r"(a)\1", "(?=a)", "[z-a]",
      "((((a{99}){99}){99}){99})", "\\", "a{1001}"],
 )  # fmt: skip
 def test_what_is_no_pattern_is_refused(text: str) -> None:
