@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 import msgpack
 
 from streambus_broker.controller.commands import LEVEL_MAX, LEVEL_MIN, brought_by, decode_command
-from streambus_broker.testing.process import current_process
+from streambus_broker.testing.loop import current_process
 from tests.cluster.mutant_planting import planted
 from tests.support.seeded_bugs import Mutant
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from streambus_broker.controller.commands import Command
-    from streambus_broker.testing.process import SimulatedProcess
+    from streambus_broker.testing.loop import SimulatedProcess
 
 EARLIER_LEVELS, NEW = range(LEVEL_MIN, LEVEL_MAX), LEVEL_MAX
 _earlier = LEVEL_MIN

@@ -7,15 +7,19 @@ counters that are there anyway, and 40 KB.
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
-    from streambus_broker.http.view import BrokerView
+    from streambus_broker.coordinators.end_offsets import Ends
+    from streambus_broker.coordinators.service import Coordinators
     from streambus_broker.jobs import Jobs
+    from streambus_broker.network.connection import ApiStats
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.requests.table import Handlers
 
 STEP_S = 5.0
 _SAMPLES = 120
@@ -47,6 +51,19 @@ class _Totals(NamedTuple):
     buckets: tuple[int, ...]
 
 
+class Sources(Protocol):
+    """The parts of a broker that `History` samples."""
+
+    node: Node
+    handlers: Handlers
+    coordinators: Coordinators
+    ends: Ends
+
+    @property
+    def api_stats(self) -> Mapping[str, ApiStats]:
+        """API name → counters."""
+
+
 class History:
     """Samples of the broker's recent activity.
 
@@ -58,7 +75,7 @@ class History:
         samples: The oldest first.
     """
 
-    def __init__(self, broker: BrokerView, jobs: Jobs) -> None:
+    def __init__(self, broker: Sources, jobs: Jobs) -> None:
         self.samples: deque[Sample] = deque(maxlen=_SAMPLES)
         self._broker = broker
         self._before = self._totals()

@@ -24,10 +24,14 @@ system belongs to ``streambus_storage.testing``.
 
 from streambus_broker.testing.bucket import SimulatedBucket
 from streambus_broker.testing.cluster import SimulatedCluster, first_failing_seed
-from streambus_broker.testing.loop import SimulatedLoop, SimulationError
+from streambus_broker.testing.loop import (
+    SimulatedLoop,
+    SimulatedProcess,
+    SimulationError,
+    current_process,
+)
 from streambus_broker.testing.machine import Machine
 from streambus_broker.testing.network import Faults, SimulatedNetwork
-from streambus_broker.testing.process import SimulatedProcess, current_process
 from streambus_broker.testing.world import Simulation
 
 __all__ = [

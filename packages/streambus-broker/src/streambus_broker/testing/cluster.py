@@ -17,8 +17,8 @@ from streambus_broker.testing.world import Simulation
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable
 
+    from streambus_broker.testing.loop import SimulatedProcess
     from streambus_broker.testing.network import Faults
-    from streambus_broker.testing.process import SimulatedProcess
 
 _ResultT = TypeVar("_ResultT")
 

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from streambus_broker.broker import Broker
-    from streambus_broker.testing.process import SimulatedProcess
+    from streambus_broker.testing.loop import SimulatedProcess
     from streambus_broker.testing.world import Simulation
 
 SYNC_S_MIN = 0.000_1

@@ -21,13 +21,12 @@ from collections import deque
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.testing.handle import Handle
-from streambus_broker.testing.process import SimulatedProcess, current_process
+from streambus_broker.testing.loop import Handle, SimulatedProcess, current_process
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from streambus_broker.testing.world import Simulation
+    from streambus_broker.testing.loop import World
 
 _HIGH_WATER_BYTES = 64 * 1024
 _KERNEL_BYTES = 128 * 1024  # bytes that both kernels buffer before a writer notices
@@ -360,7 +359,7 @@ class SimulatedNetwork:
         slowed: The ways that take longer at the moment, and by how much.
     """
 
-    def __init__(self, simulation: Simulation, faults: Faults | None = None) -> None:
+    def __init__(self, simulation: World, faults: Faults | None = None) -> None:
         self.simulation = simulation
         self.loop = simulation.loop
         self.random = simulation.random

@@ -13,9 +13,8 @@ import msgpack
 import xxhash
 from anyio._backends import _asyncio as anyio_on_asyncio
 
-from streambus_broker.testing.loop import SimulatedLoop, SimulationError
+from streambus_broker.testing.loop import SimulatedLoop, SimulatedProcess, SimulationError, unwind
 from streambus_broker.testing.network import Faults, SimulatedNetwork
-from streambus_broker.testing.process import SimulatedProcess, unwind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator

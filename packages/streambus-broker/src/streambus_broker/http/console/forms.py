@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from starlette.requests import Request
 
     from streambus_broker.http.console.actions import Action, Outcome
-    from streambus_broker.http.console.app import Console
+    from streambus_broker.http.console.context import Console
     from streambus_broker.http.console.visit import Visit
 
 COOKIE = "streambus_console"

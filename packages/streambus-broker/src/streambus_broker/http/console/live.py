@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from starlette.requests import Request
 
     from streambus_broker.controller.records import TopicRecord
-    from streambus_broker.http.console.app import Console
+    from streambus_broker.http.console.context import Console
     from streambus_broker.http.console.matching import Subject
     from streambus_broker.http.console.query import Node
     from streambus_broker.http.console.reading import Reader

@@ -1,0 +1,1 @@
+"""Prometheus metrics, one module per subsystem; `broker` collects and serves them."""

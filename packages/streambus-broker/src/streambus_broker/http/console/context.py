@@ -1,0 +1,92 @@
+"""State shared by all console pages: templates, static files and concurrency limits."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+from typing import TYPE_CHECKING, Any
+
+import jinja2
+
+from streambus_broker.http.console import formatting
+from streambus_broker.http.console.visit import Visit
+
+if TYPE_CHECKING:
+    from starlette.requests import Request
+
+    from streambus_broker.http.console.visit import Context
+    from streambus_broker.http.view import BrokerView
+
+_HERE = os.path.dirname(__file__)
+_REFRESH_S, _REST = 3, 50
+"""How often a page refreshes itself; where that is much work, it rests fifty times as long."""
+_SEARCHES_AT_ONCE = 1  # each works half of the time, and the other half is for clients
+_TYPES = {".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml"}
+
+
+class Console:
+    """Everything that the pages have in common.
+
+    Args:
+        broker: The broker that serves them.
+
+    Attributes:
+        searching: Limits the number of concurrent searches.
+        streams: Pages that follow a topic.
+    """
+
+    def __init__(self, broker: BrokerView) -> None:
+        self.broker = broker
+        self.searching = asyncio.Semaphore(_SEARCHES_AT_ONCE)
+        self.streams = 0
+        self.static = dict(_static_files())
+        self.templates = jinja2.Environment(
+            loader=jinja2.FileSystemLoader(os.path.join(_HERE, "templates")),
+            autoescape=True,
+            undefined=jinja2.StrictUndefined,
+            trim_blocks=True,
+            lstrip_blocks=True,
+            auto_reload=False,
+        )
+        self.templates.filters |= {
+            name: getattr(formatting, name) for name in ("number", "size", "lasting", "moment")
+        }
+        self.templates.globals["counted"] = formatting.counted
+        self.templates.globals["file"] = self._file
+
+    def visit(self, request: Request) -> Visit:
+        """Begin to serve a request."""
+        return Visit(self.broker, request, self.searching)
+
+    def render(self, template: str, visit: Visit, context: Context) -> str:
+        """Make a page, or a part of one."""
+        node = self.broker.node
+        took_s = node.loop.time() - visit.began_s - visit.reader.lost_s
+        cluster = node.config.console_name or f"StreamBus {node.state.cluster.cluster_id[:6]}"
+        common = {
+            "cluster": cluster,
+            "is_production": "prod" in cluster.lower(),
+            "caller": visit.caller,
+            "may_change": visit.may_change,
+            "now_ms": visit.now_ms,
+            "node_id": node.config.node_id,
+            "part": visit.text("only"),
+            "pace": max(_REFRESH_S, round(took_s * _REST)),
+        }
+        return self.templates.get_template(f"{template}.html").render(common | context)
+
+    def _file(self, name: str) -> str:
+        """The address of a file, which changes with its content."""
+        return f"static/{name}?{self.static[name][1]}"
+
+
+def _static_files() -> Any:
+    """Read the files for browsers: 150 KB."""
+    folder = os.path.join(_HERE, "static")
+    for name in sorted(os.listdir(folder)):
+        kind = _TYPES.get(os.path.splitext(name)[1])
+        if kind is not None:
+            with open(os.path.join(folder, name), "rb") as file:
+                data = file.read()
+            yield name, (data, hashlib.sha256(data).hexdigest()[:12], kind)
