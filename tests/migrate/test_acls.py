@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from streambus_broker.controller.grants import parse_grant
-from streambus_migrate.rights.acls import (
+from streambus_migrate.acls import (
     ALL,
     ALTER,
     CLUSTER,

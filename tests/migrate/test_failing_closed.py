@@ -14,7 +14,7 @@ from streambus_migrate.comparison import Comparison, Piece, piece_of_kafka
 from streambus_protocol import kafka
 from tests.migrate.cluster import Move, fill
 from tests.migrate.real.programs import producer_of, read_all
-from tests.migrate.test_moving import delete_before
+from tests.migrate.test_copy import delete_before
 from tests.migrate.test_switching import read
 from tests.support.kafka_client import KafkaClient
 

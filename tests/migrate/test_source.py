@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+from unittest.mock import AsyncMock, Mock, patch
+
 import pytest
 
-from streambus_migrate.errors import AccessError
+from streambus_migrate.errors import AccessError, SourceLoginError
 from streambus_migrate.source.access import access_of
 from streambus_migrate.source.committed import committed
-from streambus_migrate.source.login import scram_conversation
+from streambus_migrate.source.connection import KafkaConnection
 from streambus_protocol import BatchFlags, ProducerStamp, kafka
 from tests.protocol.kafka.test_records import old_message
 
@@ -60,23 +63,40 @@ def test_old_messages_become_batches() -> None:
     assert [list(each.timestamps_ms) for each in opened] == [[9], [7], [1]]
 
 
-def test_scram_is_that_of_the_rfc() -> None:
-    """The example of RFC 7677, section 3."""
-    talk = scram_conversation("SCRAM-SHA-256", "user", "pencil", "rOprNGfwEbeRWgbNEkqO")
-    assert next(talk) == b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO"
-    nonce = b"r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0"
-    said = talk.send(nonce + b",s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096")
-    assert said == b"c=biws," + nonce + b",p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ="
-    with pytest.raises(StopIteration):
-        talk.send(b"v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=")
+# The example of RFC 7677, section 3.
+NONCE = b"r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0"
+SIGNATURE = b"v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4="
+
+
+def log_in(iterations: int, signature: bytes) -> list[bytes]:
+    """Authenticate against scripted responses, and return the client's SCRAM messages."""
+    responses = [b"", NONCE + b",s=W22ZaJ0SNY7soEsUEjb6gQ==,i=%d" % iterations, signature]
+    ask = AsyncMock(side_effect=[Mock(error_code=0, auth_bytes=each) for each in responses])
+    connection = KafkaConnection("source", Mock(), Mock())
+    access = Mock(mechanism="SCRAM-SHA-256", user="user", password="pencil")
+    with (
+        patch.object(connection, "ask", ask),
+        patch("secrets.token_urlsafe", return_value="rOprNGfwEbeRWgbNEkqO"),
+    ):
+        asyncio.run(connection._log_in(access))
+    return [call.args[0].auth_bytes for call in ask.call_args_list[1:]]
+
+
+def test_scram_matches_the_rfc() -> None:
+    assert log_in(4096, SIGNATURE) == [
+        b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO",
+        b"c=biws," + NONCE + b",p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=",
+    ]
+
+
+def test_too_few_scram_iterations_are_refused() -> None:
+    with pytest.raises(SourceLoginError, match="4095"):
+        log_in(4095, SIGNATURE)
 
 
 def test_a_server_that_does_not_know_the_password_is_refused() -> None:
-    talk = scram_conversation("SCRAM-SHA-512", "user", "pencil", "abc")
-    next(talk)
-    talk.send(b"r=abcdef,s=c2FsdA==,i=4096")
-    with pytest.raises(ValueError, match="another server"):
-        talk.send(b"v=AAAA")
+    with pytest.raises(SourceLoginError):
+        log_in(4096, b"v=AAAA")
 
 
 def test_access_is_read_as_kafkas_tools_read_it() -> None:

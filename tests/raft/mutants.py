@@ -55,7 +55,7 @@ class _PatchingFinder(importlib.abc.MetaPathFinder):
     ) -> importlib.machinery.ModuleSpec | None:
         if fullname != f"{PACKAGE}.{self._mutant.module}" or not path:
             return None
-        file = str(Path(next(iter(path))) / f"{self._mutant.module}.py")
+        file = str(Path(next(iter(path))) / f"{fullname.rpartition('.')[2]}.py")
         loader = _PatchingLoader(fullname, file, self._mutant)
         return importlib.util.spec_from_file_location(fullname, file, loader=loader)
 

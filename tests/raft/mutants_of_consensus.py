@@ -8,17 +8,17 @@ MUTANTS = [
     # Elections
     Mutant(
         "vote-told-before-durable",
-        "_election",
+        "_core.election",
         "handle_vote_request",
         "node.send_durable(VoteReply(node.id, message.sender, message",
         "node.send(VoteReply(node.id, message.sender, message",
         "a vote is told before it is on the disk: two votes in a term after a crash",
-        "tests/raft/test_scenarios_elections.py"
+        "tests/raft/core/test_election.py"
         "::test_01_vote_is_sent_only_when_durable_and_never_given_twice",
     ),
     Mutant(
         "own-vote-counted-before-durable",
-        "_election",
+        "_core.election",
         "campaign",
         "_request_votes(node, node.term, pre_vote=False, transfer=transfer)",
         (
@@ -26,20 +26,20 @@ MUTANTS = [
             "        _count(node, node.id, granted=True)"
         ),
         "a candidate counts its own vote before it is on the disk",
-        "tests/raft/test_scenarios_elections.py::test_01_candidate_alone_waits_for_its_disk",
+        "tests/raft/core/test_election.py::test_01_candidate_alone_waits_for_its_disk",
     ),
     Mutant(
         "vote-not-written",
-        "_state",
+        "_core.state",
         "Node.is_dirty",
         "or self.vote != written.vote",
         "",
         "a vote alone does not cause a write",
-        "tests/raft/test_scenarios_elections.py::test_01_vote_within_a_known_term_is_written_too",
+        "tests/raft/core/test_election.py::test_01_vote_within_a_known_term_is_written_too",
     ),
     Mutant(
         "term-not-written",
-        "_state",
+        "_core.state",
         "Node.is_dirty",
         "or self.term != written.term",
         "",
@@ -47,7 +47,7 @@ MUTANTS = [
     ),
     Mutant(
         "vote-ignores-log",
-        "_election",
+        "_core.election",
         "handle_vote_request",
         "node.log.is_up_to_date(message.last_index, message.last_term)",
         "True",
@@ -55,7 +55,7 @@ MUTANTS = [
     ),
     Mutant(
         "log-compared-by-length",
-        "_log",
+        "_core.log",
         "Log.is_up_to_date",
         "last_term > self.last_term or (last_term == self.last_term and last_index >= self.last)",
         "last_index >= self.last",
@@ -63,7 +63,7 @@ MUTANTS = [
     ),
     Mutant(
         "votes-twice",
-        "_election",
+        "_core.election",
         "handle_vote_request",
         "leader == NO_NODE and node.vote in (NO_NODE, message.sender)",
         "leader == NO_NODE",
@@ -71,7 +71,7 @@ MUTANTS = [
     ),
     Mutant(
         "vote-forgotten-within-term",
-        "_roles",
+        "_core.state",
         "become_follower",
         "if term > node.term:\n        _enter_term(node, term)",
         "_enter_term(node, term)",
@@ -79,7 +79,7 @@ MUTANTS = [
     ),
     Mutant(
         "election-quorum-off-by-one",
-        "_quorum",
+        "_core.quorum",
         "_majority_vote",
         "needed = len(voters) // 2 + 1",
         "needed = (len(voters) + 1) // 2",
@@ -87,17 +87,17 @@ MUTANTS = [
     ),
     Mutant(
         "joint-election-by-new-voters-alone",
-        "_quorum",
+        "_core.quorum",
         "vote_result",
         "if not membership.outgoing:\n        return first",
         "return first",
         "a joint election ignores the outgoing voters",
-        "tests/raft/test_quorum.py"
+        "tests/raft/core/test_quorum.py"
         "::test_joint_election_is_won_by_both_and_lost_when_one_cannot_be_won",
     ),
     Mutant(
         "pre-vote-counts-as-vote",
-        "_election",
+        "_core.election",
         "handle_vote_reply",
         "if message.pre_vote:",
         "if message.pre_vote and node.role == Role.PRE_CANDIDATE:",
@@ -105,7 +105,7 @@ MUTANTS = [
     ),
     Mutant(
         "candidate-ignores-refusals-of-log",
-        "_election",
+        "_core.election",
         "_count",
         "result = vote_result(node.track.current, node.votes)",
         "result = vote_result(node.track.current, {each: True for each in node.votes})",
@@ -113,38 +113,38 @@ MUTANTS = [
     ),
     Mutant(
         "silent-leader-protected-for-ever",
-        "_election",
+        "_core.election",
         "time_out",
         "become_follower(node, node.term, NO_NODE)\n        node.draw_timeout",
         "node.draw_timeout",
         "a learner withholds the vote that is needed, for a leader that is gone",
-        "tests/raft/test_scenarios_elections.py"
+        "tests/raft/core/test_election.py"
         "::test_11_who_never_campaigns_does_not_go_on_protecting_a_leader_that_is_gone",
     ),
     # Replication
     Mutant(
         "rejection-skips-one-entry",
-        "_replication",
+        "_core.replication",
         "handle_append_reply",
         "hint, _ = node.log.meeting_point(message.hint_index, message.hint_term)",
         "hint = message.hint_index - (message.hint_index == message.index)",
         "a follower with many entries of an older term costs an append for each of them",
-        "tests/raft/test_scenarios_replication.py"
+        "tests/raft/core/test_replication.py"
         "::test_logs_meet_after_few_appends_however_far_they_differ",
     ),
     Mutant(
         "added-voter-missed-at-once",
-        "_replication",
+        "_core.replication",
         "reconcile_progress",
         "progress.active = True",
         "progress.active = False",
         "a voter that had no time to answer costs the leader its office",
-        "tests/raft/test_scenarios_membership.py"
+        "tests/raft/core/test_conf_change.py"
         "::test_a_voter_that_is_added_does_not_cost_the_leader_its_office",
     ),
     Mutant(
         "commit-quorum-off-by-one",
-        "_quorum",
+        "_core.quorum",
         "majority_value",
         "return ascending[(len(ascending) - 1) // 2]",
         "return ascending[len(ascending) // 2]",
@@ -152,7 +152,7 @@ MUTANTS = [
     ),
     Mutant(
         "commit-by-best-voter",
-        "_quorum",
+        "_core.quorum",
         "majority_value",
         "return ascending[(len(ascending) - 1) // 2]",
         "return ascending[-1]",
@@ -160,7 +160,7 @@ MUTANTS = [
     ),
     Mutant(
         "joint-commit-by-new-voters-alone",
-        "_quorum",
+        "_core.quorum",
         "quorum_value",
         "reached = min(reached, majority_value(membership.outgoing, values",
         "reached = max(reached, majority_value(membership.outgoing, values",
@@ -168,7 +168,7 @@ MUTANTS = [
     ),
     Mutant(
         "learners-count",
-        "_quorum",
+        "_core.quorum",
         "quorum_value",
         "reached = majority_value(membership.voters, values)",
         "reached = majority_value((*membership.voters, *membership.learners), values)",
@@ -176,7 +176,7 @@ MUTANTS = [
     ),
     Mutant(
         "commit-entry-of-old-term",
-        "_replication",
+        "_core.replication",
         "advance_commit",
         "reached > node.commit and node.log.term(reached) == node.term",
         "reached > node.commit",
@@ -184,7 +184,7 @@ MUTANTS = [
     ),
     Mutant(
         "own-entries-count-before-durable",
-        "_state",
+        "_core.state",
         "Node.matches",
         "found[self.id] = self.log.stable",
         "found[self.id] = self.log.last",
@@ -192,7 +192,7 @@ MUTANTS = [
     ),
     Mutant(
         "append-acknowledged-before-durable",
-        "_replication",
+        "_core.replication",
         "_acknowledge",
         "node.send_durable(AppendReply(node.id, message.sender, node.",
         "node.send(AppendReply(node.id, message.sender, node.",
@@ -200,7 +200,7 @@ MUTANTS = [
     ),
     Mutant(
         "previous-term-not-compared",
-        "_replication",
+        "_core.replication",
         "handle_append",
         "elif not log.matches(message.prev_index, message.prev_term):",
         "elif message.prev_index > log.last:",
@@ -208,7 +208,7 @@ MUTANTS = [
     ),
     Mutant(
         "matching-suffix-truncated",
-        "_replication",
+        "_core.replication",
         "handle_append",
         "fresh = entries[log.find_conflict(entries):]",
         "fresh = entries",
@@ -216,7 +216,7 @@ MUTANTS = [
     ),
     Mutant(
         "conflict-kept",
-        "_log",
+        "_core.log",
         "Log.find_conflict",
         "entry.index > self.last or self.term(entry.index) != entry.term",
         "entry.index > self.last",
@@ -224,16 +224,16 @@ MUTANTS = [
     ),
     Mutant(
         "commit-beyond-verified",
-        "_replication",
+        "_core.replication",
         "handle_append",
         "_commit_to(node, min(message.commit, verified))",
         "_commit_to(node, min(message.commit, log.last))",
         "a follower commits a divergent tail",
-        "tests/raft/test_scenarios_replication.py::test_18_append_commits_only_what_it_verifies",
+        "tests/raft/core/test_replication.py::test_18_append_commits_only_what_it_verifies",
     ),
     Mutant(
         "heartbeat-commits-unacknowledged",
-        "_replication",
+        "_core.replication",
         "send_heartbeats",
         "commit = min(node.commit, progress.match)",
         "commit = node.commit",
@@ -241,7 +241,7 @@ MUTANTS = [
     ),
     Mutant(
         "durable-version-not-told-apart",
-        "_log",
+        "_core.log",
         "Log._forget_durable",
         "write[1] = min(write[1], last)",
         "write[1] = min(write[1], write[1])",
@@ -249,7 +249,7 @@ MUTANTS = [
     ),
     Mutant(
         "durable-after-truncation",
-        "_log",
+        "_core.log",
         "Log._forget_durable",
         "self.stable = min(self.stable, last)\n    for write in self._writes",
         "for write in self._writes",
@@ -257,17 +257,16 @@ MUTANTS = [
     ),
     Mutant(
         "reply-of-old-term-counts",
-        "_dispatch",
+        "_core.dispatch",
         "step_message",
         "elif message.term < node.term:",
         "elif message.term < node.term and (not isinstance(message, AppendReply)):",
         "an acknowledgement of an earlier leadership counts",
-        "tests/raft/test_scenarios_replication.py"
-        "::test_05_append_reply_of_an_older_term_does_not_count",
+        "tests/raft/core/test_replication.py::test_05_append_reply_of_an_older_term_does_not_count",
     ),
     Mutant(
         "rejection-counts-as-match",
-        "_replication",
+        "_core.replication",
         "handle_append_reply",
         "if progress.rejected(message.index, hint):",
         (
@@ -278,16 +277,16 @@ MUTANTS = [
     ),
     Mutant(
         "session-not-compared",
-        "_dispatch",
+        "_core.dispatch",
         "_to_leader",
         "LEADER or progress is None or message.session != progress.session",
         "LEADER or progress is None",
         "replies from before a removal move the match of the member taken in again",
-        "tests/raft/test_scenarios_replication.py::test_06_readded_node_ignores_late_replies",
+        "tests/raft/core/test_replication.py::test_06_readded_node_ignores_late_replies",
     ),
     Mutant(
         "lost-append-never-repeated",
-        "_replication",
+        "_core.replication",
         "handle_heartbeat_reply",
         "match < node.log.last or progress.state == ProgressState.PROBE",
         "match > node.log.last",
@@ -295,7 +294,7 @@ MUTANTS = [
     ),
     Mutant(
         "full-window-never-freed",
-        "_replication",
+        "_core.replication",
         "handle_heartbeat_reply",
         "progress.window.sent.release_first()",
         "return",
@@ -303,7 +302,7 @@ MUTANTS = [
     ),
     Mutant(
         "uncommitted-bytes-leak",
-        "_backlog",
+        "_core.backlog",
         "Backlog.release",
         "self.bytes -= groups.popleft()[1]",
         "groups.popleft()",
@@ -311,17 +310,17 @@ MUTANTS = [
     ),
     Mutant(
         "applied-before-durable",
-        "_core",
+        "_core.core",
         "RaftCore._applicable",
         "return min(self._node.commit, self._node.log.stable)",
         "return self._node.commit",
         "entries are applied before they are durable here",
-        "tests/raft/test_scenarios_storage.py"
+        "tests/raft/core/test_storage_faults.py"
         "::test_21_nothing_is_applied_before_it_is_durable_here",
     ),
     Mutant(
         "applied-again-after-restart",
-        "_opening",
+        "_core.restart",
         "_take_up_position",
         "node.applied = node.handed_out = applied",
         "node.applied = applied",
@@ -329,7 +328,7 @@ MUTANTS = [
     ),
     Mutant(
         "commit-hint-beyond-durable",
-        "_core",
+        "_core.core",
         "RaftCore._take_write",
         "HardState(node.term, node.vote, min(node.commit, node.log.stable)",
         "HardState(node.term, node.vote, node.commit",

@@ -17,7 +17,7 @@ SOURCES = Path(streambus_raft.__file__).parent
 def test_each_seeded_bug_changes_its_function() -> None:
     assert len({mutant.name for mutant in MUTANTS}) == len(MUTANTS)
     for mutant in MUTANTS:
-        source = (SOURCES / f"{mutant.module}.py").read_text(encoding="utf-8")
+        source = (SOURCES / f"{mutant.module.replace('.', '/')}.py").read_text(encoding="utf-8")
         changed = patched(source, mutant)
         compile(ast.fix_missing_locations(changed), mutant.module, "exec")
         assert ast.unparse(changed) != ast.unparse(ast.parse(source)), mutant.name
@@ -27,4 +27,7 @@ def test_a_place_that_is_gone_is_named() -> None:
     mutant = MUTANTS[0]
     for stale in (mutant._replace(old="gone"), mutant._replace(function="gone")):
         with pytest.raises(LookupError, match=mutant.name):
-            patched((SOURCES / f"{mutant.module}.py").read_text(encoding="utf-8"), stale)
+            patched(
+                (SOURCES / f"{mutant.module.replace('.', '/')}.py").read_text(encoding="utf-8"),
+                stale,
+            )

@@ -1,7 +1,7 @@
 """Raft consensus for any Python program that has a state machine to replicate.
 
 Start here: a program uses ``RaftServer``, and brings a ``StateMachine``. The algorithm is
-``RaftCore``, without clock, network, disk or random numbers of its own. ``_ready`` describes the
+``RaftCore``, without clock, network, disk or random numbers of its own. ``_core.ready`` describes the
 duties of the core's owner.
 """
 
@@ -58,9 +58,8 @@ from streambus_raft._version import __version__
 
 if TYPE_CHECKING:
     from streambus_raft._offline import Replayed, encode_snapshot, replay_log
-    from streambus_raft._server.client_session import ClientSession
     from streambus_raft._server.persister import SelfSyncing
-    from streambus_raft._server.server import RaftServer
+    from streambus_raft._server.server import ClientSession, RaftServer
     from streambus_raft._storage.file import FileLogStorage
     from streambus_raft._storage.filesystem import (
         AppendFile,
@@ -75,7 +74,7 @@ if TYPE_CHECKING:
 else:
     # A program that uses `RaftCore` alone shall not load the event loop, sockets and TLS.
     _LOADED_AT_FIRST_USE = {
-        "ClientSession": "_server.client_session",
+        "ClientSession": "_server.server",
         "FileLogStorage": "_storage.file",
         "AppendFile": "_storage.filesystem",
         "DirectoryLock": "_storage.filesystem",

@@ -24,10 +24,10 @@ def acls(
     """
 
     async def work() -> int:
+        from streambus_migrate.acls import grants_of
         from streambus_migrate.clusters import open_clusters
         from streambus_migrate.plan import read_plan
-        from streambus_migrate.rights.acls import grants_of
-        from streambus_migrate.source.rights import read_rules
+        from streambus_migrate.source.acls import read_rules
 
         async with open_clusters(read_plan(plan_file)) as clusters:
             rules = await read_rules(clusters.source)
@@ -58,10 +58,10 @@ def users(plan_file: PlanFile, output_format: Format = OutputFormat.TABLE) -> No
     """
 
     async def work() -> int:
+        from streambus_migrate.acls import user_of
         from streambus_migrate.clusters import open_clusters
         from streambus_migrate.plan import read_plan
-        from streambus_migrate.rights.acls import user_of
-        from streambus_migrate.source.rights import read_rules, read_users
+        from streambus_migrate.source.acls import read_rules, read_users
 
         async with open_clusters(read_plan(plan_file)) as clusters:
             found = await read_users(clusters.source)

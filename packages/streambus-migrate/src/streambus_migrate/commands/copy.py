@@ -181,7 +181,7 @@ def plan(
 async def _others(cluster: KafkaCluster) -> list[str]:
     """List the resources beside topics and groups, and the commands that move them."""
     from streambus_migrate.errors import SourceRefusalError, SourceTooOldError
-    from streambus_migrate.source.rights import read_quotas, read_rules, read_users
+    from streambus_migrate.source.acls import read_quotas, read_rules, read_users
 
     lines = []
     try:

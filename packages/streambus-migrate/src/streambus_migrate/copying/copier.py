@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from streambus_client.errors import BrokerError, ClientError, ImportConflictError
 from streambus_migrate.checking.verifier import verify_tail
-from streambus_migrate.copying.pace import Pace
 from streambus_migrate.copying.partition import Chunk, PartitionCopy
+from streambus_migrate.copying.throttle import Pace
 from streambus_migrate.errors import SourceLostError, SourceRefusalError, StoppedError
 from streambus_migrate.source.fetching import MOVED
 from streambus_migrate.source.inventory import EARLIEST, LATEST, offsets_at

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from streambus_migrate.clusters import Clusters
     from streambus_migrate.plan import Plan, PlannedTopic
-    from streambus_migrate.switching.reverse_copy import WayBack
+    from streambus_migrate.switching.reverse_copy import ReverseCopy
 
 _LOOK_S, _RETRY_S = 1.0, 5.0
 
@@ -98,7 +98,7 @@ class Follower:
             self.stopped[topic.name] = error.reason
             self._tell(f"{topic.name}: Kafka does not get its records any more: {error.reason}")
 
-    async def _follow_partition(self, way: WayBack) -> None:
+    async def _follow_partition(self, way: ReverseCopy) -> None:
         where = way.where
         written = self._written[where.topic, where.partition] = asyncio.Event()
         while True:

@@ -12,7 +12,7 @@ from urllib.parse import quote, unquote, urlsplit
 from streambus_migrate.errors import RegistryError
 
 _ACCEPT = "application/vnd.schemaregistry.v1+json, application/json"
-_ANSWER_S = 30.0
+_RESPONSE_TIMEOUT_S = 30.0
 _RATE_LIMITED_S = 120.0
 """How long one request waits in total for a registry that responds with 429."""
 _BACKOFF_S, _BACKOFF_MAX_S = 0.25, 10.0
@@ -38,7 +38,7 @@ class Registry:
         self._base = parts.path.rstrip("/")
         secure = parts.scheme == "https"
         kind = http.client.HTTPSConnection if secure else http.client.HTTPConnection
-        self._connection = kind(parts.hostname, parts.port, timeout=_ANSWER_S)
+        self._connection = kind(parts.hostname, parts.port, timeout=_RESPONSE_TIMEOUT_S)
         self._headers = {"Accept": _ACCEPT, "Content-Type": "application/json"}
         if parts.username:
             login = f"{unquote(parts.username)}:{unquote(parts.password or '')}".encode()

@@ -13,7 +13,7 @@ from streambus_client.errors import InputError
 from streambus_client.inputs.pem import pem_file
 from streambus_migrate.config.properties import parse, read_bytes
 from streambus_migrate.errors import AccessError
-from streambus_migrate.source.login import HASHES
+from streambus_protocol.sasl import SCRAM_SHA_256, SCRAM_SHA_512
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -99,8 +99,8 @@ def access_of(given: Mapping[str, str]) -> Access:
     mechanism = user = password = ""
     if protocol.startswith("SASL"):
         mechanism = given.get("sasl.mechanism", "GSSAPI")
-        if mechanism not in {"PLAIN", *HASHES}:
-            known = ", ".join(("PLAIN", *HASHES))
+        if mechanism not in {"PLAIN", SCRAM_SHA_256, SCRAM_SHA_512}:
+            known = f"PLAIN, {SCRAM_SHA_256}, {SCRAM_SHA_512}"
             raise AccessError(f"sasl.mechanism {mechanism} is not supported; use one of {known}")
         found = {
             name: re.sub(r"\\(.)", r"\1", quoted) or plain

@@ -6,15 +6,16 @@ A frame is received into its own buffer, without a copy: most of them are megaby
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
 from streambus_migrate.errors import SourceLoginError, SourceLostError, SourceTooOldError
-from streambus_migrate.source.login import scram_conversation
 from streambus_protocol import kafka
 from streambus_protocol.kafka.messages.api_versions import ApiVersionsRequest
 from streambus_protocol.kafka.messages.sasl_authenticate import SaslAuthenticateRequest
 from streambus_protocol.kafka.messages.sasl_handshake import SaslHandshakeRequest
+from streambus_protocol.sasl import SaslError, ScramClient
 
 if TYPE_CHECKING:
     from streambus_migrate.source.access import Access
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 CLIENT_ID = "streambus-migrate"
 FRAME_BYTES_MAX = 1 << 30
 """Kafka gives a record of any size that its topic allowed; a length beyond this is no Kafka."""
-_ANSWER_S = 60.0
+_RESPONSE_TIMEOUT_S = 60.0
 _CONNECT_S = 15.0
 _SOCKET_BUFFER_BYTES = 4 * 1024 * 1024
 _APIS = {api.request: api for api in kafka.APIS.values()}
@@ -128,7 +129,7 @@ class KafkaConnection:
         """The newest version of an API that both sides speak; -1 for none."""
         return self._versions.get(_APIS[request_type].key, -1)
 
-    async def ask(self, request: tuple[Any, ...], answer_s: float = _ANSWER_S) -> Any:
+    async def ask(self, request: tuple[Any, ...], answer_s: float = _RESPONSE_TIMEOUT_S) -> Any:
         """Send a request, and give its answer.
 
         Raises:
@@ -186,16 +187,14 @@ class KafkaConnection:
         if access.mechanism == "PLAIN":
             await self._authenticate(f"\0{access.user}\0{access.password}".encode())
             return
-        conversation = scram_conversation(access.mechanism, access.user, access.password)
-        message = next(conversation)
-        while True:
-            received = await self._authenticate(message)
-            try:
-                message = conversation.send(received)
-            except StopIteration:
-                return
-            except ValueError as error:
-                raise SourceLoginError(self.address, str(error)) from error
+        client = ScramClient(
+            access.mechanism, access.user, access.password, secrets.token_urlsafe(24)
+        )
+        try:
+            challenge = await self._authenticate(client.first())
+            client.check(await self._authenticate(client.final(challenge)))
+        except SaslError as error:
+            raise SourceLoginError(self.address, str(error)) from error
 
     async def _authenticate(self, message: bytes) -> bytes:
         answer = await self.ask(SaslAuthenticateRequest(message))

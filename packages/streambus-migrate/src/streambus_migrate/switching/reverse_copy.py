@@ -44,7 +44,7 @@ _REFUSALS: dict[int, str] = {
 """Errors that a single record can cause, each with its explanation."""
 
 
-class WayBack:
+class ReverseCopy:
     """One partition on its way back; make it with `open`.
 
     Attributes:

@@ -16,7 +16,7 @@ from streambus_migrate.checking.verifier import verify_tail
 from streambus_migrate.errors import StoppedError
 from streambus_migrate.source.groups import commit_offsets, committed_offsets
 from streambus_migrate.source.inventory import high_watermarks
-from streambus_migrate.switching.reverse_copy import WayBack
+from streambus_migrate.switching.reverse_copy import ReverseCopy
 from streambus_migrate.target import State, rolled_back, state_of
 from streambus_protocol import ErrorCode
 
@@ -28,7 +28,7 @@ MOVED_BACK, ACTIVE_THERE = "moved back", "has members in the source: stop them, 
 _FENCE_ATTEMPTS, _FENCE_PAUSE_S = 300, 0.1
 
 
-async def open_ways(clusters: Clusters, topic: PlannedTopic) -> list[WayBack]:
+async def open_ways(clusters: Clusters, topic: PlannedTopic) -> list[ReverseCopy]:
     """Find for each partition of a topic how much of it is in Kafka. Nothing is written.
 
     Raises:
@@ -43,7 +43,7 @@ async def open_ways(clusters: Clusters, topic: PlannedTopic) -> list[WayBack]:
         raise StoppedError(topic.name, f"it has {count} partitions by now: add them in Kafka, too")
     places = [TopicPartition(topic.name, number) for number in range(count)]
     ends = await high_watermarks(clusters.source, places)
-    return [await WayBack.open(clusters, where, ends[where]) for where in places]
+    return [await ReverseCopy.open(clusters, where, ends[where]) for where in places]
 
 
 class Rollback:
@@ -108,7 +108,7 @@ class Rollback:
             await admin.alter_topic(topic.name, config={"imported_from": origin})
         return rows
 
-    async def _are_equal(self, topic: PlannedTopic, ways: list[WayBack]) -> bool:
+    async def _are_equal(self, topic: PlannedTopic, ways: list[ReverseCopy]) -> bool:
         """Report whether Kafka has kept the offsets, and the times that LogAppendTime replaces."""
         if any(way.checkpoint.shift for way in ways):
             return False
@@ -118,7 +118,7 @@ class Rollback:
                 return False
         return True
 
-    async def _bring_back(self, way: WayBack) -> dict[str, Any]:
+    async def _bring_back(self, way: ReverseCopy) -> dict[str, Any]:
         await self._fence(way.where)
         brought = await way.bring_back(accept_loss=self._accept_loss)
         if way.checkpoint.position < way.log.next_offset:
@@ -160,5 +160,5 @@ class Rollback:
         return rows
 
 
-def _row(way: WayBack) -> dict[str, Any]:
+def _row(way: ReverseCopy) -> dict[str, Any]:
     return {"partition": str(way.where), "cut at": way.checkpoint.cut, "end": way.log.next_offset}

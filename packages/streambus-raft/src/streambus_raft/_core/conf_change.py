@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_raft._core.leader_transfer import abdicate
+from streambus_raft._core.leader_transfer import step_down
 from streambus_raft._core.replication import advance_commit, append_as_leader, broadcast_appends
 from streambus_raft._model.entry import Entry, EntryKind
 from streambus_raft._model.membership import change_membership, leave_joint, take_changes
@@ -74,7 +74,7 @@ def after_commit(node: Node) -> None:
     if current.is_joint:
         _append(node, leave_joint(current))
     elif not current.is_voter(node.id):
-        abdicate(node)
+        step_down(node)
 
 
 def register_storages(node: Node) -> None:

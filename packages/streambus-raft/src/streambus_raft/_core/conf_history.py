@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from streambus_raft._types import Index, NodeId
 
 
-class MembershipTrack:
+class MembershipHistory:
     """The configuration of the snapshot and each later one in the log, in ascending order.
 
     The last one is in force, committed or not. When its entry is truncated, the one before it is in

@@ -1,7 +1,7 @@
 """The algorithm's interface: the owner's calls, and the owner's duties.
 
 This package revolves around ``RaftCore``. It has no clock, socket, thread, file, log or randomness.
-Time comes in as ticks, and randomness is injected. A ``Ready`` lists the owner's duties; ``_ready``
+Time comes in as ticks, and randomness is injected. A ``Ready`` lists the owner's duties; ``ready``
 describes their order. The theory of operation is in ``docs/design/raft.md``.
 
 Call it from one thread at a time. No method waits for anything.
@@ -22,12 +22,12 @@ from streambus_raft._core import (
 )
 from streambus_raft._core import read_index as _reads
 from streambus_raft._core.dispatch import step_message
+from streambus_raft._core.election import is_time_out
 from streambus_raft._core.progress import ProgressState
-from streambus_raft._core.quiet import quiet_ticks
 from streambus_raft._core.quorum import has_quorum
 from streambus_raft._core.ready import Ready, Standing
 from streambus_raft._core.restart import open_node
-from streambus_raft._core.roles import become_follower
+from streambus_raft._core.state import become_follower
 from streambus_raft._core.status import Status, status_of
 from streambus_raft._model.entry import ENTRY_OVERHEAD_BYTES, EntryKind, entries_bytes, make_entries
 from streambus_raft._model.hard_state import HardState
@@ -48,10 +48,14 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from streambus_raft._core.config import Config
+    from streambus_raft._core.state import Node
     from streambus_raft._model.entry import Entry
     from streambus_raft._model.membership import Change, Membership
     from streambus_raft._model.messages import Message
     from streambus_raft._model.storage import LogReader, SnapshotMeta
+
+
+QUIET_TICKS_MAX = 100
 
 
 class Proposal(NamedTuple):
@@ -124,8 +128,8 @@ class RaftCore:
 
     def _tick_leader(self) -> None:
         node, config = self._node, self._node.config
-        if leader_transfer.should_abdicate(node):
-            leader_transfer.abdicate(node)
+        if leader_transfer.should_step_down(node):
+            leader_transfer.step_down(node)
             return
         for progress in node.progress.values():
             snapshots.count_idle_tick(progress)
@@ -552,3 +556,28 @@ class RaftCore:
     def status(self) -> Status:
         """Return a copy of everything worth watching."""
         return status_of(self._node)
+
+
+def quiet_ticks(node: Node) -> int:
+    """Return how many of the next ticks certainly do nothing but count.
+
+    It is ``QUIET_TICKS_MAX`` for a node that waits for nothing: an only member that leads.
+    """
+    config = node.config
+    quiet = QUIET_TICKS_MAX
+    if node.quarantine is not None:
+        return quiet
+    if node.role != Role.LEADER:
+        if node.reads.forwarded or is_time_out(node):
+            return 0
+        quiet = node.timeout_ticks - node.elapsed_ticks - 1
+    elif node.writes.under_way or node.transfer.target != NO_NODE:
+        return 0
+    elif node.progress or node.track.current.storage_of(node.id) is None:
+        quiet = min(
+            config.heartbeat_ticks - node.heartbeat_elapsed_ticks - 1,
+            config.election_ticks - node.elapsed_ticks - 1,
+        )
+    if node.writes.hard_state.commit < min(node.commit, node.log.stable):
+        quiet = min(quiet, config.election_ticks - node.ticks % config.election_ticks - 1)
+    return max(0, quiet)

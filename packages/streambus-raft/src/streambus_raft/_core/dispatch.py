@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from streambus_raft._core import election, read_index, replication, snapshots
 from streambus_raft._core.identity import admit_reply, enter_quarantine, refuse
-from streambus_raft._core.roles import become_follower
+from streambus_raft._core.state import become_follower
 from streambus_raft._model.messages import (
     AppendReply,
     AppendRequest,
@@ -43,7 +43,7 @@ def step_message(node: Node, message: Message) -> None:
         if not _enter_higher_term(node, message):
             return
     elif message.term < node.term:
-        _answer_lower_term(node, message)
+        _reply_to_lower_term(node, message)
         return
     if isinstance(message, _FROM_LEADER):
         _from_leader(node, message)
@@ -80,7 +80,7 @@ def _enter_higher_term(node: Node, message: Message) -> bool:
     return True
 
 
-def _answer_lower_term(node: Node, message: Message) -> None:
+def _reply_to_lower_term(node: Node, message: Message) -> None:
     """Tell a leader or candidate of an earlier term the present one; ignore other messages.
 
     Without an answer a leader could continue for ever beside a node of a later term. Because of

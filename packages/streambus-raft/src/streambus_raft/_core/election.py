@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 
 from streambus_raft._core.quorum import VoteResult, vote_result
 from streambus_raft._core.replication import append_as_leader, broadcast_appends, reconcile_progress
-from streambus_raft._core.roles import become_candidate, become_follower, become_pre_candidate
+from streambus_raft._core.state import become_candidate, become_follower, become_pre_candidate
 from streambus_raft._model.entry import Entry, EntryKind
 from streambus_raft._model.messages import VoteReply, VoteRequest
 from streambus_raft._types import NO_NODE, Role, Term

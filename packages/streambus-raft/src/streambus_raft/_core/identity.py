@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_raft._core.roles import become_follower
+from streambus_raft._core.state import become_follower
 from streambus_raft._model.messages import (
     AppendRequest,
     Heartbeat,

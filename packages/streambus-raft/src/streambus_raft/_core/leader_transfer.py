@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_raft._core.replication import send_appends
-from streambus_raft._core.roles import become_follower
+from streambus_raft._core.state import become_follower
 from streambus_raft._model.messages import TimeoutNow
 from streambus_raft._types import NO_NODE, NodeId
 from streambus_raft.errors import TransferError
@@ -72,7 +72,7 @@ def tick_transfer(node: Node) -> None:
         finish_if_caught_up(node)
 
 
-def abdicate(node: Node) -> None:
+def step_down(node: Node) -> None:
     """Step down at once, and tell the voter with the most complete log to campaign."""
     current = node.track.current
     candidates = [
@@ -85,7 +85,7 @@ def abdicate(node: Node) -> None:
     become_follower(node, node.term, NO_NODE)
 
 
-def should_abdicate(node: Node) -> bool:
+def should_step_down(node: Node) -> bool:
     """Whether this leader's own disk is too slow, and another voter's is not.
 
     The other voter has made entries durable that this node has not. If the disks of all nodes hang,

@@ -1,7 +1,7 @@
 """Everything one node knows, and the few operations that every part of the algorithm needs.
 
-The parts (``_roles``, ``_election``, ``_replication``, ``_reads``, ``_changes``, ``_snapshots``,
-``_handover``) are functions over one ``Node``. ``RaftCore`` in ``_core`` is the door to them.
+The parts (``state``, ``election``, ``replication``, ``read_index``, ``conf_change``, ``snapshots``,
+``leader_transfer``) are functions over one ``Node``. ``RaftCore`` in ``core`` is the door to them.
 """
 
 from __future__ import annotations
@@ -10,12 +10,13 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from streambus_raft._core.backlog import Backlog
-from streambus_raft._core.conf_history import MembershipTrack
+from streambus_raft._core.conf_history import MembershipHistory
 from streambus_raft._core.config import PRIORITY_MAX
 from streambus_raft._core.log import Log
 from streambus_raft._core.progress import Progress, Window
 from streambus_raft._core.ready import Standing
 from streambus_raft._model.hard_state import HardState
+from streambus_raft._model.messages import VoteReply
 from streambus_raft._types import NO_NODE, NUMBER_MAX, Dice, Index, NodeId, Role, Term
 
 if TYPE_CHECKING:
@@ -30,7 +31,7 @@ ROUNDS_MAX = 1024
 
 
 class Reads:
-    """Linearizable reads on their way, and the heartbeat rounds that confirm them (``_reads``)."""
+    """Linearizable reads on their way, and the heartbeat rounds that confirm them (``read_index``)."""
 
     def __init__(self, random: Dice) -> None:
         self.round = 0
@@ -80,7 +81,7 @@ class Writes:
 
 
 class Transfer:
-    """A leader hands over (``_handover``)."""
+    """A leader hands over (``leader_transfer``)."""
 
     def __init__(self) -> None:
         self.target: NodeId = NO_NODE
@@ -102,7 +103,7 @@ class Node:
         self.storage = storage
         self.storage_id = state.storage_id
         self.log = Log(storage)
-        self.track = MembershipTrack(state.snapshot.index, state.snapshot.membership)
+        self.track = MembershipHistory(state.snapshot.index, state.snapshot.membership)
 
         self.term: Term = state.hard_state.term
         self.vote: NodeId = state.hard_state.vote
@@ -254,3 +255,81 @@ class Node:
     def committed_in_term(self) -> bool:
         """Whether this leader knows every entry that earlier leaders committed."""
         return self.role == Role.LEADER and self.commit >= self.term_start
+
+
+def become_follower(node: Node, term: Term, leader: NodeId) -> None:
+    """Follow ``leader``, or no leader yet, in ``term``, which is never below the present one."""
+    assert term >= node.term
+    if term > node.term:
+        _enter_term(node, term)
+    _clear_leader_state(node)
+    if leader != node.leader:
+        fail_forwarded_reads(node)
+    # A higher term alone does not restart the election clock. Quick candidates that cannot win
+    # would otherwise keep the only electable one from campaigning (paper, 5.2).
+    if leader != NO_NODE or node.role == Role.LEADER:
+        node.draw_timeout()
+        node.lost_campaigns = 0
+    node.role = Role.FOLLOWER
+    node.leader = leader
+
+
+def become_pre_candidate(node: Node) -> None:
+    """Begin a pre-vote; term and vote stay as they are."""
+    _clear_leader_state(node)
+    fail_forwarded_reads(node)
+    node.role = Role.PRE_CANDIDATE
+    node.leader = NO_NODE
+    node.votes = {}
+    node.draw_timeout(again=True)
+    node.grace = False
+
+
+def become_candidate(node: Node) -> None:
+    """Begin a new term and vote for this node; its own vote counts when it is durable."""
+    _clear_leader_state(node)
+    fail_forwarded_reads(node)
+    _enter_term(node, Term(node.term + 1))
+    node.role = Role.CANDIDATE
+    node.leader = NO_NODE
+    node.vote = node.id
+    node.votes = {}
+    node.draw_timeout(again=True)
+    node.timeout_ticks <<= node.lost_campaigns  # the voters' disks may be slow
+    node.grace = False
+    own = VoteReply(
+        node.id, node.id, node.term, pre_vote=False, granted=True, storage_id=node.storage_id
+    )
+    node.send_durable(own)
+
+
+def _enter_term(node: Node, term: Term) -> None:
+    node.term = term
+    node.vote = NO_NODE
+    # Drop messages that still wait for the disk: they belong to an older term, and their receivers
+    # would ignore them.
+    node.writes.gated.clear()
+
+
+def _clear_leader_state(node: Node) -> None:
+    """Drop a leader's state; this node's own reads that waited for a quorum fail."""
+    node.progress = {}
+    node.proposed.clear()
+    node.transfer.target = NO_NODE
+    node.reads.rounds_acked = {}
+    node.reads.round_times.clear()
+    node.reads.round_wanted = False
+    for origin, ticket in node.reads.deferred:
+        if origin == node.id:
+            node.reads.failed.append(ticket)
+    for _, _, origin, ticket in node.reads.waiting:
+        if origin == node.id:
+            node.reads.failed.append(ticket)
+    node.reads.deferred.clear()
+    node.reads.waiting.clear()
+
+
+def fail_forwarded_reads(node: Node) -> None:
+    """Fail the reads that were sent to a leader whom this node no longer follows."""
+    node.reads.failed.extend(node.reads.forwarded)
+    node.reads.forwarded.clear()

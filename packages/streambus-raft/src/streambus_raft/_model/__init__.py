@@ -1,0 +1,1 @@
+"""Entries, messages, membership and the storage interface, with their encodings."""

@@ -1,4 +1,4 @@
-"""The messages between cores. Pure data; ``_codec`` makes bytes of them.
+"""The messages between cores. Pure data; ``codec`` makes bytes of them.
 
 Every message begins with ``sender``, ``to`` and ``term``. The term is the sender's; in a
 pre-vote it is the term that the candidate would enter. A network may lose, repeat, delay and

@@ -5,7 +5,7 @@
         answer = await server.propose(b"command")
         value = await server.read("query")
 
-``_engine`` has the tasks behind it.
+``engine`` has the tasks behind it.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from __future__ import annotations
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
 from random import SystemRandom
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 import anyio
 
@@ -38,11 +38,10 @@ from streambus_raft._model.membership import (
 )
 from streambus_raft._model.storage import LogStorage
 from streambus_raft._server.bootstrap import begin_log
-from streambus_raft._server.client_session import ClientSession, propose_until_answered
-from streambus_raft._server.collector import Collector
 from streambus_raft._server.engine import Engine
 from streambus_raft._server.metrics import Leadership, ServerMetrics
 from streambus_raft._server.pending_reads import PendingRead
+from streambus_raft._server.proposals import Collector
 from streambus_raft._server.sessions import EXPIRE_AFTER_ENTRIES_DEFAULT
 from streambus_raft._server.state_machine import StateMachine
 from streambus_raft._server.watch import Watch
@@ -54,6 +53,7 @@ from streambus_raft.errors import (
     MembershipError,
     MembershipPendingError,
     ProposalTooLargeError,
+    ProposalUnknownError,
     RaftError,
     RestoringError,
     StoppedError,
@@ -67,6 +67,8 @@ if TYPE_CHECKING:
     from streambus_raft._event_loop import Waiter
     from streambus_raft._model.storage import SnapshotMeta
 
+_PAUSE_SECONDS_MIN: Final = 0.02
+_PAUSE_SECONDS_MAX: Final = 1.0
 ENVELOPE_BYTES = 128
 """Bytes that an envelope adds to a command, at most."""
 
@@ -306,7 +308,7 @@ class RaftServer:
         """
         entries = take_number("expire_after_entries", expire_after_entries, 1)
         request = SessionRequest(OPEN_SESSION, entries, 0)
-        number = await propose_until_answered(self, b"", request)
+        number = await propose_with_retries(self, b"", request)
         return ClientSession(self, number)
 
     # --- reads ---
@@ -547,3 +549,56 @@ class RaftServer:
             full=str(driver.full) if driver.full else None,
             transport=getattr(self._transport, "metrics", None),
         )
+
+
+class ClientSession:
+    """Opened by :meth:`RaftServer.open_session`. Any number of tasks may share it.
+
+    Attributes:
+        number: The session's number, equal at every node. A client that talks to several nodes
+            over a network of its own sends it with each request.
+    """
+
+    def __init__(self, server: RaftServer, number: int) -> None:
+        self.number = number
+        self._server = server
+        self._sequence = 0
+        self._pending: set[int] = set()
+
+    async def propose(self, command: BytesLike) -> Any:
+        """Propose a command until it has an answer; it is applied once.
+
+        This keeps trying while there is no leader. Limit it by a cancel scope, such as
+        ``anyio.fail_after``.
+
+        Raises:
+            InvalidTypeError: the command is not bytes-like.
+            SessionExpiredError: the session was idle for too long. Whether the command was
+                applied is unknown.
+            StoppedError: the server has stopped. Whether the command was applied is unknown.
+            RaftError: any other error that a retry cannot mend.
+        """
+        command = take_command(command)
+        self._sequence += 1
+        sequence = self._sequence
+        self._pending.add(sequence)
+        try:
+            request = SessionRequest(self.number, sequence, min(self._pending))
+            return await propose_with_retries(self._server, command, request)
+        finally:
+            self._pending.discard(sequence)
+
+
+async def propose_with_retries(server: RaftServer, command: bytes, request: SessionRequest) -> Any:
+    """Propose a session's request until it has an answer."""
+    pause = _PAUSE_SECONDS_MIN
+    while True:
+        try:
+            return await server.propose(command, request=request)
+        except ProposalUnknownError:
+            pass  # if it was applied, the next attempt gets its answer
+        except RaftError as exc:
+            if not exc.retriable:
+                raise
+        await anyio.sleep(pause)
+        pause = min(2 * pause, _PAUSE_SECONDS_MAX)

@@ -1,0 +1,1 @@
+"""Log and snapshot storage, in files or in memory."""

@@ -1,0 +1,1 @@
+"""Message delivery between nodes, over TCP or in memory."""

@@ -12,14 +12,13 @@ from streambus_raft.testing._linearizability import FOREVER, Operation
 from streambus_raft.testing._machine import compare_command, write_command
 
 if TYPE_CHECKING:
-    from streambus_raft.testing._node import SimulatedNode
-    from streambus_raft.testing._simulation import Simulation
+    from streambus_raft.testing._world import SimulatedNode, World
 
-PATIENCE_SECONDS = 4.0
+TIMEOUT_SECONDS = 4.0
 """After this time a client continues, with an unknown outcome."""
 
 
-def choose_node(simulation: Simulation, random: Random) -> SimulatedNode | None:
+def choose_node(simulation: World, random: Random) -> SimulatedNode | None:
     """Choose a running node, mostly a leader."""
     awake = [
         node
@@ -35,7 +34,7 @@ def choose_node(simulation: Simulation, random: Random) -> SimulatedNode | None:
 class CommandClient:
     """Proposes commands of a program's own state machine, without waiting for answers."""
 
-    def __init__(self, simulation: Simulation, number: int) -> None:
+    def __init__(self, simulation: World, number: int) -> None:
         self.simulation = simulation
         self.random = Random(f"{simulation.plan.seed}/client/{number}")
 
@@ -57,7 +56,7 @@ class CommandClient:
 class Client:
     """Writes, compares and reads registers, one operation at a time, and records them."""
 
-    def __init__(self, simulation: Simulation, number: int) -> None:
+    def __init__(self, simulation: World, number: int) -> None:
         self.simulation = simulation
         self.number = number
         self.random = Random(f"{simulation.plan.seed}/client/{number}")
@@ -106,7 +105,7 @@ class Client:
         def answer(result: object, certain: bool) -> None:
             self._finish(number, operation, data, result, certain=certain)
 
-        simulation.kernel.after(PATIENCE_SECONDS, self._give_up, number, operation)
+        simulation.kernel.after(TIMEOUT_SECONDS, self._give_up, number, operation)
         simulation.trace("invoke", self.number, (node.id, operation))
         try:
             if operation.kind == "read":

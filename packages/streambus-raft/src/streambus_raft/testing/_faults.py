@@ -12,8 +12,7 @@ from streambus_raft.errors import RaftError
 from streambus_raft.testing._disk import SimulatedDisk
 
 if TYPE_CHECKING:
-    from streambus_raft.testing._node import SimulatedNode
-    from streambus_raft.testing._simulation import Simulation
+    from streambus_raft.testing._world import SimulatedNode, World
 
 MEMBERS_MAX = 7
 """Most machines of a simulation."""
@@ -22,7 +21,7 @@ MEMBERS_MAX = 7
 class Faults:
     """Draws faults, causes them, and counts them by kind."""
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: World) -> None:
         self.simulation = simulation
         self.random = Random(f"{simulation.plan.seed}/faults")
         self.counts: Counter[str] = Counter()
@@ -101,10 +100,10 @@ class Faults:
         node = self.random.choice([*running, self.leader() or running[0]])
         node.sync_max = self.random.choice((0.5, 2.0))
         node.hung = self.random.random() < 0.4
-        self.simulation.kernel.after(self.random.uniform(0.5, 6.0), self._mend_disk, node)
+        self.simulation.kernel.after(self.random.uniform(0.5, 6.0), self._repair_disk, node)
         return True
 
-    def _mend_disk(self, node: SimulatedNode) -> None:
+    def _repair_disk(self, node: SimulatedNode) -> None:
         node.sync_max = self.simulation.plan.sync_max
         node.hung = False
 
@@ -268,7 +267,7 @@ class Faults:
         """End all faults."""
         self._heal()
         for node in self.simulation.nodes.values():
-            self._mend_disk(node)
+            self._repair_disk(node)
             node.paused_until = 0.0
             if not node.up:
                 node.start()

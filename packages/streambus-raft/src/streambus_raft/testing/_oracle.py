@@ -19,22 +19,36 @@ cause. The rules are those of figure 3 of the paper, and their consequences:
 from __future__ import annotations
 
 from bisect import bisect_left
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from streambus_raft._core.quorum import vote_result
 from streambus_raft._model.messages import VoteReply
 from streambus_raft._types import Role
+from streambus_raft.testing._errors import BreachError
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from streambus_raft._core.core import RaftCore
     from streambus_raft._model.entry import Entry
     from streambus_raft._model.membership import Membership
     from streambus_raft._model.messages import Message
     from streambus_raft._types import Index, NodeId, Term
-    from streambus_raft.testing._node import SimulatedNode
+    from streambus_raft.testing._subject import HostedMachine
 
 
-class BreachError(AssertionError):
-    """A node broke a rule; the message names the rule and the facts."""
+class ObservedNode(Protocol):
+    """The oracle's view of a simulated node. ``seen_*`` are the values at the last check."""
+
+    id: NodeId
+    core: RaftCore
+    machine: HostedMachine
+    seen_term: int
+    seen_commit: int
+    seen_role: Role
+
+    def holds_durably(self, index: Index, term: Term) -> bool:
+        """Whether the entry is in the node's synced log or snapshot."""
 
 
 class Oracle:
@@ -66,7 +80,7 @@ class Oracle:
                     f" {message.term}, after a vote for {earlier}"
                 )
 
-    def note_write(self, node: SimulatedNode, entries: list[Entry]) -> None:
+    def note_write(self, node: ObservedNode, entries: list[Entry]) -> None:
         """Check new entries of a node's log."""
         known = self.entries
         previous = node.core._node.log.term(entries[0].index - 1)
@@ -82,7 +96,7 @@ class Oracle:
                 )
             previous = entry.term
 
-    def note_applied(self, node: SimulatedNode, entries: list[Entry]) -> None:
+    def note_applied(self, node: ObservedNode, entries: list[Entry]) -> None:
         """Check entries that a node applies."""
         if entries[0].index != node.machine.index + 1:
             raise BreachError(
@@ -99,7 +113,7 @@ class Oracle:
                     f"state-machine safety: node {node.id} applies {entry}, others {agreed}"
                 )
 
-    def note_answer(self, node: SimulatedNode, entry: Entry, answer: object) -> None:
+    def note_answer(self, node: ObservedNode, entry: Entry, answer: object) -> None:
         """Check a state machine's answer to an entry."""
         known = self.answers.setdefault(entry.index, answer)
         if known is not answer and known != answer and repr(known) != repr(answer):
@@ -108,7 +122,7 @@ class Oracle:
                 f" another one has answered {known!r}"
             )
 
-    def observe(self, node: SimulatedNode, disks: dict[NodeId, SimulatedNode]) -> None:
+    def observe(self, node: ObservedNode, disks: Mapping[NodeId, ObservedNode]) -> None:
         """Check a node's state after an event."""
         inner = node.core._node
         # A leader steps down at the moment that it commits a configuration without itself.
@@ -132,7 +146,7 @@ class Oracle:
             self._new_commit(node, disks, leads=leads or inner.role == Role.LEADER)
             node.seen_commit = inner.commit
 
-    def _new_leader(self, node: SimulatedNode) -> None:
+    def _new_leader(self, node: ObservedNode) -> None:
         inner = node.core._node
         earlier = self.leaders.setdefault(inner.term, node.id)
         if earlier != node.id:
@@ -148,7 +162,7 @@ class Oracle:
                 )
 
     def _new_commit(
-        self, node: SimulatedNode, nodes: dict[NodeId, SimulatedNode], *, leads: bool
+        self, node: ObservedNode, nodes: Mapping[NodeId, ObservedNode], *, leads: bool
     ) -> None:
         inner = node.core._node
         index = inner.commit
@@ -174,11 +188,11 @@ class Oracle:
 
     def _check_quorum(
         self,
-        leader: SimulatedNode,
+        leader: ObservedNode,
         membership: Membership,
         index: Index,
         term: Term,
-        nodes: dict[NodeId, SimulatedNode],
+        nodes: Mapping[NodeId, ObservedNode],
     ) -> None:
         holders = {
             member: member in self.wiped
@@ -191,7 +205,7 @@ class Oracle:
                 f" {membership}, durable are {holders}"
             )
 
-    def note_read(self, node: SimulatedNode, index: Index, acknowledged_before: Index) -> None:
+    def note_read(self, node: ObservedNode, index: Index, acknowledged_before: Index) -> None:
         """Check the index of a read."""
         if index < acknowledged_before:
             raise BreachError(

@@ -7,35 +7,23 @@ A seed gives the same events in the same order on every machine.
 
 from __future__ import annotations
 
-from random import Random
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_raft._model.codec import Codec
-from streambus_raft._model.membership import new_membership
-from streambus_raft._model.storage import EMPTY_SNAPSHOT, bootstrap_snapshot
 from streambus_raft.errors import RaftError
 from streambus_raft.testing._clients import Client, CommandClient
-from streambus_raft.testing._disk import SimulatedDisk
+from streambus_raft.testing._errors import BreachError, StuckError
 from streambus_raft.testing._faults import Faults
-from streambus_raft.testing._kernel import Kernel
 from streambus_raft.testing._linearizability import find_violation
 from streambus_raft.testing._machine import REGISTERS
-from streambus_raft.testing._node import SimulatedNode
-from streambus_raft.testing._oracle import BreachError, Oracle
-from streambus_raft.testing._trace import TraceLine
+from streambus_raft.testing._world import SimulatedNode, World
 
 if TYPE_CHECKING:
-    from streambus_raft._model.messages import Message
-    from streambus_raft._types import Index, NodeId
+    from streambus_raft._types import Index
     from streambus_raft.testing._plan import Plan
     from streambus_raft.testing._subject import Subject
 
 HEAL_SECONDS = 120.0
 """How long a cluster may make no progress after the last fault."""
-
-
-class StuckError(AssertionError):
-    """All faults have ended, and yet the cluster does not come to rest."""
 
 
 class Report(NamedTuple):
@@ -52,7 +40,7 @@ class Report(NamedTuple):
     faults: dict[str, int]
 
 
-class Simulation:
+class Simulation(World):
     """One run; use it once.
 
     Args:
@@ -63,30 +51,7 @@ class Simulation:
     """
 
     def __init__(self, plan: Plan, *, tracing: bool = False, subject: Subject = REGISTERS) -> None:
-        self.plan = plan
-        self.tracing = tracing
-        self.subject = subject
-        self.lines: list[TraceLine] = []
-        self.kernel = Kernel()
-        self.oracle = Oracle()
-        self.random = Random(f"{plan.seed}/network")
-        self.blocked: set[tuple[NodeId, NodeId]] = set()
-        self.loss = plan.loss
-        self.healing = False
-        self.messages = 0
-        self._codec = Codec(f"simulation {plan.seed}") if plan.encoded else None
-        self._storages = 1000
-        voters = range(1, plan.voters + 1)
-        membership = new_membership(voters, range(plan.voters + 1, plan.voters + plan.learners + 1))
-        if plan.registered:
-            membership = membership.with_storages(
-                {node: 1001 + place for place, node in enumerate(membership.members())}
-            )
-        self.first_snapshot = bootstrap_snapshot(membership)
-        self.nodes: dict[NodeId, SimulatedNode] = {}
-        for node in membership.members():
-            disk = SimulatedDisk(self.next_storage_id(), self.first_snapshot)
-            self.nodes[node] = SimulatedNode(self, node, disk)
+        super().__init__(plan, subject, tracing=tracing)
         self.clients: list[Client] = []
         self.proposers: list[CommandClient] = []
         for number in range(1, plan.clients + 1):
@@ -95,57 +60,6 @@ class Simulation:
             else:
                 self.proposers.append(CommandClient(self, number))
         self.faults = Faults(self)
-
-    def next_storage_id(self) -> int:
-        """Return the identity of a new disk."""
-        self._storages += 1
-        return self._storages
-
-    def ensure_node(self, node_id: NodeId) -> None:
-        """Start a machine that waits to join, if there is none with this id."""
-        if node_id not in self.nodes:
-            disk = SimulatedDisk(self.next_storage_id(), EMPTY_SNAPSHOT)
-            node = self.nodes[node_id] = SimulatedNode(self, node_id, disk)
-            node.start()
-
-    def trace(self, kind: str, who: int, what: object) -> None:
-        """Record an event, if ``tracing``."""
-        if self.tracing:
-            self.lines.append(TraceLine(self.kernel.now, kind, who, what))
-
-    # The network
-
-    def send(self, message: Message) -> None:
-        """Send a message. It may be lost, repeated or late."""
-        self.messages += 1
-        self.oracle.note_message(message)
-        random, plan = self.random.random, self.plan
-        if (message.sender, message.to) in self.blocked or random() < self.loss:
-            if self.tracing:
-                self.trace("lost", message.sender, message)
-            return
-        if self._codec is not None:
-            message = self._codec.decode(self._codec.encode(message))
-        while True:
-            delay = plan.delay_min + random() * (plan.delay_max - plan.delay_min)
-            if random() < plan.straggler:
-                delay += random() * plan.straggler_max
-            self.kernel.after(delay, self._deliver, message)
-            if self.tracing:
-                self.trace("send", message.sender, (message, delay))
-            if random() >= plan.duplication:
-                return
-
-    def _deliver(self, message: Message) -> None:
-        if (message.sender, message.to) in self.blocked:
-            return
-        node = self.nodes.get(message.to)
-        if node is not None:
-            if self.tracing and node.up:
-                self.trace("receive", message.to, message)
-            node.deliver(message)
-
-    # The run
 
     def run(self) -> Report:
         """Run with faults for the planned time, then without, until all nodes agree.

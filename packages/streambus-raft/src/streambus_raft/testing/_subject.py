@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from streambus_raft.testing._oracle import BreachError
+from streambus_raft.testing._errors import BreachError
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_migrate.acls import Rule
 from streambus_migrate.errors import SourceRefusalError
-from streambus_migrate.rights.acls import Rule
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages.describe_acls import DescribeAclsRequest
 from streambus_protocol.kafka.messages.describe_client_quotas import DescribeClientQuotasRequest

@@ -16,8 +16,7 @@ from streambus_raft import (
     NodeId,
     RaftServer,
 )
-from streambus_raft._server.collector import Collector, Slot
-from streambus_raft._server.proposals import Proposals
+from streambus_raft._server.proposals import Collector, Proposals, Slot
 from streambus_raft.errors import (
     BusyError,
     ConfigError,

@@ -1,4 +1,4 @@
-"""One simulated node, which owns a core and a disk with faults."""
+"""The simulated nodes, and the clock, network and trace that they share."""
 
 from __future__ import annotations
 
@@ -7,11 +7,18 @@ from typing import TYPE_CHECKING
 
 from streambus_raft._core.config import Config
 from streambus_raft._core.core import RaftCore
+from streambus_raft._model.codec import Codec
 from streambus_raft._model.entry import EntryKind
+from streambus_raft._model.membership import new_membership
+from streambus_raft._model.storage import EMPTY_SNAPSHOT, bootstrap_snapshot
 from streambus_raft._types import NodeId, Role
 from streambus_raft.errors import MembershipError
-from streambus_raft.testing._oracle import BreachError
+from streambus_raft.testing._disk import SimulatedDisk
+from streambus_raft.testing._errors import BreachError
+from streambus_raft.testing._kernel import Kernel
+from streambus_raft.testing._oracle import Oracle
 from streambus_raft.testing._subject import HostedMachine
+from streambus_raft.testing._trace import TraceLine
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -20,8 +27,8 @@ if TYPE_CHECKING:
     from streambus_raft._model.entry import Entry
     from streambus_raft._model.messages import Message
     from streambus_raft._types import Index, Term
-    from streambus_raft.testing._disk import SimulatedDisk
-    from streambus_raft.testing._simulation import Simulation
+    from streambus_raft.testing._plan import Plan
+    from streambus_raft.testing._subject import Subject
 
     Answer = Callable[[object, bool], None]
     """Takes a result, and whether the outcome is certain; see ``SimulatedNode.propose``."""
@@ -31,10 +38,89 @@ READIES_MAX = 5_000
 """Most readies after one event."""
 
 
+class World:
+    """The nodes and the network of a simulation, without clients or injected faults."""
+
+    def __init__(self, plan: Plan, subject: Subject, *, tracing: bool) -> None:
+        self.plan = plan
+        self.tracing = tracing
+        self.subject = subject
+        self.lines: list[TraceLine] = []
+        self.kernel = Kernel()
+        self.oracle = Oracle()
+        self.random = Random(f"{plan.seed}/network")
+        self.blocked: set[tuple[NodeId, NodeId]] = set()
+        self.loss = plan.loss
+        self.healing = False
+        self.messages = 0
+        self._codec = Codec(f"simulation {plan.seed}") if plan.encoded else None
+        self._storages = 1000
+        voters = range(1, plan.voters + 1)
+        membership = new_membership(voters, range(plan.voters + 1, plan.voters + plan.learners + 1))
+        if plan.registered:
+            membership = membership.with_storages(
+                {node: 1001 + place for place, node in enumerate(membership.members())}
+            )
+        self.first_snapshot = bootstrap_snapshot(membership)
+        self.nodes: dict[NodeId, SimulatedNode] = {}
+        for node in membership.members():
+            disk = SimulatedDisk(self.next_storage_id(), self.first_snapshot)
+            self.nodes[node] = SimulatedNode(self, node, disk)
+
+    def next_storage_id(self) -> int:
+        """Return the identity of a new disk."""
+        self._storages += 1
+        return self._storages
+
+    def ensure_node(self, node_id: NodeId) -> None:
+        """Start a machine that waits to join, if there is none with this id."""
+        if node_id not in self.nodes:
+            disk = SimulatedDisk(self.next_storage_id(), EMPTY_SNAPSHOT)
+            node = self.nodes[node_id] = SimulatedNode(self, node_id, disk)
+            node.start()
+
+    def trace(self, kind: str, who: int, what: object) -> None:
+        """Record an event, if ``tracing``."""
+        if self.tracing:
+            self.lines.append(TraceLine(self.kernel.now, kind, who, what))
+
+    # The network
+
+    def send(self, message: Message) -> None:
+        """Send a message. It may be lost, repeated or late."""
+        self.messages += 1
+        self.oracle.note_message(message)
+        random, plan = self.random.random, self.plan
+        if (message.sender, message.to) in self.blocked or random() < self.loss:
+            if self.tracing:
+                self.trace("lost", message.sender, message)
+            return
+        if self._codec is not None:
+            message = self._codec.decode(self._codec.encode(message))
+        while True:
+            delay = plan.delay_min + random() * (plan.delay_max - plan.delay_min)
+            if random() < plan.straggler:
+                delay += random() * plan.straggler_max
+            self.kernel.after(delay, self._deliver, message)
+            if self.tracing:
+                self.trace("send", message.sender, (message, delay))
+            if random() >= plan.duplication:
+                return
+
+    def _deliver(self, message: Message) -> None:
+        if (message.sender, message.to) in self.blocked:
+            return
+        node = self.nodes.get(message.to)
+        if node is not None:
+            if self.tracing and node.up:
+                self.trace("receive", message.to, message)
+            node.deliver(message)
+
+
 class SimulatedNode:
     """A machine with a disk. A core runs on it while it is ``up``."""
 
-    def __init__(self, simulation: Simulation, node_id: NodeId, disk: SimulatedDisk) -> None:
+    def __init__(self, simulation: World, node_id: NodeId, disk: SimulatedDisk) -> None:
         plan = simulation.plan
         self.simulation = simulation
         self.id = node_id

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.raft.servers import BACKENDS, run
-from tests.raft.test_tcp_transport import OPTIONS, dial, is_closed, listening, make_contexts
+from tests.raft.transport.test_tcp import OPTIONS, dial, is_closed, listening, make_contexts
 
 if TYPE_CHECKING:
     import ssl

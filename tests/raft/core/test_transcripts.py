@@ -9,7 +9,7 @@ import pytest
 
 from tests.raft.transcript import Transcript
 
-FOLDER = Path(__file__).parent / "scenarios"
+FOLDER = Path(__file__).parents[1] / "scenarios"
 FILES = sorted(FOLDER.glob("*.txt"))
 
 
