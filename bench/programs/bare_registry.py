@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 import uvicorn
 import uvloop
 
-from streambus_broker.schemas.worker_client import Judge
+from streambus_broker.schemas.worker_client import WorkerClient
 
 if TYPE_CHECKING:
     from starlette.types import Receive, Scope, Send
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 class BareRegistry:
     """Parses and stores the schema of each request; ``file`` is an open descriptor."""
 
-    def __init__(self, judge: Judge, file: int) -> None:
+    def __init__(self, judge: WorkerClient, file: int) -> None:
         self._judge = judge
         self._file = file
 
@@ -51,7 +51,10 @@ class BareRegistry:
 async def serve(directory: str) -> None:
     """Print the address as a broker does, and serve until the process is ended."""
     file = os.open(os.path.join(directory, "schemas"), os.O_WRONLY | os.O_CREAT)
-    with socket.create_server(("127.0.0.1", 0)) as listener, contextlib.closing(Judge()) as judge:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        contextlib.closing(WorkerClient()) as judge,
+    ):
         print(f"listening on 127.0.0.1:{listener.getsockname()[1]}", flush=True)
         config = uvicorn.Config(
             BareRegistry(judge, file),

@@ -15,8 +15,8 @@ from random import Random
 import pytest
 
 from streambus_broker.backup import coordinator
-from streambus_broker.backup.plan import NEWEST_MS, NoMomentError
-from streambus_broker.backup.repository import Place
+from streambus_broker.backup.plan import NEWEST_MS, NoRestorePointError
+from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.topics import restore_cluster
 from streambus_client import AsyncAdmin, AsyncImporter, AsyncProducer
 from streambus_protocol import COORDINATION_PARTITIONS
@@ -65,7 +65,7 @@ class CombinedScenario(Scenario):
         )
         self.target = Hosts(self.simulation, _SINGLE, "10.1.0")
         self.transactions, self.table = Transactions(), Table()
-        self._place = Place(URL, self.hosts.bucket, None)
+        self._place = Repository(URL, self.hosts.bucket, None)
         self._work = Counter()
         self.hosts.bucket.answers_s = 0.01
         self.hosts.heard = partial(self._heard, self.hosts.heard)
@@ -204,7 +204,7 @@ class CombinedScenario(Scenario):
     async def _eventually(self, check, *arguments):
         ends_s = self.simulation.loop.time() + SETTLE_S
         while self.simulation.loop.time() < ends_s:
-            with contextlib.suppress(CheckFailedError, NoMomentError):
+            with contextlib.suppress(CheckFailedError, NoRestorePointError):
                 return await check(*arguments)
             await asyncio.sleep(0.3)
         return await check(*arguments)

@@ -23,12 +23,12 @@ FREQUENT = {
         "newest <= offset", "newest < offset", "compaction removes the last value of a key",
     ),
     "the link's copy differs": Mutant(
-        "copy-loses-its-head", "links.pulling", "Puller._take",
+        "copy-loses-its-head", "links.fetcher", "LinkFetcher._take",
         "min(data.log_start_offset, copy.high_watermark)", "copy.high_watermark",
         "a link deletes records that the source still has",
     ),
     "the restored cluster differs": Mutant(
-        "restore-skips-a-batch", "backup.restoring", "PartitionRestore._chunks",
+        "restore-skips-a-batch", "backup.restore", "PartitionRestore._chunks",
         "self._end.start_offset)", "self._end.start_offset, 1)", "a restore lacks a first record",
     ),
     "health says": Mutant(

@@ -7,7 +7,7 @@ that serves afterwards.
 import asyncio
 
 from streambus_broker.backup.reader import read_planner
-from streambus_broker.backup.repository import Place
+from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.topics import restore_cluster
 from streambus_broker.log.keys import partition_of
 from streambus_client import TopicPartition
@@ -73,7 +73,7 @@ class Restore(Recovery):
     async def recover(self):
         await asyncio.sleep(12)
         self.site.kill(1)
-        place, new = Place(URL, self.site.bucket, None), self.spare
+        place, new = Repository(URL, self.site.bucket, None), self.spare
         plan = (await read_planner(place, self.moment_ms)).plan()
         await restore_cluster(place, plan, new.admin, new.importer, lambda _: None)
         return new

@@ -1,7 +1,7 @@
 """What a restore takes from the time after its moment."""
 
 from streambus_broker import EmbeddedBroker
-from streambus_broker.backup.later_moments import narrow_access, returning_access, skip_ids
+from streambus_broker.backup.restored_metadata import narrow_access, returning_access, skip_ids
 from streambus_broker.commands.backup import when
 from streambus_broker.controller.acls import ALLOW, DENY, LITERAL, READ, TOPIC, Acl, Acls
 from streambus_broker.controller.grants import parse_grant

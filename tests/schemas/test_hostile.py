@@ -20,7 +20,7 @@ import pytest
 from streambus_broker.errors import SchemaError
 from streambus_broker.schemas.contents import OTHERS_MAX
 from streambus_broker.schemas.worker import pack
-from streambus_broker.schemas.worker_client import Judge
+from streambus_broker.schemas.worker_client import WorkerClient
 from streambus_broker.schemas.worker_process import WorkerProcess
 from tests.schemas.test_api import record
 
@@ -55,7 +55,7 @@ def test_an_error_names_the_imported_file_among_many() -> None:
     text = 'syntax = "proto3";' + "".join(f'import "{name}";' for name, _ in others)
 
     async def read() -> None:
-        with contextlib.closing(Judge()) as judge:
+        with contextlib.closing(WorkerClient()) as judge:
             await judge.ask(["PROTOBUF"], "read", "PROTOBUF", (text, others))
 
     with pytest.raises(SchemaError, match=r"Invalid schema: a/bad\.proto:1:\d+: Expected message"):
@@ -98,7 +98,7 @@ def test_a_worker_that_does_not_answer_is_killed() -> None:
 
 def test_a_worker_that_died_unnoticed_is_not_taken_for_a_missing_library() -> None:
     async def kill_and_ask() -> None:
-        with contextlib.closing(Judge()) as judge:
+        with contextlib.closing(WorkerClient()) as judge:
             await judge.ask(["AVRO"], "read", "AVRO", ('"int"', ()))
             assert judge._worker is not None
             judge._worker.process.kill()
@@ -109,7 +109,7 @@ def test_a_worker_that_died_unnoticed_is_not_taken_for_a_missing_library() -> No
 
 def test_a_worker_that_is_starting_ends_with_the_broker() -> None:
     async def close_early() -> None:
-        judge = Judge()
+        judge = WorkerClient()
         asking = asyncio.create_task(judge.ask(["AVRO"], "read", "AVRO", ('"int"', ())))
         await asyncio.sleep(0)
         judge.close()
@@ -123,7 +123,7 @@ def test_a_worker_that_is_starting_ends_with_the_broker() -> None:
 
 def test_a_cancelled_request_leaves_no_answer_for_the_next() -> None:
     async def cancel_and_ask() -> None:
-        with contextlib.closing(Judge()) as judge:
+        with contextlib.closing(WorkerClient()) as judge:
             await judge.ask(["AVRO"], "read", "AVRO", ('"int"', ()))
             first = asyncio.create_task(judge.ask(["AVRO"], "read", "AVRO", ('"long"', ())))
             await asyncio.sleep(0)

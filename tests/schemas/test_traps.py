@@ -10,7 +10,7 @@ import pytest
 from streambus_broker import EmbeddedBroker
 from streambus_broker.controller.schemas import Reference, Schemas
 from streambus_broker.errors import SchemaError
-from streambus_broker.schemas.changing import delete_subject, register
+from streambus_broker.schemas.changes import delete_subject, register
 from streambus_broker.schemas.contents import Sent
 from tests.broker.conftest import config_for
 from tests.schemas.conftest import Rest

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.backup.plan import Planner
 from streambus_broker.backup.reader import history
-from streambus_broker.backup.repository import Place, opener
+from streambus_broker.backup.repository import Repository, opener
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.log.compaction import Aged
 from streambus_client import Admin, Producer
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 KEYS = {b"%d" % number for number in range(20)}
 
 
-async def keys_at(place: Place, time_ms: int) -> tuple[int, set[bytes]]:
+async def keys_at(place: Repository, time_ms: int) -> tuple[int, set[bytes]]:
     """Give the end of the topic's log at a moment, and the keys that a restore would bring."""
     planner = Planner(time_ms)
     async for manifest, counts in history(place):
@@ -42,7 +42,7 @@ async def keys_at(place: Place, time_ms: int) -> tuple[int, set[bytes]]:
     return end, found
 
 
-async def moments(place: Place) -> list[int]:
+async def moments(place: Repository) -> list[int]:
     return [each.time_ms async for manifest, _ in history(place) for each in manifest.moments]
 
 

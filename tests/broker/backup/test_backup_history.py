@@ -9,11 +9,18 @@ from random import Random
 import pytest
 
 from streambus_broker.backup.coordinator import read_ledger
-from streambus_broker.backup.format import DATA, STANDING_EVERY, VOLUMES, End, Manifest, Moment
+from streambus_broker.backup.format import (
+    DATA,
+    STANDING_EVERY,
+    VOLUMES,
+    End,
+    Manifest,
+    RestorePoint,
+)
 from streambus_broker.backup.ledger import Leader
-from streambus_broker.backup.plan import NEWEST_MS, NoMomentError, Planner
+from streambus_broker.backup.plan import NEWEST_MS, NoRestorePointError, Planner
 from streambus_broker.backup.reader import history, read_planner, verify
-from streambus_broker.backup.repository import Place
+from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.retention import GRACE_MS, fold, let_go
 from streambus_broker.controller.records import PartitionRecord, TopicRecord
 from streambus_broker.controller.state import ClusterState
@@ -25,7 +32,7 @@ KEPT = 300
 """Offsets that retention keeps in the log."""
 
 
-async def write_history(place: Place, count: int) -> None:
+async def write_history(place: Repository, count: int) -> None:
     """Save one batch of one record after the other, one each ten minutes."""
     record = PartitionRecord(1, (1,), 1, 0, (1,))
     state = ClusterState(topics={"t": TopicRecord("t", b"i" * 16, (record,))}).encode()
@@ -46,7 +53,7 @@ async def write_history(place: Place, count: int) -> None:
 def test_what_a_moment_needs_is_never_deleted() -> None:
     bucket = SimulatedBucket(Random(1))
     bucket.answers_s = 0
-    place = Place("s3://b", bucket, None)
+    place = Repository("s3://b", bucket, None)
     count, keep_ms = 10 * STANDING_EVERY, 2 * STANDING_EVERY * STEP_MS
 
     async def live() -> int:
@@ -72,7 +79,7 @@ def test_what_a_moment_needs_is_never_deleted() -> None:
     for at in range(count - keep_ms // STEP_MS, count, 37):
         assert asyncio.run(planned(at * STEP_MS)) == at
     assert asyncio.run(planned(first_ms)) == first_ms // STEP_MS
-    with pytest.raises(NoMomentError, match="before the first"):
+    with pytest.raises(NoRestorePointError, match="before the first"):
         asyncio.run(planned(first_ms - 1))
     assert asyncio.run(verify(place, 1.0, Random(2), lambda _: None)).problems == []
 
@@ -81,7 +88,7 @@ def test_a_missing_volume_before_the_horizon_is_found() -> None:
     """A bucket's own expiry rule deletes the oldest objects, although the logs still have them."""
     bucket = SimulatedBucket(Random(1))
     bucket.answers_s = 0
-    place = Place("s3://b", bucket, None)
+    place = Repository("s3://b", bucket, None)
 
     async def problems() -> list[str]:
         await write_history(place, 2 * STANDING_EVERY)
@@ -97,7 +104,7 @@ def test_a_missing_volume_before_the_horizon_is_found() -> None:
 def test_a_rehearsal_plans_with_the_newest_volumes_alone() -> None:
     bucket = SimulatedBucket(Random(1))
     bucket.answers_s = 0
-    place, count = Place("s3://b", bucket, None), 2 * STANDING_EVERY + 5
+    place, count = Repository("s3://b", bucket, None), 2 * STANDING_EVERY + 5
 
     async def offsets(volumes_max: int) -> tuple[int, int, int]:
         await write_history(place, count)
@@ -122,7 +129,9 @@ def test_a_plan_takes_little_memory_for_each_piece() -> None:
                 SavedPiece(key, number * step, (number + 1) * step, key * step, step, 0)
                 for key in keys
             )
-            moment = Moment(number, dict.fromkeys(keys, End(0, 0, (number + 1) * step)), state)
+            moment = RestorePoint(
+                number, dict.fromkeys(keys, End(0, 0, (number + 1) * step)), state
+            )
             saved = SavedObject(f"{DATA}/{number}", step * len(keys), bytes(16), pieces)
             planner.take(Manifest(number, b"", (), (saved,), (moment,), None))
         plan = planner.plan()

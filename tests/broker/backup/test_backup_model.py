@@ -18,7 +18,7 @@ from streambus_broker.backup.format import DATA, STANDING_EVERY
 from streambus_broker.backup.ledger import Leader, Ledger
 from streambus_broker.backup.plan import NEWEST_MS, Plan, Planner
 from streambus_broker.backup.reader import history
-from streambus_broker.backup.repository import Place
+from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.retention import GRACE_MS, fold, let_go
 from streambus_broker.controller.records import PartitionRecord, TopicRecord
 from streambus_broker.controller.state import ClusterState
@@ -60,7 +60,7 @@ class Model:
         self.random = Random(seed)
         self.bucket = SimulatedBucket(self.random)
         self.bucket.answers_s = 0
-        self.place, self.ledger = Place("s3://b", self.bucket, None), Ledger()
+        self.place, self.ledger = Repository("s3://b", self.bucket, None), Ledger()
         self.logs: dict[int, Log] = {}
         self.numbers = itertools.count(1)
         self.contents: dict[str, Records] = {}

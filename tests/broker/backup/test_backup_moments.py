@@ -7,7 +7,13 @@ import zlib
 import msgpack
 
 from streambus_broker.backup.coordinator import behind
-from streambus_broker.backup.format import End, Manifest, Moment, decode_manifest, encode_manifest
+from streambus_broker.backup.format import (
+    End,
+    Manifest,
+    RestorePoint,
+    decode_manifest,
+    encode_manifest,
+)
 from streambus_broker.backup.ledger import Leader, Ledger
 from streambus_protocol import EpochStart, PartitionEnds, SavedObject, SavedPiece
 
@@ -92,7 +98,10 @@ def test_a_new_leader_knows_all_commits_once_it_has_committed_what_it_inherited(
 
 
 def test_the_mark_of_a_moment_is_stored_where_an_earlier_release_ignores_it() -> None:
-    moments = (Moment(1, {1: End(0, 0, 5)}, b"state", is_exact=False), Moment(2, {}, b""))
+    moments = (
+        RestorePoint(1, {1: End(0, 0, 5)}, b"state", is_exact=False),
+        RestorePoint(2, {}, b""),
+    )
     manifest = Manifest(0, b"", (), (), moments, None)
     body = encode_manifest(manifest)
     assert decode_manifest("manifest", body) == manifest

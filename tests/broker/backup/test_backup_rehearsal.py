@@ -8,7 +8,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.plan import NEWEST_MS
-from streambus_broker.backup.repository import Place, opener
+from streambus_broker.backup.repository import Repository, opener
 from streambus_broker.backup.sampling import sampled
 from streambus_broker.backup.topics import restore_cluster
 from streambus_broker.embedded import EmbeddedBroker
@@ -86,7 +86,7 @@ def test_a_sample_restores_a_stretch_of_the_records_within_its_bytes() -> None:
 
         return new.run(restore)
 
-    everything, place = old.run(live), Place(URL, old.bucket, None)
+    everything, place = old.run(live), Repository(URL, old.bucket, None)
     old.bucket.answers_s = 0
     assert restored(1 << 20, 0) == everything
     samples = [restored(3_000, seed) for seed in range(4)]

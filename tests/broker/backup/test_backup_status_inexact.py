@@ -11,7 +11,7 @@ import pytest
 
 from streambus_broker.backup import coordinator, ledger
 from streambus_broker.backup.plan import NEWEST_MS
-from streambus_broker.backup.repository import Place
+from streambus_broker.backup.repository import Repository
 from streambus_broker.commands.backup import show_status, when
 from streambus_broker.commands.output import Output
 from streambus_broker.http.metrics.backup import backup_metrics
@@ -55,7 +55,7 @@ def test_status_and_metric_follow_an_offline_partition(
             await asyncio.sleep(5)
             await site.admin.start_backup(URL)
             await asyncio.sleep(OFFLINE_S + 5)
-            plan = await planned(Place(URL, site.bucket, None), NEWEST_MS)
+            plan = await planned(Repository(URL, site.bucket, None), NEWEST_MS)
             exact_ms = plan.exact_ms if has_exact_moment else None
             await is_inexact_since(exact_ms)
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker import EmbeddedBroker
-from streambus_broker.backup.repository import Place
+from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.store import TIMEOUT_S, open_store
 from streambus_broker.errors import BackupError
 from streambus_client import Admin, Producer
@@ -56,7 +56,7 @@ def test_a_store_creates_once_lists_and_deletes(proxy: Proxy) -> None:
 def test_overwriting_stores_are_refused(proxy: Proxy) -> None:
     proxy.choose = lambda: "condition ignored"
     with pytest.raises(BackupError, match="conditional writes"):
-        asyncio.run(Place(proxy.url, open_store(proxy.url), None).claim("cluster"))
+        asyncio.run(Repository(proxy.url, open_store(proxy.url), None).claim("cluster"))
 
 
 @pytest.mark.parametrize("proxy", ["s3"], indirect=True)

@@ -11,7 +11,7 @@ import pytest
 from streambus_broker.backup.format import DamagedObjectError, manifest_name
 from streambus_broker.backup.plan import NEWEST_MS
 from streambus_broker.backup.reader import read_planner
-from streambus_broker.backup.repository import Place
+from streambus_broker.backup.repository import Repository
 from streambus_client import parse_time
 from tests.cluster.backup.test_backup import URL
 from tests.links.sites import Site
@@ -20,7 +20,7 @@ from tests.links.sites import Site
 @pytest.mark.parametrize("is_missing", [False, True], ids=["damaged", "missing"])
 def test_the_refusal_names_a_moment_that_can_be_restored(is_missing: bool) -> None:
     site = Site(0, brokers=1)
-    place, objects = Place(URL, site.bucket, None), site.bucket.objects
+    place, objects = Repository(URL, site.bucket, None), site.bucket.objects
 
     async def program() -> None:
         async with site.connected():

@@ -7,7 +7,7 @@ from random import Random
 
 from streambus_broker.backup.format import MANIFESTS
 from streambus_broker.backup.reader import read_planner
-from streambus_broker.backup.repository import Place
+from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.topics import restore_cluster
 from streambus_broker.controller.backup import PRODUCERS_AHEAD, SCHEMAS_AHEAD
 from streambus_broker.controller.commands import ChangeSchemas, TakeProducerIds
@@ -21,7 +21,7 @@ IMPORTED_ID = SCHEMAS_AHEAD + 1
 
 
 def test_ids_begin_above_those_of_the_last_readable_moment() -> None:
-    place = Place(URL, bucket := SimulatedBucket(Random(0)), None)
+    place = Repository(URL, bucket := SimulatedBucket(Random(0)), None)
     old, new = Site(0, brokers=1, bucket=bucket), Site(1, brokers=1)
 
     async def live() -> int:

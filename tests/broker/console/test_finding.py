@@ -21,7 +21,7 @@ from streambus_broker.http.console.positions import Positions, read_positions, w
 from streambus_broker.http.console.query import parse
 from streambus_broker.http.console.reading import Reader
 from streambus_broker.http.console.search import Budget, Found, find
-from streambus_broker.http.local_connection import Visitor
+from streambus_broker.http.local_connection import LocalConnection
 from streambus_client import Admin, Consumer, Producer
 from streambus_protocol import (
     ACKS_LEADER,
@@ -49,7 +49,7 @@ class Topic:
 
     def __init__(self, broker: Broker, partitions: int) -> None:
         self.broker = broker
-        self.visitor = Visitor(broker, None, "127.0.0.1")
+        self.visitor = LocalConnection(broker, None, "127.0.0.1")
         self.partitions = partitions
         self.count = 0
 

@@ -10,7 +10,7 @@ import pytest
 
 from streambus_broker import Broker, BrokerConfig
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.local_connection import Visitor
+from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.security.principal import Principal
 from streambus_protocol import (
     ACKS_ALL,
@@ -42,7 +42,7 @@ FETCH = FetchRequest(0, 0, 1 << 20, (FetchPartition("orders", 0, 0, -1, 1 << 20)
 def test_a_visitor_creates_writes_and_reads(tmp_path: Path) -> None:
     async def visit() -> list[bytes | None]:
         async with Broker(config_for(tmp_path)) as broker:
-            visitor = Visitor(broker, None, "127.0.0.1")
+            visitor = LocalConnection(broker, None, "127.0.0.1")
             created = await visitor.ask(CREATE, CreateTopicsResponse)
             assert created.topics[0].error == 0
             batch = encode_batch([b"one", b"two"], base_timestamp_ms=1)
@@ -68,8 +68,8 @@ def test_a_visitor_has_the_callers_rights_and_leaves_its_traces(
         async with Broker(secured) as broker:
             assert broker.node.server.credentials is not None
             domain = broker.node.server.credentials.own.domain
-            admin = Visitor(broker, Principal(domain, "user", "admin"), "127.0.0.1")
-            alice = Visitor(broker, Principal(domain, "user", "alice"), "127.0.0.2")
+            admin = LocalConnection(broker, Principal(domain, "user", "admin"), "127.0.0.1")
+            alice = LocalConnection(broker, Principal(domain, "user", "alice"), "127.0.0.2")
             await admin.ask(CREATE, CreateTopicsResponse)
             with pytest.raises(RefusedError, match="alice may not read topic orders") as refused:
                 await alice.ask(FETCH, FetchResponse)
@@ -79,7 +79,7 @@ def test_a_visitor_has_the_callers_rights_and_leaves_its_traces(
             grant = AlterGrantsRequest("alice", ("read orders",), ())
             await admin.ask(grant, AlterGrantsResponse)
             assert (await alice.ask(FETCH, FetchResponse)).partitions[0].error == 0
-            nobody = Visitor(broker, None, "127.0.0.3")
+            nobody = LocalConnection(broker, None, "127.0.0.3")
             with pytest.raises(RefusedError, match="does not know who calls"):
                 await nobody.ask(FETCH, FetchResponse)
 

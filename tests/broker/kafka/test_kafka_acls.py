@@ -21,7 +21,7 @@ from streambus_broker.controller.grants import parse_grant
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.kafka.acls import Filter, acls_of, wanted
-from streambus_broker.schemas.rights import Rights
+from streambus_broker.schemas.permissions import Permissions
 from streambus_broker.security.principal import Principal
 from streambus_client import Admin, Producer
 from streambus_client.errors import NotAllowedError
@@ -155,8 +155,8 @@ def test_acls_and_grants_are_evaluated_together(acls, grants, allowed):
 def test_a_denied_prefix_covers_the_offsets_topic_and_the_registry():
     state = state_with([acl(ALL, "*"), deny(ALL, "__consumer", PREFIXED), deny(WRITE)])
     assert not is_allowed(state, BOB, "read", "topic", "__coordination")
-    assert Rights(state, BOB).may("write", "t2-value")
-    assert not Rights(state, BOB).may("write", "t-value")
+    assert Permissions(state, BOB).may("write", "t2-value")
+    assert not Permissions(state, BOB).may("write", "t-value")
 
 
 def test_alter_on_the_cluster_makes_no_administrator():

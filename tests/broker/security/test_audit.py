@@ -17,7 +17,7 @@ from streambus_broker.security.tally import (
     KINDS_MAX,
     QUIET_S,
     REFUSALS_PER_CALLER_MAX,
-    Happening,
+    Event,
     Tally,
 )
 from streambus_broker.telemetry.logs import LogSink
@@ -389,7 +389,7 @@ def test_the_oldest_files_go_and_the_rest_is_whole() -> None:
 
 def test_a_tally_tells_the_first_and_counts_the_others() -> None:
     tally = Tally()
-    refused = Happening("refusal", "user bob", "10.0.0.1", "produce topic t")
+    refused = Event("refusal", "user bob", "10.0.0.1", "produce topic t")
     assert tally.is_new(refused, 0.0) == refused
     assert [tally.is_new(refused, 1.0) for _ in range(5)] == [None] * 5
     assert list(tally.ended(QUIET_S - 1)) == []
@@ -400,11 +400,11 @@ def test_a_tally_tells_the_first_and_counts_the_others() -> None:
 def test_a_caller_with_ever_new_names_does_not_fill_the_log() -> None:
     tally = Tally()
     told = [
-        tally.is_new(Happening("refusal", "user bob", "10.0.0.1", f"topic {number}"), 0.0)
+        tally.is_new(Event("refusal", "user bob", "10.0.0.1", f"topic {number}"), 0.0)
         for number in range(10 * KINDS_MAX)
     ]
     assert sum(each is not None for each in told) == REFUSALS_PER_CALLER_MAX + 1
-    login = Happening("login", "user eve", "10.0.0.2", "certificate")
+    login = Event("login", "user eve", "10.0.0.2", "certificate")
     assert tally.is_new(login, 0.0) == login, "the events of others keep their names"
     counted = 10 * KINDS_MAX - REFUSALS_PER_CALLER_MAX - 1
     assert list(tally.ended(QUIET_S)) == [(("refusal", "user bob", "", "others"), counted)]
@@ -413,7 +413,7 @@ def test_a_caller_with_ever_new_names_does_not_fill_the_log() -> None:
 def test_ever_new_addresses_do_not_fill_the_log() -> None:
     tally = Tally()
     told = [
-        tally.is_new(Happening("no_login", "", f"::{number}", "wrong"), 0.0)
+        tally.is_new(Event("no_login", "", f"::{number}", "wrong"), 0.0)
         for number in range(10 * KINDS_MAX)
     ]
     assert sum(each is not None for each in told) == KINDS_MAX + 1

@@ -10,7 +10,7 @@ import pytest
 
 from streambus_broker.backup.plan import NEWEST_MS, Planner
 from streambus_broker.backup.reader import history, verify
-from streambus_broker.backup.repository import Place
+from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.topics import restore_cluster
 from streambus_broker.testing import SimulatedBucket, SimulatedCluster
 from streambus_client import (
@@ -104,7 +104,7 @@ def live_and_die(seed: int, *, trouble: bool) -> Past:
     return Past(seed, bucket, sent, cluster.run(program))
 
 
-async def planned(place: Place, at_ms: int, topics: list[str] | None = None) -> Plan:
+async def planned(place: Repository, at_ms: int, topics: list[str] | None = None) -> Plan:
     planner = Planner(at_ms)
     async for manifest, counts in history(place):
         if not planner.take(manifest, counts=counts):
@@ -117,7 +117,7 @@ def restored(
 ) -> tuple[Plan, dict[tuple[int, int], bytes], dict[int, int]]:
     """Restore into a new cluster; give its records, and the offsets of the group."""
     cluster = SimulatedCluster(seed + 1000, bucket=past.bucket)
-    place = Place(URL, past.bucket, None)
+    place = Repository(URL, past.bucket, None)
 
     async def program() -> tuple[Plan, dict[tuple[int, int], bytes], dict[int, int]]:
         plan = await planned(place, at_ms)
@@ -148,7 +148,7 @@ def restored(
 
 def whole_moments(bucket: SimulatedBucket) -> list[int]:
     async def gather() -> list[int]:
-        place = Place(URL, bucket, None)
+        place = Repository(URL, bucket, None)
         return [each.time_ms async for manifest, _ in history(place) for each in manifest.moments]
 
     return asyncio.run(gather())
@@ -194,7 +194,7 @@ def test_each_damaged_or_missing_object_is_named(past: Past) -> None:
     random, objects = Random(seed), dict(past.bucket.objects)
     bucket = SimulatedBucket(random)
     bucket.answers_s = 0
-    place = Place(URL, bucket, None)
+    place = Repository(URL, bucket, None)
 
     def problems(changed: dict[str, bytes]) -> list[str]:
         bucket.objects = changed
@@ -216,5 +216,5 @@ def test_each_damaged_or_missing_object_is_named(past: Past) -> None:
 
 def test_the_smallest_sample_reads_an_object(past: Past) -> None:
     past.bucket.answers_s = 0
-    place = Place(URL, past.bucket, None)
+    place = Repository(URL, past.bucket, None)
     assert asyncio.run(verify(place, 1e-9, Random(0), lambda _: None)).objects == 1

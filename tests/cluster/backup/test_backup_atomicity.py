@@ -7,8 +7,8 @@ import itertools
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from streambus_broker.backup.repository import Place
-from streambus_broker.backup.settled import Settled
+from streambus_broker.backup.read_committed import Settled
+from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.topics import restore_cluster, restore_topics
 from streambus_broker.testing import Faults
 from streambus_client import AsyncAdmin, AsyncProducer
@@ -36,7 +36,7 @@ async def write(site: Site, numbers: Iterator[int], ends_s: float) -> None:
                     await transaction.send(TOPIC, value, partition=partition)
 
 
-def restored(place: Place, time_ms: int) -> list[Counter[bytes | None]]:
+def restored(place: Repository, time_ms: int) -> list[Counter[bytes | None]]:
     """How often each number is there: in the restored cluster, and in the topic restored alone."""
     site = Site(1, brokers=1, transaction_timeout_ms=1000)
 
@@ -68,12 +68,12 @@ def test_no_moment_has_a_part_of_a_transaction() -> None:
     site.bucket.answers_s = 0
     assert len(moments) >= WRITING_S // 2
     for time_ms in moments:
-        whole, alone = restored(Place(URL, site.bucket, None), time_ms)
+        whole, alone = restored(Repository(URL, site.bucket, None), time_ms)
         assert set(whole.values()) == {PARTITIONS}
         assert alone == whole
 
 
-async def saved_numbers(place: Place, plan: Plan) -> Counter[bytes | None]:
+async def saved_numbers(place: Repository, plan: Plan) -> Counter[bytes | None]:
     """How often each number is in a moment, by the markers in its partitions."""
     found: Counter[bytes | None] = Counter()
     for partition_id, part in plan.parts.items():
@@ -116,7 +116,7 @@ def plans_after_failures(seed: int, *, replicas: int) -> list[tuple[Plan, bool]]
 
     site.run(program)
     site.bucket.answers_s = 0
-    place = Place(URL, site.bucket, None)
+    place = Repository(URL, site.bucket, None)
     return [asyncio.run(judge(each)) for each in whole_moments(site.bucket)]
 
 

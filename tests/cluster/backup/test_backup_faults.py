@@ -10,7 +10,7 @@ import pytest
 
 from streambus_broker.backup.coordinator import CHECK_S
 from streambus_broker.backup.plan import NEWEST_MS
-from streambus_broker.backup.repository import Place
+from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.restore import restore_records
 from streambus_broker.backup.topics import restore_cluster, restore_topics, without_retention
 from streambus_broker.testing import SimulatedBucket
@@ -35,7 +35,7 @@ def restores(
 
     def decorate(story: Callable[[Site, Site], Awaitable[None]]) -> Callable[[], None]:
         def test() -> None:
-            place = Place(URL, bucket := SimulatedBucket(Random(0)), None)
+            place = Repository(URL, bucket := SimulatedBucket(Random(0)), None)
             old, new = Site(0, brokers=brokers, bucket=bucket), Site(1, brokers=1)
             neighbour = Site(brokers=1, beside=old)
 
@@ -181,7 +181,7 @@ async def test_a_key_is_deleted_and_forgotten_while_nothing_is_saved(site: Site,
 
 def test_expired_records_stay_only_if_they_are_restored_without_retention() -> None:
     site = Site(0, brokers=1, retention_check_ms=500)
-    place = Place(URL, site.bucket, None)
+    place = Repository(URL, site.bucket, None)
 
     async def program() -> list[list[bytes | None]]:
         async with site.connected():
@@ -203,7 +203,7 @@ def test_expired_records_stay_only_if_they_are_restored_without_retention() -> N
 def test_a_restore_that_the_target_refuses_raises_the_refusal() -> None:
     """The command line once printed the traceback of an exception group."""
     site = Site(0, brokers=1)
-    place = Place(URL, site.bucket, None)
+    place = Repository(URL, site.bucket, None)
 
     async def program() -> None:
         async with site.connected():
@@ -242,7 +242,7 @@ def test_a_power_cut_of_the_target_loses_no_restored_record(cut: str) -> None:
         return log.next_offset if log else 0
 
     async def restore() -> list[bytes | None]:
-        place = Place(URL, old.bucket, None)
+        place = Repository(URL, old.bucket, None)
         plan = await planned(place, NEWEST_MS)
         async with new.connected():
             await new.admin.begin_restore(plan.metadata)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Self, TextIO
 import anyio
 
 from streambus_broker._compat import BrokerAliases
-from streambus_broker.backup.coordinator import Conductor
+from streambus_broker.backup.coordinator import BackupCoordinator
 from streambus_broker.config.addresses import OFF, split_address
 from streambus_broker.config.advertised import check_advertised
 from streambus_broker.controller.commands import DeleteTopic
@@ -150,7 +150,7 @@ class Broker(BrokerAliases):
     ends: Ends
     logins: Logins
     schemas: Registry
-    conductor: Conductor
+    conductor: BackupCoordinator
     links: LinksApi
     status: StatusReporter
     history: History
@@ -339,7 +339,7 @@ class Broker(BrokerAliases):
         self.ends = Ends(node, self.coordinators, quorum.transport)
         self.logins = Logins(node, self.logger("network"))
         self.schemas = Registry(node, quorum)
-        self.conductor = Conductor(
+        self.conductor = BackupCoordinator(
             node, quorum, self.coordinators.commits, self._doors.object_store
         )
         self.links = LinksApi(node, quorum, self.coordinators, self.schemas, self._doors)

@@ -20,9 +20,9 @@ from streambus_broker.backup.format import (
 )
 from streambus_broker.backup.ledger import Leader, Ledger
 from streambus_broker.backup.repository import opener
-from streambus_broker.backup.restore_test import LOOK_S, Rehearsals, clear
+from streambus_broker.backup.restore_test import LOOK_S, RestoreTests, clear
 from streambus_broker.backup.retention import fold, let_go
-from streambus_broker.backup.upload import Saving
+from streambus_broker.backup.upload import Uploader
 from streambus_broker.errors import BackupError
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
@@ -42,7 +42,7 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from streambus_broker.backup.repository import Place
+    from streambus_broker.backup.repository import Repository
     from streambus_broker.coordinators.pausing import Commits
     from streambus_broker.environment import ObjectStore
     from streambus_broker.jobs import Jobs
@@ -67,7 +67,7 @@ _SAMPLE = 2
 """How many of the newest objects are read back in each round."""
 
 
-class Conductor:
+class BackupCoordinator:
     """Directs the backup while this broker is the controller.
 
     Args:
@@ -98,9 +98,9 @@ class Conductor:
         self._node = node
         self._quorum = quorum
         self.open_place = opener(node.config.backup_key, open_store)
-        self.saving = Saving(node, commits, self.open_place)
+        self.saving = Uploader(node, commits, self.open_place)
         self._writer = Writer(node, quorum)
-        self._place: Place | None = None
+        self._place: Repository | None = None
         self._tokens: dict[int, int] = {}
         self._leaders: dict[int, Leader] = {}
         self._state = b""
@@ -112,7 +112,7 @@ class Conductor:
         self._failed: dict[SavedObject, str] = {}  # checked again until they pass
         self._unreadable: str | None = None
         self._is_started = False  # an operator has started the backup since the last round
-        self._rehearsals = Rehearsals(node, "")
+        self._rehearsals = RestoreTests(node, "")
         self._is_real = open_store is None  # no other process can open a simulated store
 
     @property
@@ -146,7 +146,7 @@ class Conductor:
         """Drop the times and the findings of a backup that is not continued."""
         self._unchecked, self._failed, self._unreadable = [], {}, None
         self.last_ms = self.exact_ms = self.verified_ms = -1
-        self._rehearsals = Rehearsals(self._node, self._url)
+        self._rehearsals = RestoreTests(self._node, self._url)
 
     def started(self) -> None:
         """An operator has started the backup: continue it even if the store has lost its end."""
@@ -365,7 +365,7 @@ class Conductor:
             await asyncio.sleep(began_s + min(due_s, SAVE_S) - loop.time())
         return is_behind
 
-    async def _can_continue(self, place: Place, ledger: Ledger, *, is_started: bool) -> bool:
+    async def _can_continue(self, place: Repository, ledger: Ledger, *, is_started: bool) -> bool:
         """Whether the store still has the last manifest: no moment behind a gap can be restored.
 
         Raises:
@@ -462,7 +462,7 @@ class Conductor:
             failed.pop(saved, None)
         self.verified_ms = last_ms
 
-    async def _check_ends(self, place: Place, ledger: Ledger) -> None:
+    async def _check_ends(self, place: Repository, ledger: Ledger) -> None:
         """Read the newest manifest back, and the oldest object: an expiry rule takes that first.
 
         Raises:
@@ -479,7 +479,7 @@ class Conductor:
         self._unreadable = None
 
 
-async def read_ledger(place: Place) -> Ledger:
+async def read_ledger(place: Repository) -> Ledger:
     """Read what a backup has so far, from the last standing on.
 
     Raises:

@@ -157,7 +157,7 @@ class Saved(NamedTuple):
     last_epoch: int
 
 
-class Moment(NamedTuple):
+class RestorePoint(NamedTuple):
     """One time for the whole cluster.
 
     Attributes:
@@ -212,7 +212,7 @@ class Manifest(NamedTuple):
     before: bytes
     anew: tuple[int, ...]
     objects: tuple[SavedObject, ...]
-    moments: tuple[Moment, ...]
+    moments: tuple[RestorePoint, ...]
     standing: Standing | None
     writer: bytes = b""
 
@@ -327,9 +327,9 @@ def _standing_row(standing: Standing) -> list[Any]:
     return [saved, ends, state, first_ms, last_ms]
 
 
-def _moment(time_ms: int, ends: dict[int, list[int]], state: bytes) -> Moment:
+def _moment(time_ms: int, ends: dict[int, list[int]], state: bytes) -> RestorePoint:
     is_exact = ends.pop(_NOT_EXACT, None) is None
-    return Moment(time_ms, _ends(ends), state, is_exact)
+    return RestorePoint(time_ms, _ends(ends), state, is_exact)
 
 
 def _manifest(name: str, row: list[Any]) -> Manifest:

@@ -15,7 +15,14 @@ from collections import deque
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
-from streambus_broker.backup.format import STANDING_EVERY, End, Manifest, Moment, Saved, Standing
+from streambus_broker.backup.format import (
+    STANDING_EVERY,
+    End,
+    Manifest,
+    RestorePoint,
+    Saved,
+    Standing,
+)
 from streambus_broker.partitions.epochs import NO_EPOCH, LeaderEpochs
 from streambus_protocol import NamedTuple
 
@@ -63,8 +70,8 @@ class Ledger:
         self._inherited: dict[int, int] = {}  # where each leader's log ended when it was elected
         self._written: dict[int, End] = {}  # at the newest moment of a manifest
         self._written_state = b""
-        self._noted = Moment(-1, {}, b"")  # the next moment names what differs from this one
-        self._pending: deque[Moment] = deque()
+        self._noted = RestorePoint(-1, {}, b"")  # the next moment names what differs from this one
+        self._pending: deque[RestorePoint] = deque()
         self._anew: set[int] = set()
 
     # --- what is in the bucket -----------------------------------------------------------------
@@ -90,7 +97,7 @@ class Ledger:
                 start = piece.base_offset
             self.saved[piece.partition_id] = Saved(start, piece.next_offset, piece.last_epoch)
 
-    def _add_moments(self, moments: Iterable[Moment]) -> None:
+    def _add_moments(self, moments: Iterable[RestorePoint]) -> None:
         for moment in moments:
             self._written.update(moment.ends)
             self._written_state = moment.state or self._written_state
@@ -185,7 +192,7 @@ class Ledger:
             time_ms: The time.
             state: The metadata now.
             leaders: The leader of every partition; those without a leader have broker -1.
-            is_exact: As `Moment.is_exact`.
+            is_exact: As `RestorePoint.is_exact`.
 
         Returns:
             Whether there is a moment. If not, the leaders have to report all partitions again.
@@ -209,8 +216,8 @@ class Ledger:
         is_due = is_new or time_ms >= newest_ms + QUIET_MS
         if len(self._pending) < PENDING_MAX and is_due:
             time_ms = max(time_ms, newest_ms + 1)  # the clock may have been set back
-            self._pending.append(Moment(time_ms, changed, news, is_exact))
-            self._noted = Moment(time_ms, ends, state, is_exact)
+            self._pending.append(RestorePoint(time_ms, changed, news, is_exact))
+            self._noted = RestorePoint(time_ms, ends, state, is_exact)
         return True
 
     def _lose(self, partition_id: int) -> None:
@@ -221,17 +228,17 @@ class Ledger:
     def _give_up(self, partition_id: int, offset: int) -> None:
         """Drop the moments that wait for a partition's records before an offset."""
 
-        def is_possible(moment: Moment) -> bool:
+        def is_possible(moment: RestorePoint) -> bool:
             end = moment.ends.get(partition_id, _EMPTY)
             return self._first_unsaved(partition_id, end) >= min(end.end_offset, offset)
 
         if not all(map(is_possible, self._pending)):
             self._keep_pending(takewhile(is_possible, self._pending))
 
-    def _keep_pending(self, moments: Iterable[Moment]) -> None:
+    def _keep_pending(self, moments: Iterable[RestorePoint]) -> None:
         """Drop the other pending moments; the next moment names all partitions and the metadata."""
         self._pending = deque(moments)
-        self._noted = Moment(self._noted.time_ms, {}, b"")
+        self._noted = RestorePoint(self._noted.time_ms, {}, b"")
 
     # --- saving --------------------------------------------------------------------------------
 
@@ -293,7 +300,7 @@ class Ledger:
             if self.first_ms < 0:
                 self.first_ms = manifest.moments[0].time_ms
 
-    def _is_whole(self, moment: Moment) -> bool:
+    def _is_whole(self, moment: RestorePoint) -> bool:
         return all(
             self._first_unsaved(partition_id, end) >= end.end_offset
             for partition_id, end in moment.ends.items()

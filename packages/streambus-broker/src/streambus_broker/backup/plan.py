@@ -25,7 +25,7 @@ STEP_BACK_MS = 5_000
 """A restore gives up so much for an exact moment unasked: half of the ten seconds promised."""
 
 
-class NoMomentError(BrokerError):
+class NoRestorePointError(BrokerError):
     """A backup has no moment at the time that is asked for.
 
     Attributes:
@@ -131,7 +131,7 @@ class Planner:
         """The exact moment shortly before an inexact one; None for none, or for no need.
 
         Raises:
-            NoMomentError: As for `plan`.
+            NoRestorePointError: As for `plan`.
         """
         self._state()
         is_near = self._exact_ms >= 0 and 0 < self._last_ms - self._exact_ms <= STEP_BACK_MS
@@ -141,7 +141,7 @@ class Planner:
         """The topics at the moment.
 
         Raises:
-            NoMomentError: As for `plan`.
+            NoRestorePointError: As for `plan`.
         """
         return list(self._state().topics)
 
@@ -149,10 +149,12 @@ class Planner:
         """The metadata at the moment."""
         found = self._last_ms >= 0 and (self._passed or self._at_ms in (NEWEST_MS, self._last_ms))
         if not found and self._first_ms < 0:
-            raise NoMomentError("it has no whole moment yet", -1, -1)
+            raise NoRestorePointError("it has no whole moment yet", -1, -1)
         if not found:
             where = "before the first" if self._last_ms < 0 else "behind the last"
-            raise NoMomentError(f"the time lies {where} moment", self._first_ms, self._last_ms)
+            raise NoRestorePointError(
+                f"the time lies {where} moment", self._first_ms, self._last_ms
+            )
         state = ClusterState()
         state.load(self._metadata)
         return state
@@ -165,7 +167,7 @@ class Planner:
             recent: Leave out the records of manifests before the first one that counts.
 
         Raises:
-            NoMomentError: The time lies before the first moment, or behind the last one.
+            NoRestorePointError: The time lies before the first moment, or behind the last one.
             MissingRecordsError: Records of the moment are in no piece.
         """
         state = self._state()

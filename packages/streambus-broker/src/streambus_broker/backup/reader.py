@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from streambus_broker.backup.format import Manifest
-    from streambus_broker.backup.repository import Place
+    from streambus_broker.backup.repository import Repository
     from streambus_protocol import SavedObject
 
 _AT_ONCE = 32
@@ -43,7 +43,7 @@ class History(NamedTuple):
     counts: bool
 
 
-async def history(place: Place, volumes_max: int = 0) -> AsyncGenerator[History, None]:
+async def history(place: Repository, volumes_max: int = 0) -> AsyncGenerator[History, None]:
     """Read all manifests in order, some ahead: out of volumes, and the newest ones singly.
 
     With ``volumes_max`` the history begins so many volumes before its end.
@@ -81,7 +81,7 @@ async def history(place: Place, volumes_max: int = 0) -> AsyncGenerator[History,
         await asyncio.gather(*reading, return_exceptions=True)
 
 
-async def read_planner(place: Place, at_ms: int, volumes_max: int = 0) -> Planner:
+async def read_planner(place: Repository, at_ms: int, volumes_max: int = 0) -> Planner:
     """Read the manifests that a restore to a time needs; ``volumes_max`` as for `history`.
 
     Raises:
@@ -101,7 +101,7 @@ async def read_planner(place: Place, at_ms: int, volumes_max: int = 0) -> Planne
     return planner
 
 
-async def _read(place: Place, where: Mark | int) -> list[tuple[Manifest, bytes]]:
+async def _read(place: Repository, where: Mark | int) -> list[tuple[Manifest, bytes]]:
     """Read a volume or a single manifest."""
     if isinstance(where, int):
         return [await place.read_manifest(where)]
@@ -118,7 +118,7 @@ class Stretch(NamedTuple):
     is_exact: bool
 
 
-async def stretches(place: Place) -> tuple[list[Stretch], DamagedObjectError | None]:
+async def stretches(place: Repository) -> tuple[list[Stretch], DamagedObjectError | None]:
     """List the times that can be restored, and the damage that ends them; None for no damage.
 
     Raises:
@@ -165,7 +165,7 @@ class Verified(NamedTuple):
 
 
 async def verify(
-    place: Place, share: float, random: Random, told: Callable[[int], None]
+    place: Repository, share: float, random: Random, told: Callable[[int], None]
 ) -> Verified:
     """Plan the oldest and the newest moment, read saved objects, and check every byte of them.
 

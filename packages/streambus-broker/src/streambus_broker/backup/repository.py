@@ -54,7 +54,7 @@ def load_key(path: str) -> bytes | None:
     return key
 
 
-class Place:
+class Repository:
     """Reads and creates the objects of one backup.
 
     Args:
@@ -237,7 +237,7 @@ class Place:
 
 def opener(
     key_file: str, open_store: Callable[[str], ObjectStore] | None
-) -> Callable[[str], Place]:
+) -> Callable[[str], Repository]:
     """Give a function that opens the backup at a URL.
 
     Args:
@@ -245,11 +245,11 @@ def opener(
         open_store: Opens a folder or bucket; None for the real ones.
     """
 
-    def open_place(url: str) -> Place:
+    def open_place(url: str) -> Repository:
         if open_store is None:
             from streambus_broker.backup.store import open_store as open_real  # loads obstore
 
-            return Place(url, open_real(url), load_key(key_file))
-        return Place(url, open_store(url), load_key(key_file))
+            return Repository(url, open_real(url), load_key(key_file))
+        return Repository(url, open_store(url), load_key(key_file))
 
     return open_place

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import DamagedObjectError
 from streambus_broker.backup.groups import GroupEnds
-from streambus_broker.backup.sending import REQUEST_BYTES_MAX, Chunk, Sending
-from streambus_broker.backup.settled import Settled
+from streambus_broker.backup.read_committed import Settled
+from streambus_broker.backup.send_queues import REQUEST_BYTES_MAX, Chunk, SendQueues
 from streambus_broker.backup.transactions import OpenTransactions
 from streambus_client import TopicPartition
 from streambus_client.errors import ImportConflictError
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     )
 
     from streambus_broker.backup.plan import Part, Plan
-    from streambus_broker.backup.repository import Place
+    from streambus_broker.backup.repository import Repository
     from streambus_client import AsyncImporter
     from streambus_protocol import BatchHeader, SavedObject
 
@@ -164,7 +164,7 @@ def _detached(batches: Iterable[Batch]) -> Iterator[Batch]:
 
 
 async def restore_records(
-    place: Place,
+    place: Repository,
     plan: Plan,
     importer: AsyncImporter,
     names: dict[str, str],
@@ -204,7 +204,7 @@ async def restore_records(
 
 
 async def _import(
-    place: Place,
+    place: Repository,
     plan: Plan,
     partitions: dict[int, PartitionRestore],
     *,
@@ -216,7 +216,7 @@ async def _import(
     transactions = OpenTransactions(plan.parts, plan.time_ms)
     await _for_each(partitions.values(), PartitionRestore.begin)
     async with _task_group() as tasks, aclosing(_bodies(place, plan.objects)) as bodies:
-        sending = Sending(tasks)
+        sending = SendQueues(tasks)
         async for saved, body in bodies:
             for piece in saved.pieces:
                 partition = partitions[piece.partition_id]
@@ -254,7 +254,7 @@ async def _for_each(
 
 
 async def _bodies(
-    place: Place, objects: Iterable[SavedObject]
+    place: Repository, objects: Iterable[SavedObject]
 ) -> AsyncGenerator[tuple[SavedObject, bytes | memoryview], None]:
     """Read objects in order, some ahead."""
     waiting, size_bytes = iter(objects), 0

@@ -34,7 +34,7 @@ main(sys.argv[1])
 """
 
 
-class Rehearsals:
+class RestoreTests:
     """The rehearsals of one backup by one controller.
 
     Args:

@@ -28,7 +28,7 @@ from streambus_broker.backup.format import (
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
-    from streambus_broker.backup.repository import Place
+    from streambus_broker.backup.repository import Repository
     from streambus_protocol import SavedObject
 
 GRACE_MS = 24 * 60 * 60 * 1000
@@ -52,7 +52,7 @@ def is_needed(saved: SavedObject, standing: Standing) -> bool:
     )
 
 
-async def fold(place: Place) -> None:
+async def fold(place: Repository) -> None:
     """Put manifests together in volumes, and delete single ones that are in old volumes.
 
     Raises:
@@ -76,7 +76,7 @@ async def fold(place: Place) -> None:
         await place.store.delete([manifest_name(each) for each in old])
 
 
-class Tidied(NamedTuple):
+class RetentionResult(NamedTuple):
     """The result of a round of `let_go`.
 
     Attributes:
@@ -88,13 +88,13 @@ class Tidied(NamedTuple):
     first_ms: int
 
 
-async def let_go(place: Place, before_ms: int, swept: int = 0) -> Tidied:
+async def let_go(place: Repository, before_ms: int, swept: int = 0) -> RetentionResult:
     """Delete the objects that no moment from a given time on needs.
 
     Args:
         place: The backup.
         before_ms: The time; the grace is on top of that.
-        swept: `Tidied.swept` of the last round.
+        swept: `RetentionResult.swept` of the last round.
 
     Raises:
         DamagedObjectError: A volume is corrupt.
@@ -103,7 +103,7 @@ async def let_go(place: Place, before_ms: int, swept: int = 0) -> Tidied:
     volumes = await place.marks(VOLUMES)
     old = [each for each in volumes if 0 < each.time_ms <= before_ms - GRACE_MS]
     if not old:
-        return Tidied(0, -1)
+        return RetentionResult(0, -1)
     horizon = old[-1]
     known = await place.marks(HORIZONS)
     if not known or known[-1].number < horizon.number:
@@ -124,4 +124,4 @@ async def let_go(place: Place, before_ms: int, swept: int = 0) -> Tidied:
         voids = volume != volumes[0] and any(each.anew for each in manifests)
         if len(dead) == len(objects) and not voids:
             await place.store.delete([volume.name(VOLUMES)])
-    return Tidied(chosen[-1].number if chosen else 0, first_ms)
+    return RetentionResult(chosen[-1].number if chosen else 0, first_ms)

@@ -8,9 +8,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import DamagedObjectError, PackedObjects
-from streambus_broker.backup.later_moments import narrow_access, returning_access, skip_ids
 from streambus_broker.backup.reader import history
 from streambus_broker.backup.restore import restore_records
+from streambus_broker.backup.restored_metadata import narrow_access, returning_access, skip_ids
 from streambus_broker.config.table import parse_setting, setting_text
 from streambus_broker.config.topics import TopicSettings
 from streambus_broker.controller.backup import marked, other_moment, source_of
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from streambus_broker.backup.plan import Plan
-    from streambus_broker.backup.repository import Place
+    from streambus_broker.backup.repository import Repository
     from streambus_client import AsyncAdmin, AsyncImporter
 
 _TAKEN = "give the restored one another name with --as, or delete this one first"
@@ -72,7 +72,7 @@ def without_retention(plan: Plan) -> Plan:
     return plan._replace(metadata=saved.encode(), topics=topics)
 
 
-async def revoked_later(place: Place, plan: Plan) -> list[str]:
+async def revoked_later(place: Repository, plan: Plan) -> list[str]:
     """Describe the access that a plan restores although a later moment has revoked it."""
     saved = ClusterState()
     saved.load(plan.metadata)
@@ -80,7 +80,7 @@ async def revoked_later(place: Place, plan: Plan) -> list[str]:
     return returning_access(saved, newest)
 
 
-async def with_revocations(place: Place, plan: Plan) -> tuple[Plan, list[str]]:
+async def with_revocations(place: Repository, plan: Plan) -> tuple[Plan, list[str]]:
     """Limit a plan to the access that the newest moment gives too; describe each difference."""
     saved = ClusterState()
     saved.load(plan.metadata)
@@ -90,7 +90,7 @@ async def with_revocations(place: Place, plan: Plan) -> tuple[Plan, list[str]]:
 
 
 async def restore_cluster(
-    place: Place,
+    place: Repository,
     plan: Plan,
     admin: AsyncAdmin,
     importer: AsyncImporter,
@@ -114,7 +114,7 @@ async def restore_cluster(
     await admin.end_restore(plan.metadata)
 
 
-async def _newest_moment(place: Place, plan: Plan) -> tuple[ClusterState, int]:
+async def _newest_moment(place: Repository, plan: Plan) -> tuple[ClusterState, int]:
     """The metadata and the time of the newest readable moment, which may be the plan's."""
     encoded, time_ms = b"", plan.time_ms
     with suppress(DamagedObjectError, OSError):  # later damage must not prevent this restore
@@ -131,7 +131,7 @@ async def _newest_moment(place: Place, plan: Plan) -> tuple[ClusterState, int]:
 
 
 async def restore_topics(
-    place: Place,
+    place: Repository,
     plan: Plan,
     admin: AsyncAdmin,
     importer: AsyncImporter,

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_broker.backup.format import Sealing
-    from streambus_broker.backup.repository import Place
+    from streambus_broker.backup.repository import Repository
     from streambus_broker.coordinators.pausing import Commits
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
@@ -62,7 +62,7 @@ class _Reported(NamedTuple):
     forgetting_to: int
 
 
-class Saving:
+class Uploader:
     """Serves the controller's backup requests.
 
     Args:
@@ -74,12 +74,14 @@ class Saving:
         saved_bytes: Bytes stored since the start.
     """
 
-    def __init__(self, node: Node, commits: Commits, open_place: Callable[[str], Place]) -> None:
+    def __init__(
+        self, node: Node, commits: Commits, open_place: Callable[[str], Repository]
+    ) -> None:
         self.saved_bytes = 0
         self._node = node
         self._commits = commits
         self._open_place = open_place
-        self._place: Place | None = None
+        self._place: Repository | None = None
         self._token = 0
         self._is_behind = False  # the last object had no room for all that was asked for
         self._told: dict[int, _Reported] = {}
@@ -142,7 +144,7 @@ class Saving:
         saved = SavedObject(sealing.name, sealing.size_bytes, digest, tuple(pieces))
         return BackupSaveResponse(0, None, (saved,))
 
-    async def _at(self, url: str) -> Place:
+    async def _at(self, url: str) -> Repository:
         """The backup at a URL; check once that this cluster owns it.
 
         Raises:

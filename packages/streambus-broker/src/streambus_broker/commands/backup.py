@@ -25,7 +25,7 @@ from streambus_client.inputs import options
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streambus_broker.backup.repository import Place
+    from streambus_broker.backup.repository import Repository
     from streambus_client import BackupStatus
 
 EXIT_FAILED, EXIT_EXISTS, EXIT_CHECK_FAILED = 1, 6, 8
@@ -204,7 +204,7 @@ def key(
 # --- shared with `streambus restore` -----------------------------------------------------------
 
 
-def open_backup(url: str, key_file: str, brokers: str, timeout_s: float) -> Place:
+def open_backup(url: str, key_file: str, brokers: str, timeout_s: float) -> Repository:
     """Open the backup at a URL, or the cluster's own backup if no URL is given.
 
     Raises:
@@ -222,7 +222,7 @@ def open_backup(url: str, key_file: str, brokers: str, timeout_s: float) -> Plac
 
 
 @contextmanager
-def reading(place: Place) -> Iterator[None]:
+def reading(place: Repository) -> Iterator[None]:
     """Say in one line why a backup cannot be read.
 
     Raises:

@@ -30,7 +30,7 @@ from streambus_protocol import COORDINATION_TOPIC, check_batch, iterate_batches
 
 if TYPE_CHECKING:
     from streambus_broker.backup.plan import Plan
-    from streambus_broker.backup.repository import Place
+    from streambus_broker.backup.repository import Repository
 
 _TIMEOUT_MS = 600_000
 """The process has the lowest priority, and a busy machine leaves it little time."""
@@ -56,7 +56,7 @@ def _end_with_broker(folder: str) -> None:
     os._exit(1)
 
 
-def rehearse(place: Place, folder: Path, bytes_max: int, volumes_max: int) -> int:
+def rehearse(place: Repository, folder: Path, bytes_max: int, volumes_max: int) -> int:
     """Restore the newest moment into a broker in a folder, which is emptied first; give its time.
 
     It takes up to ``bytes_max`` of the records that the newest ``volumes_max`` volumes name.
@@ -88,7 +88,7 @@ def _secure(folder: Path) -> Security:
     return Security.from_profile(str(folder / "security"))
 
 
-async def _restore(place: Place, plan: Plan, address: str, security: Security) -> None:
+async def _restore(place: Repository, plan: Plan, address: str, security: Security) -> None:
     """Restore a plan, and read every partition back.
 
     Raises:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from streambus_broker.backup.plan import NEWEST_MS, NoMomentError
+from streambus_broker.backup.plan import NEWEST_MS, NoRestorePointError
 from streambus_broker.backup.reader import read_planner
 from streambus_broker.backup.topics import (
     choose,
@@ -29,7 +29,7 @@ from streambus_client.inputs import options
 
 if TYPE_CHECKING:
     from streambus_broker.backup.plan import Plan
-    from streambus_broker.backup.repository import Place
+    from streambus_broker.backup.repository import Repository
 
 _TIMEOUT_S = 120.0
 _TELL_S = 1.0
@@ -108,7 +108,7 @@ def restore(
     typer.echo(f"restored in {time.monotonic() - began_s:.1f} s")
 
 
-async def _review_access(place: Place, plan: Plan, *, keep_revocations: bool) -> Plan:
+async def _review_access(place: Repository, plan: Plan, *, keep_revocations: bool) -> Plan:
     """Print the access that has changed since the moment; return the plan to carry out."""
     if keep_revocations:
         plan, lines = await with_revocations(place, plan)
@@ -121,7 +121,7 @@ async def _review_access(place: Place, plan: Plan, *, keep_revocations: bool) ->
     return plan
 
 
-def _no_exact_moment(place: Place, plan: Plan) -> BackupError:
+def _no_exact_moment(place: Repository, plan: Plan) -> BackupError:
     """Name the choice between whole transactions and the newest records, and its price."""
     remedy = "no earlier moment is exact: give --inexact to restore this one"
     if plan.exact_ms >= 0:
@@ -145,7 +145,7 @@ def _time_of(text: str) -> int:
 
 
 async def _plan(
-    place: Place, at_ms: int, pattern: str, target: str, *, inexact: bool
+    place: Repository, at_ms: int, pattern: str, target: str, *, inexact: bool
 ) -> tuple[Plan, dict[str, str]]:
     """Return the plan of the restore, and the new names of the chosen topics.
 
@@ -164,7 +164,7 @@ async def _plan(
             return planner.plan(), {}
         names = choose(pattern, target, planner.topic_names())
         return planner.plan(names), names
-    except NoMomentError as error:
+    except NoRestorePointError as error:
         remedy = "wait for the first one: `streambus backup status`"
         if error.first_ms >= 0:
             to = f"to {when(error.last_ms)}" if error.last_ms >= 0 else "on"
@@ -176,7 +176,7 @@ async def _plan(
 
 
 async def _restore(
-    place: Place, plan: Plan, names: dict[str, str], brokers: str, timeout_ms: float
+    place: Repository, plan: Plan, names: dict[str, str], brokers: str, timeout_ms: float
 ) -> None:
     """Carry a plan out, and tell every second how far that is."""
     done_bytes, told_s = 0, time.monotonic()

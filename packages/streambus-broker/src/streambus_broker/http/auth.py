@@ -36,7 +36,7 @@ caller."""
 _ASK = {"WWW-Authenticate": 'Basic realm="streambus"'}
 
 
-class Gate:
+class AuthMiddleware:
     """Answers 401 to an unauthenticated client, and 403 to a client without the grant.
 
     Args:
@@ -145,6 +145,8 @@ def gated(
         def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn's
             """Look at the certificate."""
             super().connection_made(transport)
-            self.app = cast("ASGIApp", Gate(self.app, credentials, state, transport, audit, logins))
+            self.app = cast(
+                "ASGIApp", AuthMiddleware(self.app, credentials, state, transport, audit, logins)
+            )
 
     return Gated

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from prometheus_client.metrics_core import GaugeMetricFamily
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.local_connection import Visitor
+from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.network.peers import PeerError
 from streambus_broker.status.reporter import redact_topics
 from streambus_client import ClusterFacts, assess_cluster
@@ -88,7 +88,7 @@ async def _status_of(
 
 async def _links(broker: BrokerView) -> tuple[LinkDescription, ...] | None:
     credentials = broker.node.server.credentials
-    itself = Visitor(broker, None if credentials is None else credentials.own, "")
+    itself = LocalConnection(broker, None if credentials is None else credentials.own, "")
     try:
         async with asyncio.timeout(_RESPONSE_S):
             return (await itself.ask(DescribeLinksRequest(), DescribeLinksResponse)).links

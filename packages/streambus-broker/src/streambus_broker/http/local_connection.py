@@ -1,7 +1,7 @@
 """An HTTP caller: native requests through the pipeline, without a data port.
 
 Pages and REST calls make the same requests as clients of the data port. The same rights, quotas and
-audit log apply. So a `Visitor` is a connection that carries nothing, and its requests pass every
+audit log apply. So a `LocalConnection` is a connection that carries nothing, and its requests pass every
 stage of `requests.pipeline`.
 """
 
@@ -49,7 +49,7 @@ class _Question(Call):
 
     __slots__ = ("_ready", "_request", "found")
 
-    def __init__(self, visitor: Visitor, request: tuple[Any, ...]) -> None:
+    def __init__(self, visitor: LocalConnection, request: tuple[Any, ...]) -> None:
         api = api_of(type(request)).key
         super().__init__(visitor, api, APIS[api].version_max, 0, b"", _sized)
         self.found: Any = None
@@ -97,7 +97,7 @@ def _sized(message: Any, call: Call) -> bytes:
     return encode_message(message, call.version)
 
 
-class Visitor(Connection):
+class LocalConnection(Connection):
     """Sends an HTTP caller's requests through the pipeline.
 
     Args:

@@ -15,7 +15,7 @@ from starlette.datastructures import QueryParams
 from starlette.responses import StreamingResponse
 
 from streambus_broker.http.cross_site import is_from_page
-from streambus_broker.http.local_connection import Visitor
+from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.requests.meters import BYTES_IN, BYTES_OUT, CHANGES
 from streambus_broker.schemas.rest import ROOTS, Ask, Text, answer
 
@@ -37,7 +37,7 @@ _json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", "
 
 
 async def _pay_nothing(limit: str, amount: int) -> None:
-    """Replace `Visitor.pay` on a broker without authentication: only users have quotas."""
+    """Replace `LocalConnection.pay` on a broker without authentication: only users have quotas."""
 
 
 async def _in_parts(found: Sequence[Any], pay: Pay) -> AsyncIterator[str]:
@@ -91,7 +91,7 @@ class SchemaPaths:
                 return await _refuse(send, 413, detail, (b"connection", b"close"))
         address = scope["client"][0] if scope["client"] else ""
         caller = scope["state"].get("caller")
-        pay = _pay_nothing if caller is None else Visitor(self._broker, caller, address).pay
+        pay = _pay_nothing if caller is None else LocalConnection(self._broker, caller, address).pay
         await pay(BYTES_IN, len(body))
         # A subject may have a slash in its name: only those of the path itself part it.
         path = scope["raw_path"].decode("latin-1").partition("?")[0]

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
     from prometheus_client.metrics_core import Metric
 
-    from streambus_broker.backup.coordinator import Conductor
+    from streambus_broker.backup.coordinator import BackupCoordinator
     from streambus_broker.coordinators.end_offsets import Ends
     from streambus_broker.coordinators.service import Coordinators
     from streambus_broker.http.history import History
@@ -65,7 +65,7 @@ class BrokerView(Protocol):
     ends: Ends
     logins: Logins
     schemas: Registry
-    conductor: Conductor
+    conductor: BackupCoordinator
     links: LinksApi
     status: StatusReporter
     jobs: Jobs

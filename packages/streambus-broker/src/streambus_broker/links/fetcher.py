@@ -122,7 +122,7 @@ class LedCopy:
         )  # fmt: skip
 
 
-class Puller:
+class LinkFetcher:
     """Fetches partitions from one leader of the source, and appends them to their copies.
 
     Args:

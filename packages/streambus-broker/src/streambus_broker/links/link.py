@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.link_records import DRAINING, FOLLOWING, REWINDING, SEALED, STOPPED
 from streambus_broker.errors import RefusedError
-from streambus_broker.links.fetcher import RETRY_S, LedCopy, Puller
+from streambus_broker.links.fetcher import RETRY_S, LedCopy, LinkFetcher
 from streambus_broker.links.offsets import OffsetBarrier
 from streambus_broker.links.planning import MISSING, Link
-from streambus_broker.links.reconciler import Round, moved_elsewhere, plan_for
+from streambus_broker.links.reconciler import Reconciliation, moved_elsewhere, plan_for
 from streambus_broker.links.schemas import SchemaCopier
 from streambus_broker.links.source import FAILURES, TIMEOUT_S, Listing, open_source, profile_stamp
-from streambus_broker.links.truncation import Rewinding
+from streambus_broker.links.truncation import Truncator
 from streambus_protocol import ApiKey, LinkTopicsRequest, LinkTopicsResponse, ProtocolError
 from streambus_storage import StorageError
 
@@ -102,7 +102,7 @@ class RunningLink:
                 elif copy.state == FOLLOWING and (address := self._leader_of(led, copy)):
                     by_leader.setdefault(address, []).append(led)
         for address, copies in by_leader.items():
-            wanted[link, address, *copies] = Puller(node, link, address, copies).run
+            wanted[link, address, *copies] = LinkFetcher(node, link, address, copies).run
         if link.record.copies:
             wanted[link] = partial(self._watch, link)
             wanted[link, SchemaCopier] = partial(self._copy_schemas, link)
@@ -179,7 +179,7 @@ class RunningLink:
                 group_count = -1
                 if self._local.quorum.is_controller:
                     try:
-                        current = Round(self._local, link, self._schemas, self._barrier)
+                        current = Reconciliation(self._local, link, self._schemas, self._barrier)
                         group_count = await current.follow(client, listing)
                         pause_s = _QUICK_ROUND_S if link.record.state == DRAINING else ROUND_S
                     except FAILURES as error:
@@ -208,7 +208,7 @@ class RunningLink:
 
     async def _promote(self, link: Link) -> None:
         if self._local.quorum.is_controller:
-            await Round(self._local, link, self._schemas, self._barrier).promote()
+            await Reconciliation(self._local, link, self._schemas, self._barrier).promote()
         self._note(None)
 
     async def _rewind(self, link: Link) -> None:
@@ -224,6 +224,6 @@ class RunningLink:
                     continue
                 try:
                     ends = await listing.ends(client, [(listing.topics[name], number)])
-                    await Rewinding(node, led).run(link, ends[name, number])
+                    await Truncator(node, led).run(link, ends[name, number])
                 except (*FAILURES, StorageError, ProtocolError, OSError) as error:
                     led.problem = str(error)

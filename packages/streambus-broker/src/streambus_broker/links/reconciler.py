@@ -99,7 +99,7 @@ def _is_filled(source: SourceTopic) -> bool:
     return source.settings["importing"] == "true" and origin != "" and MOVED_TO not in origin
 
 
-class Round:
+class Reconciliation:
     """One round. Every method raises one of `FAILURES` where the next round has to try again.
 
     Args:

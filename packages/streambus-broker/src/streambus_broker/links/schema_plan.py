@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.schemas import ID_MAX
 from streambus_broker.links.planning import matches
-from streambus_broker.schemas.rights import topic_of
+from streambus_broker.schemas.permissions import topic_of
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence

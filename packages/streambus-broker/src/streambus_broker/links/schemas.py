@@ -16,7 +16,7 @@ from streambus_broker.controller.commands import ChangeSchemas
 from streambus_broker.errors import RefusedError, SchemaError
 from streambus_broker.links.schema_plan import counterpart, localized, next_own_id, to_copy
 from streambus_broker.links.source import TIMEOUT_S
-from streambus_broker.schemas import changing
+from streambus_broker.schemas import changes
 from streambus_broker.schemas.contents import read_sent
 from streambus_protocol import ErrorCode, SchemasRequest, SchemasResponse
 
@@ -106,7 +106,7 @@ class SchemaCopier:
             own = localized(schemas, subject, sent, versions)
             if own is None:
                 detail = "a schema that it refers to is not copied; may the link's user read it?"
-                raise SchemaError(changing.NOT_PERMITTED, detail)
+                raise SchemaError(changes.NOT_PERMITTED, detail)
             content = (own.kind, own.text, own.references)
             if is_there and record and (record.kind, record.text, record.references) == content:
                 return
@@ -116,11 +116,11 @@ class SchemaCopier:
                     f"its id {sent.schema_id} stands for another schema in this cluster, so its"
                     " records would be decoded wrongly here"
                 )
-                raise SchemaError(changing.NOT_PERMITTED, detail)
+                raise SchemaError(changes.NOT_PERMITTED, detail)
             if is_there:
                 return
             rules = await self._get(client, f"/config/{quote(subject, safe='')}") or {}
-            change, _ = changing.register(self._registry.schemas, subject, own, digest, own.text)
+            change, _ = changes.register(self._registry.schemas, subject, own, digest, own.text)
             after: Any = change.subjects[subject]
             rule = after.compatibility or rules.get("compatibilityLevel", "")
             subjects = {subject: after._replace(compatibility=rule)}

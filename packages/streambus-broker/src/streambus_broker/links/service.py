@@ -12,7 +12,7 @@ from streambus_broker.links.link import RunningLink
 from streambus_broker.links.local import Local
 from streambus_broker.links.offsets import follow, set_back
 from streambus_broker.links.planning import Link
-from streambus_broker.links.source_handlers import Serving, catch_up
+from streambus_broker.links.source_handlers import SourceHandlers, catch_up
 from streambus_protocol import (
     AlterLinkRequest,
     DescribeLinksRequest,
@@ -69,7 +69,7 @@ class LinkService:
         self._coordinators = coordinators
         self._jobs = jobs
         self._local = Local(node, quorum, registry, self._serve_broker)
-        self._serving = Serving(node, quorum, coordinators)
+        self._serving = SourceHandlers(node, quorum, coordinators)
 
     def arrange(self) -> None:
         """Run the links that the metadata names, once it is no longer being replayed."""

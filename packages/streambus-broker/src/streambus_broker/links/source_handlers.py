@@ -64,7 +64,7 @@ async def catch_up(quorum: MetadataQuorum) -> None:
         raise RefusedError(ErrorCode.NO_QUORUM, "this broker cannot reach the controller")
 
 
-class Serving:
+class SourceHandlers:
     """The handlers.
 
     Args:

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from streambus_protocol import LinkData
 
 
-class Rewinding:
+class Truncator:
     """Rewinds a partition to the last record that both clusters share.
 
     Args:

@@ -20,7 +20,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from streambus_broker.backup.coordinator import Conductor
+    from streambus_broker.backup.coordinator import BackupCoordinator
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
@@ -38,7 +38,7 @@ class BackupApi:
         conductor: Knows the backup where this broker is the controller.
     """
 
-    def __init__(self, node: Node, quorum: MetadataQuorum, conductor: Conductor) -> None:
+    def __init__(self, node: Node, quorum: MetadataQuorum, conductor: BackupCoordinator) -> None:
         self._node = node
         self._quorum = quorum
         self._conductor = conductor

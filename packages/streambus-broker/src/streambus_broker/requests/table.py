@@ -46,7 +46,7 @@ from streambus_protocol import AlterGrantsRequest, ApiKey, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from streambus_broker.backup.coordinator import Conductor
+    from streambus_broker.backup.coordinator import BackupCoordinator
     from streambus_broker.coordinators.add_partitions import Enlisting
     from streambus_broker.coordinators.service import Coordinators
     from streambus_broker.liveness.control import Control
@@ -87,7 +87,7 @@ def make_table(
     enlisting: Enlisting,
     logins: Logins,
     schemas: Registry,
-    conductor: Conductor,
+    conductor: BackupCoordinator,
     status: StatusReporter,
 ) -> Iterable[Row]:
     """Give the row of each API.

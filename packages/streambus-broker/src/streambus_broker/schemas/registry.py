@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, TypeVar
 
 from streambus_broker.errors import RefusedError, SchemaError, UncertainError
 from streambus_broker.quorum.current import check_current
-from streambus_broker.schemas import changing, contents, inheriting
-from streambus_broker.schemas.worker_client import Judge
+from streambus_broker.schemas import changes, contents, inheritance
+from streambus_broker.schemas.worker_client import WorkerClient
 from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.schemas.contents import Sent, Source
-    from streambus_broker.schemas.rights import Rights
+    from streambus_broker.schemas.permissions import Permissions
     from streambus_broker.security.principal import Principal
 
     Decide = Callable[[Schemas], tuple[ChangeSchemas | None, "_T"]]
@@ -115,7 +115,7 @@ class Registry:
     def __init__(self, node: Node, quorum: MetadataQuorum) -> None:
         self.node = node
         self._quorum = quorum
-        self._judge = Judge()
+        self._judge = WorkerClient()
         self._known: dict[tuple[object, ...], tuple[bytes, str, str]] = {}
         self._known_bytes = 0
         self._changing = asyncio.Lock()
@@ -178,9 +178,9 @@ class Registry:
         Raises:
             SchemaError: The schema is invalid.
         """
-        for form in (sent, *inheriting.stored_forms(self.schemas, subject, sent)):
+        for form in (sent, *inheritance.stored_forms(self.schemas, subject, sent)):
             digest = (await self.read(form)).digest
-            found = changing.known(self.schemas, subject, digest, deleted=deleted)
+            found = changes.known(self.schemas, subject, digest, deleted=deleted)
             if found is not None:
                 return found
         return None
@@ -209,7 +209,7 @@ class Registry:
         Raises:
             SchemaError: The schema is none.
         """
-        directions, schemas = changing.DIRECTIONS[rule], self.schemas
+        directions, schemas = changes.DIRECTIONS[rule], self.schemas
         records = [(number, schemas.records[schema_id]) for number, schema_id in earlier]
         others = [number for number, record in records if record.kind != sent.kind]
         if not directions or not records:
@@ -232,7 +232,7 @@ class Registry:
         ]
 
     async def decode(
-        self, payloads: Sequence[bytes | None], rights: Rights
+        self, payloads: Sequence[bytes | None], rights: Permissions
     ) -> list[Decoded | None]:
         """Decode keys or values of records, as serializers for this registry write them.
 
@@ -359,12 +359,12 @@ class Registry:
         for _ in range(_TRIES_MAX):
             schemas = self.schemas
             before = schemas.subjects.get(subject)
-            rules = changing.rule_of(schemas, subject), changing.mode_of(schemas, subject)
+            rules = changes.rule_of(schemas, subject), changes.mode_of(schemas, subject)
             found = _id_if_same(sent, await self.look_up(subject, sent, deleted=False))
             if found is not None:
                 return found
-            new = await self.read(inheriting.inherit(schemas, subject, sent))
-            changing.check_writable(schemas, subject, sent)
+            new = await self.read(inheritance.inherit(schemas, subject, sent))
+            changes.check_writable(schemas, subject, sent)
             if not sent.schema_id:
                 new.check_new()
                 if before is not None:
@@ -374,14 +374,14 @@ class Registry:
                 now: Schemas, new: Understood = new, judged: object = (before, *rules)
             ) -> tuple[ChangeSchemas | None, int]:
                 read, digest, text, _ = new
-                there = _id_if_same(read, changing.known(now, subject, digest))
+                there = _id_if_same(read, changes.known(now, subject, digest))
                 if there is not None:
                     return None, there
-                rules = changing.rule_of(now, subject), changing.mode_of(now, subject)
+                rules = changes.rule_of(now, subject), changes.mode_of(now, subject)
                 if (now.subjects.get(subject), *rules) != judged:
                     return None, 0  # it may not fit any more
                 contents.fixed(now, read.references)
-                return changing.register(now, subject, read, digest, text)
+                return changes.register(now, subject, read, digest, text)
 
             schema_id = await self.change(author, decide)
             if schema_id:
@@ -395,8 +395,8 @@ class Registry:
             SchemaError: It does not.
         """
         schemas = self.schemas
-        rule = changing.rule_of(schemas, subject)
-        earlier = [(each.number, each.schema_id) for each in changing.earlier(schemas, subject)]
+        rule = changes.rule_of(schemas, subject)
+        earlier = [(each.number, each.schema_id) for each in changes.earlier(schemas, subject)]
         found = await self.differences(sent, earlier, rule)
         if found:
             detail = (

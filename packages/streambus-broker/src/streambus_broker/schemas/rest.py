@@ -13,10 +13,10 @@ import math
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import SchemaError
-from streambus_broker.schemas import changing, contents
+from streambus_broker.schemas import changes, contents
 from streambus_broker.schemas.contents import KINDS, LATEST, read_sent
+from streambus_broker.schemas.permissions import FORBIDDEN, Permissions
 from streambus_broker.schemas.registry import Author
-from streambus_broker.schemas.rights import FORBIDDEN, Rights
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -89,7 +89,7 @@ class _Call:
         self._registry = registry
         self._ask = ask
         self._query = dict(ask.query)
-        self._rights = Rights(registry.node.state, ask.caller)
+        self._rights = Permissions(registry.node.state, ask.caller)
         self._doubt = registry.doubt()
 
     async def run(self) -> Any:
@@ -274,11 +274,11 @@ class _Call:
         registry, schemas = self._registry, self._registry.schemas
         new = await registry.read(self._sent())
         new.check_new()
-        rule = changing.rule_of(schemas, subject)
+        rule = changes.rule_of(schemas, subject)
         if version:
             earlier = [contents.find_version(schemas, subject, _version(version))]
         else:
-            earlier = list(changing.earlier(schemas, subject))
+            earlier = list(changes.earlier(schemas, subject))
         pairs = [(each.number, each.schema_id) for each in earlier]
         found = await registry.differences(new.sent, pairs, rule)
         told: dict[str, Any] = {"is_compatible": not found}
@@ -313,8 +313,8 @@ class _Call:
 
         def decide(schemas: Schemas) -> tuple[ChangeSchemas, Any]:
             if version is None:
-                return changing.delete_subject(schemas, subject, permanent=permanent)
-            return changing.delete_version(schemas, subject, version, permanent=permanent)
+                return changes.delete_subject(schemas, subject, permanent=permanent)
+            return changes.delete_version(schemas, subject, version, permanent=permanent)
 
         return await self._registry.change(author, decide)
 
@@ -341,8 +341,8 @@ class _Call:
 
         def decide(schemas: Schemas) -> tuple[ChangeSchemas, None]:
             if kind == "config":
-                return changing.set_rule(schemas, subject, wanted), None
-            return changing.set_mode(schemas, subject, wanted, force=force), None
+                return changes.set_rule(schemas, subject, wanted), None
+            return changes.set_mode(schemas, subject, wanted, force=force), None
 
         about = {"subject": subject or "*", "before": before, "wanted": wanted}
         await self._registry.change(self._author(f"set_schema_{key}", **about), decide)

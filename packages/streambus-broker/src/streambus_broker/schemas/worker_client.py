@@ -25,7 +25,7 @@ _INSTALL = (
 )
 
 
-class Judge:
+class WorkerClient:
     """Runs schema tasks in a worker process. To be used on an event loop."""
 
     def __init__(self) -> None:

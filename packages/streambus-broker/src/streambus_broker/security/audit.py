@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker._version import __version__
 from streambus_broker.errors import RefusedError
-from streambus_broker.security.tally import Happening, Tally
+from streambus_broker.security.tally import Event, Tally
 from streambus_protocol import AUDIT_START, FORGOTTEN, AuditReader, ErrorCode, seal_entry
 
 if TYPE_CHECKING:
@@ -110,7 +110,7 @@ class AuditLog:
             address: Where the caller is.
             what: How it logged in, or what it may not do.
         """
-        happening = Happening(event, "" if who is None else str(who), address, _short(what))
+        happening = Event(event, "" if who is None else str(who), address, _short(what))
         told = self._tally.is_new(happening, self._loop.time())
         if told is not None:
             self._try(event, _facts(told))
@@ -129,7 +129,7 @@ class AuditLog:
         Raises:
             RefusedError: It cannot be written down, and must not be made.
         """
-        facts = _facts(Happening("change", "" if who is None else str(who), address, what))
+        facts = _facts(Event("change", "" if who is None else str(who), address, what))
         facts["before"] = _short(before)
         is_written = self._try("change", facts)
         if not is_written and what == "delete_topics" and self._spend_reserve():
@@ -365,7 +365,7 @@ class AuditLog:
             file.close()
 
 
-def _facts(happening: Happening) -> dict[str, Any]:
+def _facts(happening: Event) -> dict[str, Any]:
     names = {"who": happening.who, "from": happening.address, "what": happening.what}
     return {name: value for name, value in names.items() if value}
 

@@ -16,7 +16,7 @@ REFUSALS_PER_CALLER_MAX = 100
 """Callers choose what is refused. If one used up the room, all events would lose their names."""
 
 
-class Happening(NamedTuple):
+class Event(NamedTuple):
     """An event; equal events are logged once.
 
     Attributes:
@@ -36,10 +36,10 @@ class Tally:
     """Counts repeated events. Too many distinct ones are counted together as ``others``."""
 
     def __init__(self) -> None:
-        self._known: dict[Happening, list[float]] = {}
+        self._known: dict[Event, list[float]] = {}
         self._kinds: Counter[tuple[str, str]] = Counter()  # by event and caller
 
-    def is_new(self, happening: Happening, now_s: float) -> Happening | None:
+    def is_new(self, happening: Event, now_s: float) -> Event | None:
         """Count an event; return the event to log at once, or None for a repetition.
 
         Args:
@@ -50,7 +50,7 @@ class Tally:
         if happening.event == "refusal" and has_many and happening not in self._known:
             happening = happening._replace(address="", what="others")
         if len(self._known) >= KINDS_MAX and happening not in self._known:
-            happening = Happening(happening.event, "others", "", "")
+            happening = Event(happening.event, "others", "", "")
         known = self._known.get(happening)
         if known is not None:
             known[1] += 1
@@ -59,7 +59,7 @@ class Tally:
         self._kinds[happening[:2]] += 1
         return happening
 
-    def ended(self, now_s: float) -> Iterator[tuple[Happening, int]]:
+    def ended(self, now_s: float) -> Iterator[tuple[Event, int]]:
         """Yield each event whose minute has ended, and how often it was repeated."""
         for happening, (began_s, count) in list(self._known.items()):
             if now_s - began_s >= QUIET_S:

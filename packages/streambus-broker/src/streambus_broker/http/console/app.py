@@ -22,7 +22,7 @@ from streambus_broker.http.console.group_page import group_page
 from streambus_broker.http.console.live import live
 from streambus_broker.http.console.overview import overview
 from streambus_broker.http.console.topic_page import read_one, topic_page
-from streambus_broker.http.console.visit import NotThereError, Visit
+from streambus_broker.http.console.visit import NotFoundError, Visit
 from streambus_protocol import ErrorCode, ProtocolError
 
 if TYPE_CHECKING:
@@ -96,7 +96,7 @@ class _Endpoints:
             async with visit.reader:
                 try:
                     text = self._console.render(chosen, visit, await view(visit))
-                except (NotThereError, RefusedError, ProtocolError) as error:
+                except (NotFoundError, RefusedError, ProtocolError) as error:
                     code = getattr(error, "code", ErrorCode.UNKNOWN_TOPIC)
                     status = _STATUS.get(code, 503)
                     context = {"title": "Not here", "problem": str(error), "command": ""}
@@ -121,7 +121,7 @@ class _Endpoints:
                 topic = visit.topic()
                 [extent] = await visit.reader.extents(topic, (int(partition),))
                 subject = await read_one(visit, topic.name, extent, int(offset))
-            except (NotThereError, RefusedError, ValueError, OverflowError) as error:
+            except (NotFoundError, RefusedError, ValueError, OverflowError) as error:
                 return Response(str(error), 404, _SAFE, "text/plain")
         if subject is None or subject.value is None:
             return Response("there is no value", 404, _SAFE, "text/plain")

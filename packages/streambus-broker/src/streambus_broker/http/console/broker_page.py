@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.table import setting_text, settings_of
 from streambus_broker.controller.describe import member_state
-from streambus_broker.http.console.visit import NotThereError
+from streambus_broker.http.console.visit import NotFoundError
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
     DescribeClusterRequest,
@@ -30,7 +30,7 @@ async def broker_page(visit: Visit) -> Context:
     number = visit.text("id")
     record = state.brokers.get(int(number)) if number.isdecimal() and len(number) < 12 else None
     if record is None:
-        raise NotThereError(f"There is no broker {number!r:.60}.")
+        raise NotFoundError(f"There is no broker {number!r:.60}.")
     is_here = record.broker_id == mine
     health, problem = None, ""
     try:

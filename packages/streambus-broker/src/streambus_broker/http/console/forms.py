@@ -15,7 +15,7 @@ from starlette.responses import HTMLResponse, Response
 
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.http.console.actions import ACTIONS
-from streambus_broker.http.console.visit import NotThereError
+from streambus_broker.http.console.visit import NotFoundError
 from streambus_broker.http.cross_site import host_of, is_address
 from streambus_broker.http.view import is_open
 from streambus_broker.network.peers import PeerError
@@ -52,7 +52,7 @@ async def change(console: Console, request: Request, headers: Mapping[str, str])
                 outcome = await _go_on(visit, action, given)
                 if given["sure"] and request.method == "POST":
                     return Response(None, 303, {**headers, "Location": outcome.leads})
-        except (RefusedError, UncertainError, ProtocolError, NotThereError, PeerError) as error:
+        except (RefusedError, UncertainError, ProtocolError, NotFoundError, PeerError) as error:
             problem, status = str(error), 400
             if getattr(error, "code", None) == ErrorCode.NOT_ALLOWED:
                 status = 403

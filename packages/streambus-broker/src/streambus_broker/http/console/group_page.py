@@ -10,7 +10,7 @@ from streambus_broker.http.console.formatting import counted, lasting, number, s
 from streambus_broker.http.console.groups import described, with_progress
 from streambus_broker.http.console.render import preview
 from streambus_broker.http.console.topic_page import read_one
-from streambus_broker.http.console.visit import NotThereError
+from streambus_broker.http.console.visit import NotFoundError
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -117,7 +117,7 @@ async def group_page(visit: Visit) -> Context:
     name = visit.text("name")
     known, problems = await described(visit, name)
     if not known or known[0].error:
-        raise NotThereError(
+        raise NotFoundError(
             problems[0] if problems else f"There is no group {name!r:.300} that you may see."
         )
     [group] = await with_progress(visit, known)

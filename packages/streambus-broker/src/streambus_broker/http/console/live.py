@@ -23,7 +23,7 @@ from streambus_broker.http.console.positions import (
 )
 from streambus_broker.http.console.search import Budget, find
 from streambus_broker.http.console.topic_page import read_search, rows
-from streambus_broker.http.console.visit import NotThereError
+from streambus_broker.http.console.visit import NotFoundError
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -66,7 +66,7 @@ async def live(console: Console, request: Request, headers: Mapping[str, str]) -
         return Response("too many pages follow topics here", 503, headers, "text/plain")
     try:
         visit.topic()
-    except NotThereError as error:
+    except NotFoundError as error:
         return Response(str(error), 404, headers, "text/plain")
     more = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
     return StreamingResponse(_events(console, visit), 200, {**headers, **more}, "text/event-stream")
@@ -195,7 +195,7 @@ async def _events(console: Console, visit: Visit) -> AsyncIterator[str]:
                 began_s, trouble, topic = loop.time(), tail.trouble, visit.topic()
                 topic_id = topic_id or topic.topic_id.hex()
                 if topic_id != topic.topic_id.hex():  # the positions belong to the former topic
-                    raise NotThereError(_REPLACED)
+                    raise NotFoundError(_REPLACED)
                 if records := await tail.look(visit.reader, topic):
                     lines = await rows(visit, topic.name, search.text, records)
                     visit.now_ms = visit.broker.node.clock_ms()
@@ -211,7 +211,7 @@ async def _events(console: Console, visit: Visit) -> AsyncIterator[str]:
                     said_s = loop.time()
                     yield ": nothing new\n\n"
                 await asyncio.sleep(rest_s(loop.time() - began_s, console.streams))
-    except (RefusedError, NotThereError) as error:
+    except (RefusedError, NotFoundError) as error:
         yield f"event: refused\ndata: {json.dumps(str(error))}\n\n"
     finally:
         console.streams -= 1

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 ROWS_MAX = 200
 
 
-class Worry(NamedTuple):
+class Alert(NamedTuple):
     """A problem that needs an operator.
 
     Attributes:
@@ -84,7 +84,7 @@ async def overview(visit: Visit) -> Context:
     groups = await with_progress(visit, known)
     groups.sort(key=lambda each: (-each.lag, each.known.group))
     worries = [_worry(each) for each in health.problems if sees_cluster or each.partitions]
-    worries += map(Worry, problems)
+    worries += map(Alert, problems)
     worries += [_stall(each) for each in groups if each.is_stalled]
     members: tuple[ClusterMember, ...] = ()
     if sees_cluster:
@@ -111,9 +111,9 @@ async def overview(visit: Visit) -> Context:
     }
 
 
-def _stall(group: Group) -> Worry:
+def _stall(group: Group) -> Alert:
     name = group.known.group
-    return Worry(f"Group {name} is stalled.", verdict(group), group_command(name), group=name)
+    return Alert(f"Group {name} is stalled.", verdict(group), group_command(name), group=name)
 
 
 def _row(visit: Visit, topic: TopicRecord, is_troubled: bool) -> TopicRow:
@@ -142,8 +142,8 @@ def _calm(visit: Visit) -> str:
     return f"All {count} brokers are in sync; nothing needs you."
 
 
-def _worry(found: HealthProblem) -> Worry:
+def _worry(found: HealthProblem) -> Alert:
     sentence = f"{found.message[0].upper()}{found.message[1:]}."
-    return Worry(
+    return Alert(
         sentence, found.remedy, topic=found.partitions[0].topic if found.partitions else ""
     )

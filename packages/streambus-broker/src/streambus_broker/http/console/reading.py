@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Self, TypeAlias, TypeVar
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerConnection, PeerError, connect
-from streambus_broker.schemas.rights import Rights
+from streambus_broker.schemas.permissions import Permissions
 from streambus_protocol import (
     EARLIEST,
     LATEST,
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from streambus_broker.controller.records import TopicRecord
-    from streambus_broker.http.local_connection import Visitor
+    from streambus_broker.http.local_connection import LocalConnection
     from streambus_broker.http.view import BrokerView
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.schemas.registry import Decoded
@@ -89,7 +89,7 @@ class Reader:
         lost_s: Time spent waiting for other brokers in vain; waits that overlap count once.
     """
 
-    def __init__(self, broker: BrokerView, visitor: Visitor) -> None:
+    def __init__(self, broker: BrokerView, visitor: LocalConnection) -> None:
         self.began_ms = broker.node.clock_ms()
         self.lost_s = 0.0
         self._lost_until_s = 0.0
@@ -282,7 +282,7 @@ class Reader:
 
     async def decode(self, payloads: Sequence[bytes | None]) -> list[Decoded | None]:
         """Decode keys or values by the schemas that the caller may read."""
-        rights = Rights(self._node.state, self._visitor.principal)
+        rights = Permissions(self._node.state, self._visitor.principal)
         return await self._schemas.decode(payloads, rights)
 
     async def meanings(self, columns: Columns) -> Meanings:

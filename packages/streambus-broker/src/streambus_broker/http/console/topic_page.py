@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 from starlette.requests import ClientDisconnect
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.console.consuming import consume_command
+from streambus_broker.http.console.consume_command import consume_command
 from streambus_broker.http.console.formatting import shell_word
 from streambus_broker.http.console.groups import described, with_progress
 from streambus_broker.http.console.matching import Bounds, Subject, bounds_of

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.http.console.reading import Reader
-from streambus_broker.http.local_connection import Visitor
+from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.http.view import is_open
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 _Answer = TypeVar("_Answer", bound=tuple[Any, ...])
 
 
-class NotThereError(Exception):
+class NotFoundError(Exception):
     """A page's subject does not exist, or not for this caller; its message is for people."""
 
 
@@ -50,7 +50,7 @@ class Visit:
         self.request = request
         self.caller: Principal | None = request.scope.get("state", {}).get("caller")
         address = request.client.host if request.client else ""
-        self.visitor = Visitor(broker, self.caller, address)
+        self.visitor = LocalConnection(broker, self.caller, address)
         self.reader = Reader(broker, self.visitor)
         self.now_ms = broker.node.clock_ms()
         self.began_s = broker.node.loop.time()
@@ -93,7 +93,7 @@ class Visit:
         """The topic that the address names.
 
         Raises:
-            NotThereError: There is none that the caller may see.
+            NotFoundError: There is none that the caller may see.
         """
         return self.topic_of(self.text("name"))
 
@@ -101,11 +101,11 @@ class Visit:
         """Find a topic.
 
         Raises:
-            NotThereError: There is none that the caller may see.
+            NotFoundError: There is none that the caller may see.
         """
         found = self.broker.node.state.topics.get(name)
         if found is None or not self.may("describe", "topic", name):
-            raise NotThereError(f"There is no topic {name!r:.300} that you may see.")
+            raise NotFoundError(f"There is no topic {name!r:.300} that you may see.")
         return found
 
 

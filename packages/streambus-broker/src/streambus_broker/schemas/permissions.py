@@ -29,7 +29,7 @@ def topic_of(subject: str) -> str | None:
     return None
 
 
-class Rights:
+class Permissions:
     """One caller's rights in the registry.
 
     Args:

@@ -30,7 +30,7 @@ class Chunk(NamedTuple):
     end: int
 
 
-class Sending:
+class SendQueues:
     """The queues of all partitions, within one limit of bytes.
 
     Args:
