@@ -23,9 +23,8 @@ from streambus_storage._manifest.format import (
 from streambus_storage._manifest.version import TableMeta
 from streambus_storage._sstable.cache import BlockCache
 from streambus_storage._sstable.data_block import MISSING, RawValue
-from streambus_storage._sstable.piece import Piece
 from streambus_storage._sstable.reader import Table
-from streambus_storage._sstable.writer import TableWriter
+from streambus_storage._sstable.writer import Piece, TableWriter
 from streambus_storage._wal.format import (
     WAL_HEADER_BYTES,
     WalRecord,

@@ -15,7 +15,7 @@ from streambus_client import Admin, Consumer, Producer, TopicPartition
 from streambus_protocol import ErrorCode, ReplicaDigestRequest
 from tests.broker.raw import RawClient
 from tests.cluster.conftest import running_cluster
-from tests.storage.test_scrubbing import flip
+from tests.storage.maintenance.test_scrub import flip
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:

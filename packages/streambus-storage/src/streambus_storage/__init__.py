@@ -32,7 +32,6 @@ from streambus_storage._options import (
     KeyPartitioner,
     Options,
 )
-from streambus_storage._read.estimate import Estimate
 from streambus_storage._sstable.block import CodecMissingError
 from streambus_storage._sstable.reader import ValueLocation
 from streambus_storage._version import __version__
@@ -63,8 +62,7 @@ if TYPE_CHECKING:
     from streambus_storage._api.aio import AsyncLSMTree
     from streambus_storage._api.snapshot import Snapshot
     from streambus_storage._api.transaction import Transaction
-    from streambus_storage._api.tree import LSMTree
-    from streambus_storage._api.tree_view import TreeView
+    from streambus_storage._api.tree import LSMTree, TreeView
     from streambus_storage._api.ttl import Expiring
     from streambus_storage._compaction.write_stall import Pressure
     from streambus_storage._env.locking import is_locked
@@ -75,12 +73,14 @@ if TYPE_CHECKING:
     from streambus_storage._maintenance.verify import Problem, VerifyReport
     from streambus_storage._read.cursor import Cursor
     from streambus_storage._read.scan import Scan
+    from streambus_storage._read.view import Estimate
 else:
     # Opening a tree must not load rarely used modules, and a helper process needs no tree.
     _LOADED_AT_FIRST_USE = {
         "AsyncLSMTree": "_api.aio",
         "Cursor": "_read.cursor",
         "Damage": "_maintenance.scrub",
+        "Estimate": "_read.view",
         "Expiring": "_api.ttl",
         "LSMTree": "_api.tree",
         "LevelStats": "_maintenance.stats",
@@ -93,7 +93,7 @@ else:
         "Snapshot": "_api.snapshot",
         "Transaction": "_api.transaction",
         "TreeStats": "_maintenance.stats",
-        "TreeView": "_api.tree_view",
+        "TreeView": "_api.tree",
         "VerifyReport": "_maintenance.verify",
         "destroy": "_maintenance.destroy",
         "is_locked": "_env.locking",

@@ -1,0 +1,1 @@
+"""The public classes: the tree, views, snapshots, transactions, TTL and asyncio support."""

@@ -18,30 +18,29 @@ from typing import TYPE_CHECKING, Any, NoReturn, overload
 from streambus_storage._api.mapping import Mapping
 from streambus_storage._api.snapshot import Snapshot
 from streambus_storage._api.transaction import Transaction, Work
-from streambus_storage._api.tree_view import TreeView
 from streambus_storage._batch import WriteBatch
 from streambus_storage._compat import TreeAliases
-from streambus_storage._engine.closing import release_files
 from streambus_storage._engine.durable import Durable
-from streambus_storage._engine.edge import Undecided, edges_of_memtables, edges_of_tables, nearest
-from streambus_storage._engine.engine import Engine
+from streambus_storage._engine.engine import Engine, release_files
 from streambus_storage._engine.recovery import open_store
-from streambus_storage._engine.short_scan import FEW_ENTRIES_MAX, few_entries
+from streambus_storage._engine.short_scan import (
+    FEW_ENTRIES_MAX,
+    Undecided,
+    edges_of_memtables,
+    edges_of_tables,
+    few_entries,
+    nearest,
+)
 from streambus_storage._env import finalizers
 from streambus_storage._env.directories import as_path
 from streambus_storage._env.filesystem import check_platform
 from streambus_storage._keys import UNCHECKED_BYTES_MAX, as_key, as_range, as_value
 from streambus_storage._maintenance.scrub import Damage, Scrubbed, locate_damage, scrub_store
 from streambus_storage._options import KEY_BYTES_MAX, Options
-from streambus_storage._read.prefixes import Divisible
+from streambus_storage._read.prefixes import Divisible, prefixed_key
 from streambus_storage._read.scan import Capture, Scan, ShortScan
 from streambus_storage._sstable.reader import Pending, ValueLocation
-from streambus_storage.errors import (
-    ClosedError,
-    ConflictError,
-    InvalidTypeError,
-    StorageError,
-)
+from streambus_storage.errors import ClosedError, ConflictError, InvalidTypeError, StorageError
 
 if TYPE_CHECKING:
     import os
@@ -61,7 +60,7 @@ if TYPE_CHECKING:
     T = TypeVar("T")
 
 
-class LSMTree(Mapping, Divisible[TreeView], Durable, TreeAliases):
+class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
     """An ordered map from bytes to bytes on disk. Open it with `LSMTree.open`.
 
     Thread-safe: all methods may be called from any thread. After a fork, the child's copy is
@@ -553,3 +552,80 @@ class LSMTree(Mapping, Divisible[TreeView], Durable, TreeAliases):
             StorageIOError: The manifest could not be written at the end; closed all the same.
         """
         self._engine.close()
+
+
+class TreeView(Mapping, Divisible["TreeView"]):
+    """The keys of a tree under one prefix, without it. Made by `LSMTree.prefixed` and `named`.
+
+    It holds nothing of its own, and need not be closed. Batches, transactions and snapshots over
+    several views are those of the tree, whose parts have the same names.
+
+    Attributes:
+        tree: The whole.
+    """
+
+    __slots__ = ("_prefix", "tree")
+
+    def __init__(self, tree: LSMTree, prefix: bytes) -> None:
+        """Use `LSMTree.prefixed` or `LSMTree.named`."""
+        self.tree = tree
+        self._prefix = prefix
+
+    def __repr__(self) -> str:
+        return f"<TreeView {self._prefix!r} of {self.tree!r}>"
+
+    def prefixed(self, prefix: Buffer) -> TreeView:
+        """Return a view of a part of this view."""
+        return TreeView(self.tree, prefixed_key(self._prefix, prefix))
+
+    def put(self, key: Buffer, value: Buffer, *, sync: bool = False) -> int:
+        """Store ``value`` under ``key``; see `LSMTree.put`."""
+        return self.tree.put(prefixed_key(self._prefix, key), value, sync=sync)
+
+    def delete(self, key: Buffer, *, sync: bool = False) -> int:
+        """Remove ``key``, whether it is there or not; see `LSMTree.delete`."""
+        return self.tree.delete(prefixed_key(self._prefix, key), sync=sync)
+
+    def delete_range(self, start: Buffer | None, stop: Buffer | None, *, sync: bool = False) -> int:
+        """Remove the keys of a range; ``(None, None)`` empties the view, in one step."""
+        batch = WriteBatch()
+        batch.prefixed(self._prefix).delete_range(start, stop)
+        return self.tree.write(batch, sync=sync)
+
+    @contextlib.contextmanager
+    def batch(self, *, sync: bool = False) -> Iterator[WriteBatch]:
+        """Collect operations, and write them at the end of the block; see `LSMTree.batch`."""
+        with self.tree.batch(sync=sync) as batch:
+            yield batch.prefixed(self._prefix)
+
+    def snapshot(self) -> Snapshot:
+        """Return this part as it is now; see `LSMTree.snapshot`."""
+        with self.tree.snapshot() as whole:
+            return whole.prefixed(self._prefix)
+
+    def transaction(self, *, sync: bool = False) -> Transaction:
+        """Begin a transaction on this part; see `LSMTree.transaction`."""
+        return self.tree.transaction(sync=sync).prefixed(self._prefix)
+
+    def transact(
+        self, work: Callable[[Transaction], T], *, sync: bool = False, attempts_max: int = 100
+    ) -> T:
+        """Call ``work`` with a transaction on this part, and commit; see `LSMTree.transact`."""
+        return self.tree.transact(
+            lambda whole: work(whole.prefixed(self._prefix)), sync=sync, attempts_max=attempts_max
+        )
+
+    def _set(self, key: Buffer, value: Buffer | None) -> None:
+        if value is None:
+            self.delete(key)
+        else:
+            self.put(key, value)
+
+    def _find(self, key: bytes) -> Any:
+        return self.tree._find(key)
+
+    def _scan(self, low: bytes, high: bytes, shape: Shape) -> Scan[Any]:
+        return self.tree._scan(low, high, shape)
+
+    def _capture(self, low: bytes, high: bytes) -> Capture:
+        return self.tree._capture(low, high)

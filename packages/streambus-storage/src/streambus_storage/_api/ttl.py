@@ -28,8 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from typing import TypeGuard
 
-    from streambus_storage._api.tree import LSMTree
-    from streambus_storage._api.tree_view import TreeView
+    from streambus_storage._api.tree import LSMTree, TreeView
     from streambus_storage._env.filesystem import Buffer
     from streambus_storage._read.scan import Pair
 

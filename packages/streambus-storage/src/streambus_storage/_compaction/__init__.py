@@ -1,0 +1,1 @@
+"""Compaction picking, flush and compaction jobs, and write stalls."""

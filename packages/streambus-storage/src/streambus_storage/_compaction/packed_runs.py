@@ -5,7 +5,7 @@ Every `RUN_KEYS` writes are sorted and packed again, in chunks. The merge then d
 when it reaches it. A whole memtable of decoded entries takes twice the memory, and sorting it
 misses the cache several times for each entry.
 
-Range deletes and large values are left to `MemTable`; tests/storage/test_packed_runs.py holds both
+Range deletes and large values are left to `MemTable`; tests/storage/compaction/test_packed_runs.py holds both
 to one result.
 """
 

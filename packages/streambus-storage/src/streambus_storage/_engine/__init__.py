@@ -1,0 +1,1 @@
+"""The running tree: write path, recovery, flush, compaction worker and shared state."""

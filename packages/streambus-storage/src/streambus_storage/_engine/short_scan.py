@@ -2,7 +2,7 @@
 
 Every source gives its nearest ``count`` entries, so the nearest ``count`` of them all are right.
 Memtables are read under the write lock, and tables never change. Range deletes, many deleted keys
-and large values are left to the general scan; tests/storage/test_few.py holds both to one result.
+and large values are left to the general scan; tests/storage/engine/test_short_scan.py holds both to one result.
 """
 
 from __future__ import annotations
@@ -10,18 +10,24 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, Any
 
-from streambus_storage._engine.edge import Undecided
 from streambus_storage._merge import PlainSlice
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
     from streambus_storage._engine.store import Store
+    from streambus_storage._memtable.memtable import MemTable
     from streambus_storage._merge import Slice
     from streambus_storage._read.view import Tables
+    from streambus_storage._sstable.reader import Table
 
 FEW_ENTRIES_MAX = 128
 """Longer scans read on demand, because their reader may stop early."""
 
 _PLAIN = frozenset([bytes])
+
+Found = tuple[bytes, Any]
+"""A key with its stored value: bytes, a place, or None for a deleted one."""
 
 
 def few_entries(
@@ -147,3 +153,78 @@ def _of_tables(tables: Tables, low: bytes, high: bytes, count: int, reverse: boo
                 if not left:
                     break
     return parts
+
+
+class Undecided(Exception):  # noqa: N818 - not an error: the caller scans then
+    """Raised where only a scan can tell."""
+
+
+def edges_of_memtables(
+    memtables: Sequence[MemTable], low: bytes, high: bytes, *, last: bool
+) -> list[Found]:
+    """Return the first (or last) entry in [low, high) of each memtable, in their order.
+
+    Call under the write lock.
+
+    Raises:
+        Undecided: There are range deletes.
+    """
+    found: list[Found] = []
+    for memtable in memtables:
+        if memtable.intervals:
+            raise Undecided
+        if not memtable.entries:
+            continue
+        order = memtable.order
+        keys = order.some(order.moment(), low, high, 1, reverse=last)
+        if keys:
+            found.append((keys[0], memtable.newest(keys[0])[1]))
+    return found
+
+
+def edges_of_tables(tables: Tables, low: bytes, high: bytes, *, last: bool) -> Iterator[Found]:
+    """Yield the first (or last) entry in [low, high) of each sorted sequence, newest first.
+
+    Raises:
+        Undecided: There are range deletes in a table that is asked.
+        CorruptionError, StorageIOError: A table cannot be read.
+    """
+    for table in tables.level0:
+        if table.lower < high and low < table.upper:
+            yield from _edge_of_table(tables, table, low, high, last=last)
+    for uppers, row in tables.levels:
+        # Its first key is the table's lower bound, its last one just below the upper.
+        at = bisect_right(uppers, low)
+        if last:
+            at = max(at, bisect_left(row, high, at, key=_lower) - 1)
+        if at < len(row) and row[at].lower < high:
+            yield from _edge_of_table(tables, row[at], low, high, last=last)
+
+
+def _lower(table: Table) -> bytes:
+    return table.lower
+
+
+def _edge_of_table(
+    tables: Tables, table: Table, low: bytes, high: bytes, *, last: bool
+) -> Iterator[Found]:
+    if table.number in tables.holes:
+        raise Undecided
+    found = table.edge(low, high, last=last)
+    if found is not None:
+        yield found
+
+
+def nearest(found: list[Found], *, last: bool) -> tuple[bytes, bytes] | None:
+    """Return the least (or greatest) key's entry; of equal keys the first, which is the newest.
+
+    Raises:
+        Undecided: That entry is not a value that can be handed out.
+    """
+    best: Found | None = None
+    for entry in found:
+        if best is None or (entry[0] > best[0] if last else entry[0] < best[0]):
+            best = entry
+    if best is not None and type(best[1]) is not bytes:
+        raise Undecided
+    return best

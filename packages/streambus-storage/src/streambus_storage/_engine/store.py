@@ -25,7 +25,6 @@ from weakref import WeakValueDictionary
 
 from streambus_storage._compaction.write_stall import FREE, Dues, Pressure, is_overfull, measure
 from streambus_storage._engine.conflicts import History
-from streambus_storage._engine.counters import Counters
 from streambus_storage._env.deferred_free import Remains
 from streambus_storage._env.filenames import CURRENT, manifest_path, segment_path, table_path
 from streambus_storage._env.filesystem import RealAppendFile
@@ -68,6 +67,27 @@ UNFINISHED = StorageError("a write that is in the log was interrupted, and could
 
 CLOSING_SHARE = 8
 """A tree is flushed when it is closed, if this share of a memtable or more waits for that."""
+
+
+@dataclass(slots=True, eq=False, repr=False)
+class Counters:
+    """The counters of a running tree. Each counter is updated under its caller's lock."""
+
+    user_bytes: int = 0
+    log_bytes: int = 0
+    flush_bytes: int = 0
+    compaction_bytes: int = 0
+    compaction_read_bytes: int = 0
+    flushes: int = 0
+    merges: int = 0
+    moves: int = 0
+    dropped_tables: int = 0
+    stalls: int = 0
+    stall_seconds: float = 0.0
+    stall_seconds_longest: float = 0.0
+    slowdowns: int = 0
+    slowdown_seconds: float = 0.0
+    filtered_entries: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,1 @@
+"""Operating system interfaces: files, locks, threads, clocks and process lifecycle."""

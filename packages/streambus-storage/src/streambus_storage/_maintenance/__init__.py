@@ -1,0 +1,1 @@
+"""Maintenance operations: checkpoint, bulk load, verify, scrub, repair, destroy, statistics."""

@@ -1,0 +1,1 @@
+"""Memtables: recent writes and range tombstones, held in memory until they are flushed."""

@@ -1,0 +1,1 @@
+"""The read path: consistent views, scans, cursors and key prefixes."""

@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from typing import TypeVar
 
     from streambus_storage._env.filesystem import Buffer
-    from streambus_storage._read.estimate import Estimate
     from streambus_storage._read.scan import Capture, Pair
+    from streambus_storage._read.view import Estimate
 
     T = TypeVar("T")
 

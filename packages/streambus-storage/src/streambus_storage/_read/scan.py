@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from streambus_storage._merge import Source
-    from streambus_storage._read.estimate import Estimate
+    from streambus_storage._read.view import Estimate
 
 Pair = tuple[bytes, bytes]
 

@@ -7,16 +7,19 @@ and the range deletes of then. A reference to either keeps its tables' files ali
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from streambus_storage._memtable.memtables import MemView, merged
+from streambus_storage._memtable.memtable import MemView, merged
 from streambus_storage._memtable.range_tombstones import Range, flatten, inside, union, visible
 from streambus_storage._merge import Slice, Source
 from streambus_storage._options import LEVELS
-from streambus_storage._read.estimate import Estimate, estimate
 from streambus_storage._sstable.data_block import MISSING, Missing
 from streambus_storage._sstable.reader import Pending, Table
+
+if TYPE_CHECKING:
+    from streambus_storage._memtable.key_order import Moment
+    from streambus_storage._memtable.memtable import MemTable
 
 SPARE_ENTRIES = 2
 """Where several sources share a read, each returns this many entries beyond its share."""
@@ -27,6 +30,8 @@ if TYPE_CHECKING:
     from streambus_storage._manifest.version import TableMeta, Version
     from streambus_storage._memtable.memtable import MemTable
     from streambus_storage._sstable.data_block import StoredValue
+
+KEYS_AT_ONCE = 1024
 
 
 class Reading(NamedTuple):
@@ -263,3 +268,51 @@ class View:
 def resolve(value: Any) -> Any:
     """Return a value of a slice, read from its table if that is still pending."""
     return value.read() if type(value) is Pending else value
+
+
+class Estimate(NamedTuple):
+    """The size of a range, to within some blocks. Overwritten versions count until they are merged.
+
+    Attributes:
+        entries: Number of keys.
+        bytes: Size of keys and values as they are stored.
+    """
+
+    entries: int
+    bytes: int
+
+
+def estimate(view: View, low: bytes, high: bytes) -> Estimate:
+    """Return the size of [low, high) in a view.
+
+    Raises:
+        CorruptionError, StorageIOError: The index of a table cannot be read.
+    """
+    if low >= high:
+        return Estimate(0, 0)
+    parts = [_in_memtable(each.memtable, each.moment, low, high) for each in view.memtables]
+    parts += [
+        _in_table(table, low, high)
+        for table in view.tables.by_number.values()
+        if table.lower < high and low < table.upper
+    ]
+    return Estimate(sum(part.entries for part in parts), sum(part.bytes for part in parts))
+
+
+def _in_memtable(memtable: MemTable, moment: Moment, low: bytes, high: bytes) -> Estimate:
+    keys = sum(map(len, memtable.order.slices(moment, low, high, KEYS_AT_ONCE)))
+    share = keys / max(1, len(memtable.entries))
+    return Estimate(keys, int(memtable.user_bytes * share))
+
+
+def _in_table(table: Table, low: bytes, high: bytes) -> Estimate:
+    meta = table.meta
+    alive = meta.entries - meta.tombstones
+    if low <= table.lower and table.upper <= high:
+        return Estimate(alive, meta.weight)
+    index = table.index()
+    first, last = bisect_left(index.last_keys, low), bisect_left(index.last_keys, high)
+    # A range ends somewhere within its last block: half of it, as a rule.
+    inside = sum(index.counts[first:last]) + sum(index.counts[last : last + 1]) // 2
+    share = inside / meta.entries
+    return Estimate(int(alive * share), int(meta.weight * share))

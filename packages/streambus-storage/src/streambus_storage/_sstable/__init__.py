@@ -1,0 +1,1 @@
+"""Sorted table files (SSTables): format, reader, writer, Bloom filters and block cache."""

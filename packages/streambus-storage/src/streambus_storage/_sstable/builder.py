@@ -10,8 +10,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Any
 
-from streambus_storage._sstable.piece import Piece
-from streambus_storage._sstable.writer import TableWriter
+from streambus_storage._sstable.writer import Piece, TableWriter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

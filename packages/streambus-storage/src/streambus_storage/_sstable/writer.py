@@ -9,6 +9,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left
 from itertools import accumulate
+from operator import add
 from typing import TYPE_CHECKING, Any
 
 import msgpack
@@ -20,11 +21,10 @@ from streambus_storage._sstable.block import CODECS, seal
 from streambus_storage._sstable.bloom import build_slices, hash_key
 from streambus_storage._sstable.data_block import SHORT_BYTES, encode_entries, marks_of, short_ends
 from streambus_storage._sstable.format import Footer, encode_footer
-from streambus_storage._sstable.piece import Piece, longest, running_totals
 from streambus_storage._value_log import InLog
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from streambus_storage._env.filesystem import AppendFile, Buffer, FileSystem
     from streambus_storage._options import Options
@@ -39,6 +39,63 @@ WRITE_BYTES = 1 << 20
 A write ten times as large is not interrupted before the scheduler's next tick, 4 ms away perhaps.
 An event loop that has to share the core waits for it.
 """
+
+
+class Piece:
+    """Ascending entries; see `TableWriter.extend`.
+
+    Attributes:
+        keys: Ascending.
+        values: Beside the keys.
+        key_sizes: The length of each key.
+        value_sizes: The length of each value; 0 for a delete.
+        has_deletes: A value may be None.
+    """
+
+    __slots__ = ("has_deletes", "key_sizes", "keys", "value_sizes", "values")
+
+    def __init__(self, keys: list[bytes], values: list[Any]) -> None:
+        self.keys = keys
+        self.values = values
+        self.key_sizes = list(map(len, keys))
+        try:
+            self.value_sizes, self.has_deletes = list(map(len, values)), False
+        except TypeError:  # looking for None first would cost as much as the lengths
+            self.value_sizes = [0 if value is None else len(value) for value in values]
+            self.has_deletes = True
+
+    @property
+    def size_bytes(self) -> int:
+        """Length of all keys and values."""
+        return sum(self.key_sizes) + sum(self.value_sizes)
+
+    def extend(self, other: Piece) -> None:
+        """Append greater entries."""
+        self.keys += other.keys
+        self.values += other.values
+        self.key_sizes += other.key_sizes
+        self.value_sizes += other.value_sizes
+        self.has_deletes |= other.has_deletes
+
+
+def longest(sizes: list[int]) -> int:
+    """Return the greatest of at least one length."""
+    return sizes[0] if _are_equal(sizes) else max(sizes)
+
+
+def running_totals(key_sizes: list[int], value_sizes: list[int]) -> Sequence[int]:
+    """Return the length of all keys and values up to each entry, of which there is at least one.
+
+    Entries of a fixed width need no additions: they give a range.
+    """
+    width = key_sizes[0] + value_sizes[0]
+    if width and _are_equal(key_sizes) and _are_equal(value_sizes):
+        return range(width, width * len(key_sizes) + 1, width)
+    return list(accumulate(map(add, key_sizes, value_sizes)))
+
+
+def _are_equal(sizes: list[int]) -> bool:
+    return sizes == sizes[:1] * len(sizes)  # ends at the first that differs
 
 
 class TableWriter:

@@ -1,0 +1,1 @@
+"""The write-ahead log (WAL): format, writer, group commit, replay and salvage."""

@@ -22,7 +22,7 @@ from streambus_storage._sstable.data_block import (
     marks_of,
     short_ends,
 )
-from streambus_storage._sstable.piece import longest, running_totals
+from streambus_storage._sstable.writer import longest, running_totals
 
 keys = st.binary(max_size=3) | st.sampled_from([b"k" * size for size in (255, 256, 65_535)])
 stored = st.one_of(

@@ -19,7 +19,7 @@ from streambus_storage import (
     WriteBatch,
     WriteStallError,
 )
-from streambus_storage._api.loops import Bell
+from streambus_storage._api.aio import Bell
 from streambus_storage.testing import SimulatedWorld
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from streambus_storage import (
 )
 from streambus_storage._compaction.write_stall import STANDING
 from streambus_storage.testing import SimulatedWorld
-from streambus_storage.testing._handles import SimulatedAppendFile
+from streambus_storage.testing._disk import SimulatedAppendFile
 from tests.storage.scenarios.disk import contents, new_world, open_tree, rebuilt, tables
 
 if TYPE_CHECKING:

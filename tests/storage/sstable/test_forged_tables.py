@@ -12,8 +12,7 @@ from streambus_storage._env.filenames import table_path
 from streambus_storage._manifest.format import ManifestEdit, ManifestState
 from streambus_storage._manifest.manifest import Manifest
 from streambus_storage._manifest.version import VersionEdit
-from streambus_storage._sstable.piece import Piece
-from streambus_storage._sstable.writer import TableWriter
+from streambus_storage._sstable.writer import Piece, TableWriter
 from tests.storage.scenarios.disk import SMALL, new_world, open_tree, tables
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ import errno
 import pytest
 
 from streambus_storage import StorageIOError, repair
+from tests.storage.maintenance.test_repair import written
 from tests.storage.scenarios.disk import PATH, SMALL, contents, manifests, tables
-from tests.storage.test_repair import written
 
 
 @pytest.mark.parametrize("name", [".sst", ".wal", "MANIFEST"])

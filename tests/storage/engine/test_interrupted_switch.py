@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_storage import LSMTree, Options, TreeFailedError, repair
+from tests.storage.engine.test_interruptions import Interrupted, interrupted_at
 from tests.storage.scenarios.disk import PATH, SMALL, contents, new_world, open_tree, rebuilt
-from tests.storage.test_interruptions import Interrupted, interrupted_at
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -7,8 +7,7 @@ from functools import partial
 
 import pytest
 
-from streambus_storage._memtable.memtable import MemTable
-from streambus_storage._memtable.memtables import MemView, merged
+from streambus_storage._memtable.memtable import MemTable, MemView, merged
 from streambus_storage._merge import Slice, Source, merge
 
 

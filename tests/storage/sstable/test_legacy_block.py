@@ -16,7 +16,7 @@ from streambus_storage._sstable.data_block import Packed
 from streambus_storage._sstable.format import Footer, encode_footer
 from streambus_storage._sstable.legacy_block import columns_to_rows
 
-VECTOR = json.loads((Path(__file__).parents[2] / "docs/formats/vectors/sstable.json").read_text())
+VECTOR = json.loads((Path(__file__).parents[3] / "docs/formats/vectors/sstable.json").read_text())
 
 
 def tree_of(directory, table, entries):

@@ -7,8 +7,8 @@ from itertools import count
 import pytest
 
 from streambus_storage import InvalidArgumentError, WriteBatch
+from tests.storage.engine.test_interruptions import interrupted_at
 from tests.storage.scenarios.disk import contents, new_world, open_tree
-from tests.storage.test_interruptions import interrupted_at
 
 
 def test_batch_with_a_key_that_lacks_its_value_is_refused() -> None:
