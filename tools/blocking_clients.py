@@ -13,17 +13,7 @@ from pathlib import Path
 import streambus_client
 
 HOME = Path(streambus_client.__file__).parent
-NAMES = (
-    "_producer",
-    "_consumer",
-    "_user_admin",
-    "_transaction_admin",
-    "_schema_admin",
-    "_backup_admin",
-    "_link_admin",
-    "_admin",
-    "_importer",
-)
+NAMES = ("_producer", "_consumer", "_admin", "_importer")
 
 TITLE = " its options, its methods and their docstrings."
 NOTE = f"""{TITLE}

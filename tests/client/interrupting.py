@@ -88,7 +88,7 @@ def interrupted(
         path = frame.f_code.co_filename
         if place or not path.startswith(_HOME):
             return None
-        if path.endswith("_polled.py"):  # the program's own loop over records that it has received
+        if path.endswith("polled.py"):  # the program's own loop over records that it has received
             return None
         if event == "line" and frame.f_lineno not in _quiet_lines(path):
             left -= 1

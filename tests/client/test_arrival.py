@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from streambus_client._network.arrival import Arrival
-from streambus_client._network.connection import ConnectionCore
+from streambus_client._network.connection import Arrival, ConnectionCore
 from streambus_protocol import encode_frame
 
 

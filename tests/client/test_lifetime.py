@@ -199,7 +199,7 @@ def test_a_program_that_ends_says_how_many_records_it_lost(broker_process: Broke
     topic = broker_process.new_topic()
     program = (
         "import os, signal, sys; from streambus_client import Producer\n"
-        "from streambus_client._blocking import _lifetime; _lifetime.EXIT_S = 0.5\n"
+        "from streambus_client._blocking import _finalizers; _finalizers.EXIT_S = 0.5\n"
         "p = Producer(sys.argv[1], acks=1); p.send(sys.argv[2], b'')\n"
         "os.kill(int(sys.argv[3]), signal.SIGSTOP)\n"
         "for n in range(7): p.submit(sys.argv[2], b'')"

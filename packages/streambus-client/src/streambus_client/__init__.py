@@ -51,7 +51,6 @@ if TYPE_CHECKING:
     from streambus_client._blocking._importer import Importer
     from streambus_client._blocking._producer import Producer
     from streambus_client._blocking._transactions import Transaction
-    from streambus_client._circuit import BrokerCircuit
     from streambus_client._cli._json_records import record_as_json
     from streambus_client._cli._places import parse_time
     from streambus_client._group.options import ConsumerHealth, Retry
@@ -59,6 +58,7 @@ if TYPE_CHECKING:
     from streambus_client._health.report import ClusterFacts, ClusterHealth, HealthProblem
     from streambus_client._security import Security
     from streambus_client._types import (
+        BrokerCircuit,
         BrokerHealth,
         BrokerInfo,
         ClientHealth,
@@ -164,7 +164,7 @@ _HOMES = {
     "TransactionInfo": "streambus_client._admin.transactions",
     "Transaction": "streambus_client._blocking._transactions",
     "AsyncSendManyFuture": "streambus_client._aio._futures",
-    "BrokerCircuit": "streambus_client._circuit",
+    "BrokerCircuit": "streambus_client._types",
     "BackupStatus": "streambus_client._admin.backup",
     "BrokerHealth": "streambus_client._types",
     "BrokerInfo": "streambus_client._types",

@@ -7,38 +7,20 @@ it is *half open*: one connection is tried, and an answer closes the circuit.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING
+
+from streambus_client._types import BrokerCircuit
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_client._addresses import Address
     from streambus_client._backoff import Backoff
+    from streambus_client._types import CircuitState
 
 FAILURES_MAX = 3
 TRIAL_S = 1.0
 """A trial without a result after this time was interrupted or is slow; another may begin."""
-
-CircuitState: TypeAlias = Literal["closed", "open", "half_open"]
-
-
-class BrokerCircuit(NamedTuple):
-    """The state of the circuit breaker for a broker that has failed.
-
-    Attributes:
-        address: the broker's address, as ``host:port``.
-        state: ``closed`` (requests go there), ``open`` (it is left alone), or ``half_open`` (the
-            next connection is a trial).
-        failures: the number of consecutive failures.
-        reason: the reason for the last failure.
-        retry_in_s: seconds until the next trial; 0 where it may come now.
-    """
-
-    address: str
-    state: CircuitState
-    failures: int
-    reason: str
-    retry_in_s: float
 
 
 class _Circuit:

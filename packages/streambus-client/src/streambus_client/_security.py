@@ -180,8 +180,8 @@ class Security:
             from streambus_protocol.sasl import OAUTHBEARER, write_bearer
 
             token = _fetch(self.token) if callable(self.token) else _value(self.token)
-            answer = yield AuthenticateRequest(OAUTHBEARER, write_bearer(token))
-            return answer.session_ms
+            response = yield AuthenticateRequest(OAUTHBEARER, write_bearer(token))
+            return response.session_ms
         from streambus_protocol.sasl import PLUS, SCRAM_SHA_256, SaslError, ScramClient
         from streambus_protocol.sasl import end_point_of as binding_of
 
@@ -193,10 +193,10 @@ class Security:
             )
         mechanism, nonce = SCRAM_SHA_256 + PLUS, secrets.token_hex(_NONCE_BYTES)
         client = ScramClient(mechanism, self.user, _value(self.password), nonce, end_point)
-        answer = yield AuthenticateRequest(mechanism, client.first())
-        answer = yield AuthenticateRequest(mechanism, client.final(answer.data))
-        client.check(answer.data)
-        return answer.session_ms
+        response = yield AuthenticateRequest(mechanism, client.first())
+        response = yield AuthenticateRequest(mechanism, client.final(response.data))
+        client.check(response.data)
+        return response.session_ms
 
 
 class TlsFiles:

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
 
 if TYPE_CHECKING:
-    from streambus_client._circuit import BrokerCircuit, CircuitState
     from streambus_client._waits import Waiting
 
 Headers = Sequence[tuple[str, bytes | None]] | Mapping[str, bytes | None]
@@ -160,6 +159,28 @@ class BrokerHealth:
     components: tuple[ComponentStatus, ...]
     circuit: CircuitState = "closed"
     release: str = ""
+
+
+CircuitState: TypeAlias = Literal["closed", "open", "half_open"]
+
+
+class BrokerCircuit(NamedTuple):
+    """The state of the circuit breaker for a broker that has failed.
+
+    Attributes:
+        address: the broker's address, as ``host:port``.
+        state: ``closed`` (requests go there), ``open`` (it is left alone), or ``half_open`` (the
+            next connection is a trial).
+        failures: the number of consecutive failures.
+        reason: the reason for the last failure.
+        retry_in_s: seconds until the next trial; 0 where it may come now.
+    """
+
+    address: str
+    state: CircuitState
+    failures: int
+    reason: str
+    retry_in_s: float
 
 
 @dataclass(frozen=True, slots=True)

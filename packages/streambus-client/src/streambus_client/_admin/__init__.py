@@ -1,0 +1,1 @@
+"""Admin operations, without I/O: topics, groups, users, links, backup and the cluster."""

@@ -38,11 +38,11 @@ def read_audit(session: Session, last: int, deadline: float) -> Operation[list[d
     for _, address in sorted(session.cluster.brokers.items()):
         start, reader = -last, AuditReader()
         while True:
-            answer = yield from _piece(session, address, start, deadline)
-            found += reader.read(answer.lines)
-            if not answer.lines:
+            response = yield from _piece(session, address, start, deadline)
+            found += reader.read(response.lines)
+            if not response.lines:
                 break
-            start = answer.next
+            start = response.next
     return sorted(found, key=lambda entry: str(entry.get("time")))[-last:]
 
 
@@ -53,19 +53,19 @@ def verify_audit(session: Session, deadline: float) -> Operation[tuple[AuditChec
     yield from refresh(session, (), deadline)
     brokers = dict(sorted(session.cluster.brokers.items()))
     for address in brokers.values():  # ask for the remembered entries first: logs only grow
-        answer = yield from _piece(session, address, 1, deadline)
-        for head in answer.heads:
+        response = yield from _piece(session, address, 1, deadline)
+        for head in response.heads:
             heads[head.broker_id] = max(head, heads.get(head.broker_id, head))
     for broker_id, address in brokers.items():
         reader, start, count = AuditReader(), 1, 0
         if broker_id in heads:
             reader.expect(heads.pop(broker_id))
         while True:
-            answer = yield from _piece(session, address, start, deadline)
-            count += sum(1 for _ in reader.read(answer.lines))
-            if not answer.lines:
+            response = yield from _piece(session, address, start, deadline)
+            count += sum(1 for _ in reader.read(response.lines))
+            if not response.lines:
                 break
-            start = answer.next
+            start = response.next
         checks.append(AuditCheck(broker_id, count, tuple(reader.finish())))
     away = "it is away, and its log with it: check the files when it is back"
     checks += [AuditCheck(broker_id, 0, (away,)) for broker_id in heads]
@@ -80,14 +80,14 @@ def _piece(
     while True:
         try:
             request = ReadAuditRequest(start, _PIECE_BYTES)
-            answer: ReadAuditResponse = yield Call(
+            response: ReadAuditResponse = yield Call(
                 address, request, session.options.request_timeout_s
             )
-            if answer.error:
-                raise error_for(answer.error, str(address), answer.detail or "")
+            if response.error:
+                raise error_for(response.error, str(address), response.detail or "")
         except ClientError as error:
             if not error.retriable or session.clock() >= deadline:
                 raise
             yield Pause(backoff.next_wait_s())
         else:
-            return answer
+            return response

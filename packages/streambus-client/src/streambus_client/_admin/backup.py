@@ -64,19 +64,19 @@ def alter_backup(
         _limit("keep_ms", keep_ms),
         _limit("throttle_bytes_per_s", throttle_bytes_per_s),
     )
-    answer = yield from at_controller(session, request, "the backup", _code, deadline)
-    is_told = answer.last_ms >= 0 and answer.exact_ms != _UNTOLD
+    response = yield from at_controller(session, request, "the backup", _code, deadline)
+    is_told = response.last_ms >= 0 and response.exact_ms != _UNTOLD
     return BackupStatus(
-        answer.url,
-        _known(answer.keep_ms),
-        _known(answer.first_ms),
-        _known(answer.last_ms),
-        _known(answer.verified_ms),
-        answer.problem,
-        {each.topic: _known(each.behind_records) for each in answer.topics},
-        _known(answer.restored_ms),
-        _known(answer.exact_ms),
-        answer.exact_ms == answer.last_ms if is_told else None,
+        response.url,
+        _known(response.keep_ms),
+        _known(response.first_ms),
+        _known(response.last_ms),
+        _known(response.verified_ms),
+        response.problem,
+        {each.topic: _known(each.behind_records) for each in response.topics},
+        _known(response.restored_ms),
+        _known(response.exact_ms),
+        response.exact_ms == response.last_ms if is_told else None,
     )
 
 
@@ -98,5 +98,5 @@ def _known(number: int) -> int | None:
     return None if number < 0 else number
 
 
-def _code(answer: Any) -> tuple[int, str | None]:
-    return answer.error, answer.detail
+def _code(response: Any) -> tuple[int, str | None]:
+    return response.error, response.detail

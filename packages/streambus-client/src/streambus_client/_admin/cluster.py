@@ -129,25 +129,25 @@ class Election:
     warnings: tuple[str, ...]
 
 
-def _code(answer: Any) -> tuple[int, str | None]:
-    return answer.error, answer.detail
+def _code(response: Any) -> tuple[int, str | None]:
+    return response.error, response.detail
 
 
 def describe_cluster(session: Session, deadline: float) -> Operation[ClusterDescription]:
     """Members, and partitions that need attention."""
     request = DescribeClusterRequest()
-    answer = yield from at_controller(
+    response = yield from at_controller(
         session, request, "the cluster", _code, deadline, repeatable=True
     )
     return ClusterDescription(
-        answer.cluster_id,
-        answer.controller,
-        answer.term,
-        answer.applied,
-        tuple(ClusterMember(*member) for member in answer.members),
-        answer.partitions,
-        tuple(PartitionTrouble(*trouble) for trouble in answer.trouble),
-        answer.level,
+        response.cluster_id,
+        response.controller,
+        response.term,
+        response.applied,
+        tuple(ClusterMember(*member) for member in response.members),
+        response.partitions,
+        tuple(PartitionTrouble(*trouble) for trouble in response.trouble),
+        response.level,
     )
 
 
@@ -205,5 +205,5 @@ def elect_leaders(
     if partitions is not None:
         chosen = tuple(NamedPartition(*where) for where in partitions_of(partitions))
     request = ElectLeadersRequest(chosen, flag_of("unclean", unclean))
-    answer = yield from at_controller(session, request, "the election", _code, deadline)
-    return Election(answer.elected, tuple(answer.warnings))
+    response = yield from at_controller(session, request, "the election", _code, deadline)
+    return Election(response.elected, tuple(response.warnings))

@@ -23,8 +23,8 @@ def alter_grants(
     request = AlterGrantsRequest(
         text_of("user", user), texts_of("add", add), texts_of("remove", remove)
     )
-    answer = yield from at_controller(session, request, "grants", _code, deadline)
-    return dict(answer.grants)
+    response = yield from at_controller(session, request, "grants", _code, deadline)
+    return dict(response.grants)
 
 
 def alter_quota(
@@ -32,8 +32,8 @@ def alter_quota(
 ) -> Operation[dict[str, dict[str, int]]]:
     """Change limits of a user, a role or everybody, and give all that there are."""
     request = AlterQuotaRequest(text_of("holder", holder), alteration_text(limits, "limits"))
-    answer = yield from at_controller(session, request, "quotas", _code, deadline)
-    return {name: dict(each) for name, each in answer.quotas.items()}
+    response = yield from at_controller(session, request, "quotas", _code, deadline)
+    return {name: dict(each) for name, each in response.quotas.items()}
 
 
 def revoke_certificates(session: Session, name: str, kind: str, deadline: float) -> Operation[None]:
@@ -44,5 +44,5 @@ def revoke_certificates(session: Session, name: str, kind: str, deadline: float)
     yield from at_controller(session, request, "certificates", _code, deadline)
 
 
-def _code(answer: Any) -> tuple[int, str | None]:
-    return answer.error, answer.detail
+def _code(response: Any) -> tuple[int, str | None]:
+    return response.error, response.detail

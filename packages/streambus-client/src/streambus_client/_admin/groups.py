@@ -182,13 +182,13 @@ def list_groups(session: Session, deadline: float) -> Operation[list[GroupListin
         ClientError: a coordinator could not be reached before the deadline.
     """
     request = DescribeGroupsRequest(None, details=False)
-    answers = yield from ask_coordinators(session, request, deadline)
+    responses = yield from ask_coordinators(session, request, deadline)
     found = {
         group.group: GroupListing(
             group.group, group.kind, _state(group), group.member_count, group.partition_count
         )
-        for answer in answers
-        for group in answer.groups
+        for response in responses
+        for group in response.groups
     }
     return [found[name] for name in sorted(found)]
 
@@ -201,7 +201,7 @@ def ask_coordinators(
     Raises:
         ClientError: one could not be reached before the deadline.
     """
-    answers = []
+    responses = []
     yield from refresh(session, None, deadline)  # naming the topic would create it
     asked: set[Address] = set()
     for number in range(session.cluster.partition_count(COORDINATION_TOPIC) or 0):
@@ -213,16 +213,16 @@ def ask_coordinators(
         backoff = session.backoff()
         while True:
             try:
-                answer = yield Call(address, request, session.options.request_timeout_s)
-                if answer.error:
-                    raise error_for(answer.error, str(address), answer.detail or "")
+                response = yield Call(address, request, session.options.request_timeout_s)
+                if response.error:
+                    raise error_for(response.error, str(address), response.detail or "")
                 break
             except ClientError as error:
                 if not error.retriable or session.clock() >= deadline:
                     raise
                 yield Pause(backoff.next_wait_s())
-        answers.append(answer)
-    return answers
+        responses.append(response)
+    return responses
 
 
 def describe_group(
@@ -379,12 +379,12 @@ def _timestamp_at(
     try:
         for _ in range(_SKIPPED_MARKERS_MAX):
             request = FetchRequest(0, 1, 1, (FetchPartition(*where, offset, -1, 1),))
-            answer = yield from at_leader(
+            response = yield from at_leader(
                 session, where, request, _fetched_code, deadline, repeatable=True
             )
-            if not answer.partitions[0].batches:
+            if not response.partitions[0].batches:
                 break
-            for header, view in iterate_batches(answer.partitions[0].batches):
+            for header, view in iterate_batches(response.partitions[0].batches):
                 if not header.flags & BatchFlags.CONTROL:
                     columns = decode_columns(view)
                     for place, time_ms in zip(columns.offsets, columns.timestamps_ms, strict=True):
@@ -396,16 +396,16 @@ def _timestamp_at(
     return None
 
 
-def _fetched_code(answer: FetchResponse) -> tuple[int, str | None]:
-    partition = answer.partitions[0]
+def _fetched_code(response: FetchResponse) -> tuple[int, str | None]:
+    partition = response.partitions[0]
     return partition.error, partition.detail
 
 
 def _described(session: Session, name: str, deadline: float) -> Operation[GroupDescription]:
     name = text_of("name", name)
     request = DescribeGroupsRequest((name,), details=True)
-    answer = yield from at_coordinator(session, name, request, deadline)
-    (group,) = answer.groups
+    response = yield from at_coordinator(session, name, request, deadline)
+    (group,) = response.groups
     if group.error:
         raise error_for(group.error, f"group {name!r}", group.detail or "")
     described: GroupDescription = group

@@ -66,10 +66,10 @@ def read_slice(
     bytes_max = whole_number("bytes_max", bytes_max, 0, INT_32_MAX)
     place = FetchPartition(*partition, offset, -1, bytes_max)
     request = FetchRequest(0, 0, bytes_max, (place,), None, committed=True)
-    answer = yield from at_leader(
+    response = yield from at_leader(
         session, partition, request, _code_of_fetched, deadline, repeatable=True
     )
-    [found] = answer.partitions
+    [found] = response.partitions
     next_offset = found.next_offset
     if next_offset < 0:
         next_offset = offset
@@ -155,9 +155,9 @@ def _ask(
         sync,
     )
     check = partial(_check_batches, batches)
-    answer = yield from at_leader(session, partition, request, _code, deadline, on_failure=check)
+    response = yield from at_leader(session, partition, request, _code, deadline, on_failure=check)
     return ImportPosition(
-        answer.topic_id, answer.log_start_offset, answer.next_offset, answer.source_epoch
+        response.topic_id, response.log_start_offset, response.next_offset, response.source_epoch
     )
 
 
@@ -170,10 +170,10 @@ def _check_batches(batches: bytes) -> None:
         raise InvalidArgumentError("batches", f"cannot be imported: {error}") from error
 
 
-def _code_of_fetched(answer: Any) -> tuple[int, str | None]:
-    [found] = answer.partitions
+def _code_of_fetched(response: Any) -> tuple[int, str | None]:
+    [found] = response.partitions
     return found.error, found.detail
 
 
-def _code(answer: Any) -> tuple[int, str | None]:
-    return answer.error, answer.detail
+def _code(response: Any) -> tuple[int, str | None]:
+    return response.error, response.detail

@@ -87,8 +87,8 @@ class LinkStatus:
 
 def list_links(session: Session, deadline: float) -> Operation[list[LinkStatus]]:
     """All links, sorted by name."""
-    answer, _ = yield from ask_any(session, DescribeLinksRequest(), deadline)
-    return [_status(each) for each in answer.links]
+    response, _ = yield from ask_any(session, DescribeLinksRequest(), deadline)
+    return [_status(each) for each in response.links]
 
 
 def link_status(session: Session, name: str, deadline: float) -> Operation[LinkStatus]:
@@ -203,5 +203,5 @@ def _known(number: int) -> int | None:
     return None if number < 0 else number
 
 
-def _code(answer: Any) -> tuple[int, str | None]:
-    return answer.error, answer.detail
+def _code(response: Any) -> tuple[int, str | None]:
+    return response.error, response.detail

@@ -104,8 +104,8 @@ def _seconds_left(copied: ReplicaCopy | CopyProgress) -> float | None:
     return missing / copied.bytes_per_s if copied.bytes_per_s else None
 
 
-def _code(answer: Any) -> tuple[int, str | None]:
-    return answer.error, answer.detail
+def _code(response: Any) -> tuple[int, str | None]:
+    return response.error, response.detail
 
 
 def copy_progress(
@@ -124,13 +124,13 @@ def copy_progress(
             continue
         left_s = max(0.001, min(session.options.request_timeout_s, deadline - session.clock()))
         try:
-            answer = yield from ask_one(session, address, DescribeReplicasRequest(named), left_s)
+            response = yield from ask_one(session, address, DescribeReplicasRequest(named), left_s)
         except (BrokerUnreachableError, ConnectionLostError):
             continue  # it is going or gone, and leads nothing for long
-        if answer.error:
-            raise error_for(answer.error, f"broker {broker.node_id}", answer.detail or "")
-        throttle = answer.throttle_bytes_per_s
-        for place in answer.partitions:
+        if response.error:
+            raise error_for(response.error, f"broker {broker.node_id}", response.detail or "")
+        throttle = response.throttle_bytes_per_s
+        for place in response.partitions:
             for each in place.replicas:
                 adding = each.broker_id in place.adding
                 if each.state == "in_sync" and not adding and named is None:
@@ -161,8 +161,8 @@ def rebalance(
 ) -> Operation[tuple[ReplicaMove, ...]]:
     """Spread replicas and leaders evenly."""
     request = RebalanceRequest(flag_of("dry_run", dry_run), flag_of("leaders_only", leaders_only))
-    answer = yield from at_controller(session, request, "the cluster", _code, deadline)
-    return _moves(answer.moves)
+    response = yield from at_controller(session, request, "the cluster", _code, deadline)
+    return _moves(response.moves)
 
 
 def replace_broker(
@@ -173,8 +173,8 @@ def replace_broker(
     new_id = new_id if action == "cancel" else node_of(new_id)
     request = ReplaceBrokerRequest(action, old_id, new_id)
     subject = f"replacing broker {old_id}"
-    answer = yield from at_controller(session, request, subject, _code, deadline)
-    return _moves(answer.moves)
+    response = yield from at_controller(session, request, subject, _code, deadline)
+    return _moves(response.moves)
 
 
 def alter_cluster(
@@ -182,8 +182,8 @@ def alter_cluster(
 ) -> Operation[tuple[ClusterSetting, ...]]:
     """Set settings of the cluster, and give all of them."""
     request = AlterClusterRequest(alteration_text(settings, "settings"))
-    answer = yield from at_controller(session, request, "the cluster", _code, deadline)
-    return tuple(ClusterSetting(*each) for each in answer.settings)
+    response = yield from at_controller(session, request, "the cluster", _code, deadline)
+    return tuple(ClusterSetting(*each) for each in response.settings)
 
 
 def _moves(moves: Sequence[Any]) -> tuple[ReplicaMove, ...]:

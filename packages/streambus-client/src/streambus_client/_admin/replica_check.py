@@ -66,23 +66,23 @@ def compare_replicas(
             )
             left_s = max(0.001, min(ANSWER_S, deadline - session.clock()))
             try:
-                answer = yield from ask_one(session, address, request, left_s)
+                response = yield from ask_one(session, address, request, left_s)
             except ClientError as error:
                 problem = str(error)
             else:
-                if not answer.error:
-                    return answer
-                problem = answer.detail or f"error {answer.error}"
-                found.append(ReplicaDifference(partition, node_id, problem, answer.next_offset))
+                if not response.error:
+                    return response
+                problem = response.detail or f"error {response.error}"
+                found.append(ReplicaDifference(partition, node_id, problem, response.next_offset))
                 return None
         found.append(ReplicaDifference(partition, node_id, problem, -1))
         return None
 
     ends = {}
     for node_id in replicas:
-        answer = yield from ask(node_id, 0, 0, 1)
-        if answer is not None:
-            ends[node_id] = answer
+        response = yield from ask(node_id, 0, 0, 1)
+        if response is not None:
+            ends[node_id] = response
     if len(ends) < 2:
         return 0, tuple(found)
     first, *others = ends
@@ -137,9 +137,9 @@ def _other_epochs(
     ]
 
 
-def _epochs(answer: Any, start: int, stop: int) -> list[tuple[int, int]]:
+def _epochs(response: Any, start: int, stop: int) -> list[tuple[int, int]]:
     """Epochs that have records there, with where they begin, but not before ``start``."""
-    ordered = [*answer.epochs]
+    ordered = [*response.epochs]
     ends = [each.start_offset for each in ordered[1:]] + [stop]
     return (
         [

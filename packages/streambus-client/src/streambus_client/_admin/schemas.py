@@ -34,12 +34,12 @@ def ask_schemas(
     except (TypeError, ValueError) as error:
         raise InvalidArgumentError("body", f"cannot be written as JSON: {error}") from error
     request = SchemasRequest(method, text_of("path", path), sent)
-    answer, _ = yield from ask_any(session, request, deadline)
-    if answer.error:
-        raise error_for(answer.error, "schemas", answer.detail or "")
-    told = json.loads(answer.body)
-    if answer.status == _OK:
+    response, _ = yield from ask_any(session, request, deadline)
+    if response.error:
+        raise error_for(response.error, "schemas", response.detail or "")
+    told = json.loads(response.body)
+    if response.status == _OK:
         return told
     code, detail = told["error_code"], told["message"]
     kinds = {_NOT_FOUND: SchemaNotFoundError, _CONFLICT: IncompatibleSchemaError}
-    raise kinds.get(answer.status, SchemaRegistryError)(code, detail)
+    raise kinds.get(response.status, SchemaRegistryError)(code, detail)

@@ -13,12 +13,12 @@ from streambus_client._network.metadata import NO_NODE
 from streambus_client._network.operations import (
     Call,
     Operation,
-    Patience,
+    RetryDeadline,
     Session,
-    answer_timeout_s,
     ask_any,
     ask_one,
     refresh,
+    response_timeout_s,
 )
 from streambus_client._types import (
     BrokerHealth,
@@ -120,15 +120,15 @@ def delete_topic(
 def _topic_id(session: Session, name: str, deadline: float) -> Operation[bytes | None]:
     """A topic's id; empty if the broker sends no ids, None for an unknown topic."""
 
-    def code_of(answer: DescribeTopicsResponse) -> tuple[int, str | None]:
-        found = _only(answer.topics, "the topic")
+    def code_of(response: DescribeTopicsResponse) -> tuple[int, str | None]:
+        found = _only(response.topics, "the topic")
         return (0, None) if found.error == ErrorCode.UNKNOWN_TOPIC else (found.error, found.detail)
 
     request = DescribeTopicsRequest((name,))
-    answer: DescribeTopicsResponse = yield from at_controller(
+    response: DescribeTopicsResponse = yield from at_controller(
         session, request, f"topic {name!r}", code_of, deadline, repeatable=True
     )
-    found = answer.topics[0]
+    found = response.topics[0]
     return None if found.error else found.topic_id
 
 
@@ -158,10 +158,10 @@ def alter_topic(
 
 def list_topics(session: Session, deadline: float) -> Operation[list[TopicListing]]:
     """List all topics by name."""
-    answer = yield from refresh(session, None, deadline)
+    response = yield from refresh(session, None, deadline)
     return [
         TopicListing(topic.name, len(topic.partitions), _replication(topic))
-        for topic in sorted(answer.topics, key=lambda topic: topic.name)
+        for topic in sorted(response.topics, key=lambda topic: topic.name)
         if not topic.error
     ]
 
@@ -235,9 +235,9 @@ def topic_offsets(
 
 def cluster_info(session: Session, deadline: float) -> Operation[ClusterInfo]:
     """The cluster as one broker sees it."""
-    answer: MetadataResponse = yield from refresh(session, None, deadline)
+    response: MetadataResponse = yield from refresh(session, None, deadline)
     offline, under_replicated, partition_total = [], [], 0
-    for topic in answer.topics:
+    for topic in response.topics:
         for entry in topic.partitions:
             partition_total += 1
             where = TopicPartition(topic.name, entry.partition)
@@ -246,13 +246,13 @@ def cluster_info(session: Session, deadline: float) -> Operation[ClusterInfo]:
             if len(entry.in_sync) < len(entry.replicas):
                 under_replicated.append(where)
     return ClusterInfo(
-        cluster_id=answer.cluster_id,
-        controller=answer.controller,
+        cluster_id=response.cluster_id,
+        controller=response.controller,
         brokers=tuple(
             BrokerInfo(broker.broker_id, broker.host, broker.port, broker.rack)
-            for broker in sorted(answer.brokers)
+            for broker in sorted(response.brokers)
         ),
-        topic_count=len(answer.topics),
+        topic_count=len(response.topics),
         partition_count=partition_total,
         offline=tuple(offline),
         under_replicated=tuple(under_replicated),
@@ -268,23 +268,23 @@ def broker_health(session: Session, deadline: float) -> Operation[list[BrokerHea
         address = Address(broker.host, broker.port)
         circuit = session.circuits.state(address, session.clock())
         try:
-            answer = yield from ask_one(session, address, HealthRequest(), left_s)
+            response = yield from ask_one(session, address, HealthRequest(), left_s)
         except ClientError as error:
             lost = ComponentStatus("connection", "failed", str(error))
             healths.append(BrokerHealth(broker.node_id, False, False, 0, (lost,), circuit))
             continue
         healths.append(
             BrokerHealth(
-                node_id=answer.broker_id,
-                live=answer.live,
-                ready=answer.ready,
-                uptime_ms=answer.uptime_ms,
+                node_id=response.broker_id,
+                live=response.live,
+                ready=response.ready,
+                uptime_ms=response.uptime_ms,
                 components=tuple(
                     ComponentStatus(part.name, part.status, part.reason or "")
-                    for part in answer.components
+                    for part in response.components
                 ),
                 circuit=circuit,
-                release=answer.release,
+                release=response.release,
             )
         )
     return healths
@@ -313,7 +313,7 @@ def at_controller(
     """
     uncertain = False
     attempts = 0
-    with Patience(session, "the controller", deadline) as patience:
+    with RetryDeadline(session, "the controller", deadline) as retry:
         while True:
             if session.cluster.controller not in session.cluster.brokers:
                 yield from refresh(session, (), deadline)
@@ -325,13 +325,13 @@ def at_controller(
                 )
             else:
                 left_s = max(deadline - session.clock(), 0.001)
-                timeout_s = answer_timeout_s(session.options, attempts, repeatable=repeatable)
+                timeout_s = response_timeout_s(session.options, attempts, repeatable=repeatable)
                 attempts += 1
                 try:
-                    answer = yield Call(address, request, min(timeout_s, left_s))
-                    code, detail = code_of(answer)
+                    response = yield Call(address, request, min(timeout_s, left_s))
+                    code, detail = code_of(response)
                     if not code or (uncertain and code == done_code):
-                        return answer
+                        return response
                     failure = error_for(code, subject, detail or "")
                     uncertain |= code == ErrorCode.REQUEST_TIMED_OUT
                 except ClientError as error:
@@ -340,7 +340,7 @@ def at_controller(
             if not failure.retriable:
                 raise failure
             session.cluster.controller = NO_NODE
-            yield patience.pause(failure)
+            yield retry.pause(failure)
 
 
 def _count_of(argument: str, value: int) -> int:
@@ -350,15 +350,15 @@ def _count_of(argument: str, value: int) -> int:
 
 def _topic(session: Session, name: str, deadline: float) -> Operation[TopicInfo]:
     check_topic(name)
-    answer = yield from refresh(session, (name,), deadline)
-    topic: TopicInfo = _only(answer.topics, "the topic")
+    response = yield from refresh(session, (name,), deadline)
+    topic: TopicInfo = _only(response.topics, "the topic")
     if topic.error:
         raise error_for(topic.error, f"topic {name!r}")
     return topic
 
 
-def _only_topic(answer: Any) -> tuple[int, str | None]:
-    result = _only(answer.topics, "the topic")
+def _only_topic(response: Any) -> tuple[int, str | None]:
+    result = _only(response.topics, "the topic")
     return result.error, result.detail
 
 

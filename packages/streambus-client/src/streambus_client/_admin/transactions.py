@@ -49,8 +49,8 @@ def list_transactions(session: Session, deadline: float) -> Operation[list[Trans
     Raises:
         ClientError: a coordinator could not be reached before the deadline.
     """
-    answers = yield from ask_coordinators(session, DescribeTransactionsRequest(None), deadline)
-    found = [_info(each) for answer in answers for each in answer.transactions]
+    responses = yield from ask_coordinators(session, DescribeTransactionsRequest(None), deadline)
+    found = [_info(each) for response in responses for each in response.transactions]
     return sorted(found, key=lambda each: each.began_ms)
 
 
@@ -63,17 +63,17 @@ def describe_transaction(
         TransactionNotFoundError: its coordinator knows of none with this number.
         ClientError: the coordinator could not be reached before the deadline.
     """
-    answer: DescribeTransactionsResponse = yield from at_leader(
+    response: DescribeTransactionsResponse = yield from at_leader(
         session, _home(number), DescribeTransactionsRequest((number,)),
         lambda got: (got.error, got.detail), deadline, repeatable=True,
     )  # fmt: skip
-    if not answer.transactions:
+    if not response.transactions:
         raise TransactionNotFoundError(
             ErrorCode.TRANSACTION_ENDED,
             f"transaction {number}",
             "is not known: it never wrote, or ended long ago",
         )
-    return _info(answer.transactions[0])
+    return _info(response.transactions[0])
 
 
 def abort_transaction(session: Session, number: int, deadline: float) -> Operation[None]:

@@ -47,8 +47,8 @@ def alter_user(
     user = text_of("user", user)
     keys = () if password is None else _keys_of(password)
     request = AlterUserRequest(action, user, keys)
-    answer = yield from at_controller(session, request, "users", _code, deadline)
-    return [User(each.name, bool(each.mechanisms), each.grants) for each in answer.users]
+    response = yield from at_controller(session, request, "users", _code, deadline)
+    return [User(each.name, bool(each.mechanisms), each.grants) for each in response.users]
 
 
 def new_join_token(
@@ -60,8 +60,8 @@ def new_join_token(
     numbers = tuple(map(node_of, brokers))
     lasts_ms = min(duration("lasts_s", lasts_s) * 1000, INT_64_MAX)
     request = NewTokenRequest(numbers, int(lasts_ms))
-    answer = yield from at_controller(session, request, "token", _code, deadline)
-    return str(answer.token)
+    response = yield from at_controller(session, request, "token", _code, deadline)
+    return str(response.token)
 
 
 def _keys_of(password: str) -> tuple[PasswordKeys, ...]:
@@ -75,5 +75,5 @@ def _keys_of(password: str) -> tuple[PasswordKeys, ...]:
     )
 
 
-def _code(answer: Any) -> tuple[int, str | None]:
-    return answer.error, answer.detail
+def _code(response: Any) -> tuple[int, str | None]:
+    return response.error, response.detail

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Literal
 
+from streambus_client._admin.audit import read_audit, verify_audit
+from streambus_client._admin.backup import alter_backup, restore_metadata
 from streambus_client._admin.cluster import (
     alter_member,
     describe_cluster,
@@ -11,11 +13,19 @@ from streambus_client._admin.cluster import (
     reassign,
     set_replication_factor,
 )
+from streambus_client._admin.grants import alter_grants, alter_quota, revoke_certificates
 from streambus_client._admin.groups import (
     delete_group,
     describe_group,
     list_groups,
     reset_offsets,
+)
+from streambus_client._admin.links import (
+    alter_link,
+    link_status,
+    list_links,
+    promote_link,
+    wait_for_link,
 )
 from streambus_client._admin.reassignments import (
     alter_cluster,
@@ -24,6 +34,7 @@ from streambus_client._admin.reassignments import (
     replace_broker,
 )
 from streambus_client._admin.replica_check import compare_replicas
+from streambus_client._admin.schemas import ask_schemas
 from streambus_client._admin.settings import alteration_text, config_text
 from streambus_client._admin.topics import (
     alter_topic,
@@ -35,12 +46,14 @@ from streambus_client._admin.topics import (
     list_topics,
     topic_offsets,
 )
-from streambus_client._aio._backup_admin import AsyncBackupAdmin
-from streambus_client._aio._link_admin import AsyncLinkAdmin
-from streambus_client._aio._schema_admin import AsyncSchemaAdmin
-from streambus_client._aio._transaction_admin import AsyncTransactionAdmin
-from streambus_client._aio._user_admin import AsyncUserAdmin
-from streambus_client._arguments import flag_of
+from streambus_client._admin.transactions import (
+    abort_transaction,
+    describe_transaction,
+    list_transactions,
+)
+from streambus_client._admin.users import alter_user, new_join_token
+from streambus_client._aio._driver import AsyncClient
+from streambus_client._arguments import INT_64_MAX, flag_of, whole_number
 from streambus_client._health.survey import cluster_health
 from streambus_client._options import ClientOptions, wall_clock_ms
 
@@ -48,14 +61,19 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
     from random import Random
 
+    from streambus_client._admin.audit import AuditCheck
+    from streambus_client._admin.backup import BackupStatus
     from streambus_client._admin.cluster import (
         ClusterDescription,
         Election,
         MemberAction,
     )
     from streambus_client._admin.groups import GroupInfo, GroupListing
+    from streambus_client._admin.links import LinkStatus
     from streambus_client._admin.reassignments import ClusterSetting, CopyProgress, ReplicaMove
     from streambus_client._admin.replica_check import ReplicaDifference
+    from streambus_client._admin.transactions import TransactionInfo
+    from streambus_client._admin.users import User
     from streambus_client._health.report import ClusterHealth
     from streambus_client._security import Security
     from streambus_client._types import (
@@ -69,9 +87,7 @@ if TYPE_CHECKING:
     )
 
 
-class AsyncAdmin(
-    AsyncUserAdmin, AsyncTransactionAdmin, AsyncSchemaAdmin, AsyncBackupAdmin, AsyncLinkAdmin
-):
+class AsyncAdmin(AsyncClient):
     """Creates, lists, describes, alters and deletes topics, and inspects the cluster.
 
     For the tasks of one event loop. Use it in an ``async with`` block, or ``await close()`` it.
@@ -480,3 +496,435 @@ class AsyncAdmin(
             ClientError: its coordinator could not be reached.
         """
         await self._run(delete_group(self._session, name, self._deadline(), dry_run=validate_only))
+
+    # --- Users, grants, quotas and the audit log --------------------------------------------------
+
+    async def list_users(self) -> list[User]:
+        """List all users who have a password or a grant, by name.
+
+        Raises:
+            NotAllowedError: the caller is no administrator.
+            BrokerUnreachableError: no broker answered in time.
+        """
+        return await self._run(alter_user(self._session, "list", "", None, self._deadline()))
+
+    async def add_user(self, user: str, password: str) -> None:
+        """Add a user. The password is not sent: brokers store only its SCRAM keys.
+
+        Args:
+            user: 1 to 100 of ``a-z A-Z 0-9 . _ -``.
+            password: any text; ``secrets.token_urlsafe(16)`` makes a good one.
+
+        Raises:
+            BrokerError: the name is taken or invalid.
+            NotAllowedError: the caller is no administrator.
+            BrokerUnreachableError: no broker answered in time.
+        """
+        await self._run(alter_user(self._session, "add", user, password, self._deadline()))
+
+    async def change_password(self, user: str, password: str) -> None:
+        """Change a user's password; sessions that used the old one have to log in again.
+
+        Args:
+            user: the name.
+            password: any text.
+
+        Raises:
+            BrokerError: there is no user of this name with a password.
+            NotAllowedError: the caller is no administrator.
+            BrokerUnreachableError: no broker answered in time.
+        """
+        await self._run(alter_user(self._session, "password", user, password, self._deadline()))
+
+    async def new_join_token(self, brokers: Sequence[int], *, lasts_s: float = 1800) -> str:
+        """Make a token with which new brokers join an encrypted cluster, each once.
+
+        Args:
+            brokers: the node ids of the new brokers.
+            lasts_s: how long the token is valid, in seconds; up to a week.
+
+        Raises:
+            BrokerError: there is a broker of such a number, or the cluster has no certificates.
+            NotAllowedError: the caller is no administrator.
+            BrokerUnreachableError: no broker answered in time.
+        """
+        return await self._run(new_join_token(self._session, brokers, lasts_s, self._deadline()))
+
+    async def remove_user(self, user: str) -> None:
+        """Remove a user, with password and grants; the sessions end at once.
+
+        Args:
+            user: the name.
+
+        Raises:
+            BrokerError: there is no user of this name.
+            NotAllowedError: the caller is no administrator.
+            BrokerUnreachableError: no broker answered in time.
+        """
+        await self._run(alter_user(self._session, "remove", user, None, self._deadline()))
+
+    async def alter_grants(
+        self, user: str = "", *, add: Sequence[str] = (), remove: Sequence[str] = ()
+    ) -> dict[str, tuple[str, ...]]:
+        """Change the grants of a user or role atomically; return all grants, by name.
+
+        Args:
+            user: the user's name; ``role:NAME`` for a role, empty to change nothing.
+            add: such as ``["write orders.*", "read group:billing"]``; see the security guide.
+            remove: grants to take back, written in the same way.
+
+        Raises:
+            BrokerError: a grant is invalid, or a grant to remove does not exist. Nothing is
+                changed.
+            NotAllowedError: the caller is no administrator.
+            BrokerUnreachableError: no broker answered in time.
+        """
+        return await self._run(alter_grants(self._session, user, add, remove, self._deadline()))
+
+    async def alter_quota(
+        self, holder: str = "", limits: Mapping[str, object | None] | None = None
+    ) -> dict[str, dict[str, int]]:
+        """Change the per-broker quota of a user, a role or the default; return all quotas.
+
+        Args:
+            holder: a user's name, ``role:NAME``, or ``*`` for all users without their own limits;
+                empty to change nothing.
+            limits: ``bytes_in_per_s``, ``bytes_out_per_s``, ``handler_percent`` or
+                ``changes_per_min``; -1 for no limit, None takes one back.
+
+        Raises:
+            InvalidSettingError: a limit is unknown or out of range. Nothing is changed.
+            NotAllowedError: the caller may not operate the cluster.
+            BrokerUnreachableError: no broker answered in time.
+        """
+        return await self._run(alter_quota(self._session, holder, limits, self._deadline()))
+
+    async def revoke_certificates(
+        self, name: str, kind: Literal["user", "broker"] = "user"
+    ) -> None:
+        """Refuse every certificate that a user or a broker has by now, and end its connections.
+
+        Certificates issued later are valid.
+
+        Args:
+            name: the user's name, or the broker's id.
+            kind: whether ``name`` is a user or a broker.
+
+        Raises:
+            BrokerError: there can be no such certificate.
+            NotAllowedError: the caller is no administrator.
+            BrokerUnreachableError: no broker answered in time.
+        """
+        await self._run(revoke_certificates(self._session, name, kind, self._deadline()))
+
+    async def audit_log(self, last: int = 100) -> list[dict[str, Any]]:
+        """Return the newest audit entries of all live brokers, ordered by time.
+
+        Args:
+            last: how many entries to return.
+
+        Raises:
+            NotAllowedError: the caller has no grant ``audit``.
+            BrokerError: the cluster has no certificates, and keeps no such log.
+            BrokerUnreachableError: a broker did not answer in time.
+        """
+        count = whole_number("last", last, 1, 1_000_000)
+        return await self._run(read_audit(self._session, count, self._deadline()))
+
+    async def verify_audit(self) -> tuple[AuditCheck, ...]:
+        """Read each broker's whole audit log, and verify that it is complete and unchanged.
+
+        Raises:
+            NotAllowedError: the caller has no grant ``audit``.
+            BrokerError: the cluster has no certificates, and keeps no such log.
+            BrokerUnreachableError: a broker did not answer in time.
+        """
+        return await self._run(verify_audit(self._session, self._deadline()))
+
+    # --- Transactions -----------------------------------------------------------------------------
+
+    async def list_transactions(self) -> list[TransactionInfo]:
+        """List all open and ending transactions, the oldest first.
+
+        Raises:
+            ClientError: a coordinator could not be reached.
+        """
+        return await self._run(list_transactions(self._session, self._deadline()))
+
+    async def describe_transaction(self, transaction_id: int) -> TransactionInfo:
+        """Describe a transaction that is open, or that ended within the last hour.
+
+        Raises:
+            TransactionNotFoundError: there is none with this number.
+            ClientError: its coordinator could not be reached.
+        """
+        number = whole_number("transaction_id", transaction_id, 0, INT_64_MAX)
+        return await self._run(describe_transaction(self._session, number, self._deadline()))
+
+    async def abort_transaction(self, transaction_id: int) -> None:
+        """Abort a transaction whose program does not end it: its records are never read.
+
+        Raises:
+            TransactionNotFoundError: there is none with this number.
+            TransactionAbortedError: it was committed before.
+            ClientError: its coordinator could not be reached.
+        """
+        number = whole_number("transaction_id", transaction_id, 0, INT_64_MAX)
+        await self._run(abort_transaction(self._session, number, self._deadline()))
+
+    # --- Schema registry --------------------------------------------------------------------------
+
+    async def schema_registry(
+        self,
+        method: Literal["GET", "POST", "PUT", "DELETE"],
+        path: str,
+        body: Mapping[str, Any] | None = None,
+    ) -> Any:
+        """Make a call of the schema registry's REST API, over this client's own connection.
+
+        So neither the address of the HTTP port nor another login is needed. Serializers of
+        Confluent's clients take ``http://HOST:PORT`` instead, that port's address.
+
+        Args:
+            method: the HTTP method.
+            path: such as ``/subjects/orders-value/versions/latest``.
+            body: a JSON object.
+
+        Returns:
+            The JSON of the answer.
+
+        Raises:
+            SchemaNotFoundError: there is no such schema, subject or version.
+            IncompatibleSchemaError: a schema does not fit the earlier ones.
+            SchemaRegistryError: the registry refuses the request for another reason.
+            NotAllowedError: the caller may not do this with the subject.
+            BrokerUnreachableError: no broker answered in time.
+        """
+        return await self._run(ask_schemas(self._session, method, path, body, self._deadline()))
+
+    # --- Backup and restore -----------------------------------------------------------------------
+
+    async def backup_status(self) -> BackupStatus:
+        """Report the backup's location and progress.
+
+        Raises:
+            NotAllowedError: the caller may not operate the cluster.
+            BrokerUnreachableError: no controller answered in time.
+        """
+        return await self._run(
+            alter_backup(self._session, "status", "", None, None, self._deadline())
+        )
+
+    async def start_backup(
+        self, url: str, *, keep_ms: int | None = None, throttle_bytes_per_s: int | None = None
+    ) -> BackupStatus:
+        """Make the brokers save all committed records continuously.
+
+        Args:
+            url: a folder that all brokers share, ``s3://BUCKET/PREFIX``, ``gs://…`` or ``az://…``.
+            keep_ms: how far back one has to be able to restore; None for to the beginning.
+            throttle_bytes_per_s: each broker's limit, in bytes per second; None for no limit.
+
+        Raises:
+            BrokerError: nothing can be written there, or another cluster does.
+            NotAllowedError: the caller may not operate the cluster.
+            BrokerUnreachableError: no controller answered in time.
+        """
+        operation = alter_backup(
+            self._session, "start", url, keep_ms, throttle_bytes_per_s, self._deadline()
+        )
+        return await self._run(operation)
+
+    async def stop_backup(self) -> BackupStatus:
+        """Stop the backup; the saved data stays in place.
+
+        Raises:
+            NotAllowedError: the caller may not operate the cluster.
+            BrokerUnreachableError: no controller answered in time.
+        """
+        return await self._run(
+            alter_backup(self._session, "stop", "", None, None, self._deadline())
+        )
+
+    async def begin_restore(self, metadata: bytes) -> None:
+        """Restore saved metadata into an empty cluster; ``Importer`` then brings the records.
+
+        Its topics accept only imports until ``end_restore``. A call that was cut off may be
+        repeated.
+
+        Args:
+            metadata: the metadata stored in the backup.
+
+        Raises:
+            BrokerError: this cluster has had topics of its own.
+            NotAllowedError: the caller is no administrator.
+            BrokerUnreachableError: no controller answered in time.
+        """
+        await self._run(restore_metadata(self._session, "begin", metadata, self._deadline()))
+
+    async def end_restore(self, metadata: bytes) -> None:
+        """Open the restored topics for everybody.
+
+        Args:
+            metadata: the metadata that was passed to ``begin_restore``.
+
+        Raises:
+            NotAllowedError: the caller is no administrator.
+            BrokerUnreachableError: no controller answered in time.
+        """
+        await self._run(restore_metadata(self._session, "end", metadata, self._deadline()))
+
+    # --- Cluster links ----------------------------------------------------------------------------
+
+    async def create_link(
+        self,
+        name: str,
+        source: str | Sequence[str],
+        *,
+        topics: str | Sequence[str] = "*",
+        groups: str | Sequence[str] = "*",
+        profile: str = "",
+    ) -> None:
+        """Begin to copy topics of another cluster, with their offsets. The call may be repeated.
+
+        Args:
+            name: 1 to 100 letters, digits, ``.``, ``_`` or ``-``.
+            source: addresses of the other cluster, as this cluster's brokers reach it.
+            topics: names, in which ``*`` stands for any text. Later topics are copied, too.
+            groups: the groups whose offsets follow, as such patterns; ``[]`` for none.
+            profile: for a secured source, the name of a folder in each broker's ``link_profiles``.
+
+        Raises:
+            BrokerError: the source cannot be used, a topic's name is taken here, or the link exists
+                with other settings. Nothing was changed.
+            NotAllowedError: the caller is no administrator.
+            BrokerUnreachableError: no controller answered in time.
+        """
+        settings = source, topics, groups, profile
+        await self._run(alter_link(self._session, self._deadline(), "create", name, *settings))
+
+    async def list_links(self) -> list[LinkStatus]:
+        """Give every link with its topics and their lag, sorted by name.
+
+        Raises:
+            NotAllowedError: the caller may not monitor the cluster.
+            BrokerUnreachableError: no broker answered in time.
+        """
+        return await self._run(list_links(self._session, self._deadline()))
+
+    async def link_status(self, name: str) -> LinkStatus:
+        """Give one link with its topics and their lag.
+
+        Raises:
+            LinkNotFoundError: there is no such link.
+            NotAllowedError, BrokerUnreachableError: as for ``list_links``.
+        """
+        return await self._run(link_status(self._session, name, self._deadline()))
+
+    async def wait_for_link(self, name: str, *, timeout: float | None = 300.0) -> LinkStatus:
+        """Wait until the copies hold every record that their sources had committed at this call.
+
+        It returns early where waiting cannot help, because a topic has stopped or is promoted: see
+        ``problems`` and ``state`` of the result.
+
+        Args:
+            name: the link's name.
+            timeout: seconds to wait; None for no limit.
+
+        Raises:
+            RequestTimedOutError: the time is over.
+            LinkNotFoundError, NotAllowedError, BrokerUnreachableError: as for ``link_status``.
+        """
+        return await self._run(wait_for_link(self._session, name, timeout))
+
+    async def alter_link(
+        self,
+        name: str,
+        *,
+        source: str | Sequence[str] | None = None,
+        topics: str | Sequence[str] | None = None,
+        groups: str | Sequence[str] | None = None,
+        profile: str | None = None,
+    ) -> None:
+        """Change the settings of a link; None keeps a setting.
+
+        Args:
+            name: the link's name.
+            source: other addresses of the same cluster.
+            topics: patterns that cover at least the topics copied so far.
+            groups: patterns of the groups whose offsets follow.
+            profile: the name of other credentials; empty for none.
+
+        Raises:
+            LinkNotFoundError: there is no such link.
+            BrokerError, NotAllowedError, BrokerUnreachableError: as for ``create_link``.
+        """
+        settings = source, topics, groups, profile
+        await self._run(alter_link(self._session, self._deadline(), "alter", name, *settings))
+
+    async def promote_link(
+        self, name: str, *, now: bool = False, timeout: float | None = 300.0
+    ) -> LinkStatus:
+        """End the copying, and open the copies to producers. The call may be repeated.
+
+        By default the link closes the source's topics to producers, and copies all that is left.
+
+        Args:
+            name: the link's name.
+            now: do not contact the source. Records that are not copied yet stay behind.
+            timeout: seconds to wait; None for no limit.
+
+        Raises:
+            RequestTimedOutError: the time is over. The brokers continue with the promotion.
+            BrokerError: the source is away or a copy has stopped, and ``now`` is not set.
+            LinkNotFoundError: there is no such link.
+            NotAllowedError: the caller may not operate the cluster.
+            BrokerUnreachableError: no controller answered in time.
+        """
+        return await self._run(promote_link(self._session, name, timeout, now=now))
+
+    async def cancel_promotion(self, name: str) -> None:
+        """Let a draining link follow again. Topics that it has closed in the source stay closed.
+
+        Raises:
+            BrokerError: the link is sealed or promoted already.
+            LinkNotFoundError, NotAllowedError, BrokerUnreachableError: as for ``promote_link``.
+        """
+        await self._run(alter_link(self._session, self._deadline(), "cancel", name))
+
+    async def reverse_link(
+        self,
+        name: str,
+        source: str | Sequence[str],
+        *,
+        topics: str | Sequence[str] | None = None,
+        groups: str | Sequence[str] | None = None,
+        profile: str = "",
+    ) -> None:
+        """Make this cluster, a former source, follow its promoted copies.
+
+        In the background the brokers close the topics to producers, and truncate them to the last
+        common record. They keep later records in files, which ``link_status`` names.
+
+        Args:
+            name: the name of the promoted link in the other cluster; the link here gets it, too.
+            source: addresses of the other cluster.
+            topics: patterns of topics; None for those of the promoted link.
+            groups: patterns of groups; None for those of the promoted link, or all with ``topics``.
+            profile: for a secured source, the name of a folder in each broker's ``link_profiles``.
+
+        Raises:
+            BrokerError: the other cluster has no promoted copies of the topics here, or cannot be
+                used. Nothing was changed.
+            NotAllowedError, BrokerUnreachableError: as for ``create_link``.
+        """
+        settings = source, topics, groups, profile
+        await self._run(alter_link(self._session, self._deadline(), "reverse", name, *settings))
+
+    async def delete_link(self, name: str) -> None:
+        """Delete a link. Its copies stay read-only, and a new link resumes where they end.
+
+        Raises:
+            LinkNotFoundError, NotAllowedError, BrokerUnreachableError: as for ``promote_link``.
+        """
+        await self._run(alter_link(self._session, self._deadline(), "delete", name))

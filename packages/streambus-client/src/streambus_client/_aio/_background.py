@@ -171,11 +171,11 @@ class AsyncBackground:
         connect_s = min(timeout_s, core.sender.connect_patience_s(call))
         look = core.sender.look(call)
         request = call.request(core.options.acks, core.ack_timeout_ms)
-        answer: ProduceResponse | None = await self._pool.call(
+        response: ProduceResponse | None = await self._pool.call(
             Call(address, request, timeout_s, core.options.acks != 0, connect_s),
             None if look is None else partial(self._give_up, look),
         )
-        return answer
+        return response
 
     async def _give_up(self, look: Look) -> bool:
         gives_up: bool = await self._carry_out(look())

@@ -21,8 +21,8 @@ from streambus_client._network.connection import (
     CLOSED_AT_ONCE,
     LOGIN_S,
     TLS_CLOSED_AT_ONCE,
-    Answer,
     ConnectionCore,
+    Response,
 )
 from streambus_client._network.operations import OVERDUE_S, Looks
 from streambus_client._network.sockets import NO_TLS, prepare, refusal_in
@@ -53,7 +53,7 @@ class Reply:
     __slots__ = ("_event", "answer", "error", "on_done")
 
     def __init__(self, on_done: Callable[[], None] | None) -> None:
-        self.answer: Answer | None = None
+        self.answer: Response | None = None
         self.error: ClientError | None = None
         self.on_done = on_done
         self._event: anyio.Event | None = None
@@ -63,9 +63,9 @@ class Reply:
         """Whether it has ended."""
         return self.answer is not None or self.error is not None
 
-    def end(self, answer: Answer | None, error: ClientError | None) -> None:
+    def end(self, response: Response | None, error: ClientError | None) -> None:
         """End the connection, once, and fail the waiting calls."""
-        self.answer, self.error = answer, error
+        self.answer, self.error = response, error
         if self._event is not None:
             self._event.set()
         if self.on_done is not None:
@@ -146,7 +146,7 @@ class AsyncConnection:
         raise ConnectionLostError(self.name, reason, is_refused=bool(refused))
 
     async def _log_in(
-        self, login: Security, ask: Callable[[tuple[Any, ...]], Awaitable[Answer]]
+        self, login: Security, ask: Callable[[tuple[Any, ...]], Awaitable[Response]]
     ) -> None:
         """Prove who the client is.
 
@@ -163,21 +163,21 @@ class AsyncConnection:
         steps = LoginSteps(self.core, login, certificate or b"")
         message = await anyio.to_thread.run_sync(steps.begin)
         while message is not None:
-            answer = await ask(message)
-            message = await anyio.to_thread.run_sync(steps.answered, answer)
+            response = await ask(message)
+            message = await anyio.to_thread.run_sync(steps.answered, response)
         self.session_s = steps.lasts_s
 
-    async def _ask_first(self, message: tuple[Any, ...]) -> Answer:
+    async def _ask_first(self, message: tuple[Any, ...]) -> Response:
         """Ask before `read` runs."""
         assert self._stream is not None
         _, frame = self.core.request(message)
         await self._stream.send(frame)
-        answers: list[Answer] = []
-        while not answers:
-            answers = self.core.receive(await self._stream.receive(RECEIVE_BYTES))
-        return answers[0]
+        responses: list[Response] = []
+        while not responses:
+            responses = self.core.receive(await self._stream.receive(RECEIVE_BYTES))
+        return responses[0]
 
-    async def _ask_meanwhile(self, message: tuple[Any, ...]) -> Answer:
+    async def _ask_meanwhile(self, message: tuple[Any, ...]) -> Response:
         """Ask among other requests."""
         reply = await self.begin(message)
         await reply.wait()
@@ -313,10 +313,10 @@ class AsyncConnection:
                 data = await stream.receive(RECEIVE_BYTES)
                 if self._session.circuits.troubled:
                     self._session.circuits.answered(self.address)
-                for answer in self.core.receive(data):
-                    reply = self._replies.pop(answer.correlation_id, None)
+                for response in self.core.receive(data):
+                    reply = self._replies.pop(response.correlation_id, None)
                     if reply is not None:
-                        reply.end(answer, None)
+                        reply.end(response, None)
         except _LOST as error:
             await self.close(reason_of(error))
         except ClientError as error:

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Sequence
     from random import Random
 
+    from streambus_client._aio._transactions import AsyncDeadLetters
     from streambus_client._group.options import (
         CommitMode,
         ConsumerHealth,
@@ -313,7 +314,12 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         """
         count = whole_number("workers", workers, 1, WORKERS_MAX)
         check_run(handler, order, retry, dead_letters)
-        await self._work(handler, count, order, retry, dead_letters)
+        await self._work(handler, count, order, retry, dead_letters, self._open_dead_letters)
+
+    def _open_dead_letters(self, topic: str) -> AsyncDeadLetters:
+        from streambus_client._aio._transactions import AsyncDeadLetters  # slow to import
+
+        return AsyncDeadLetters(self, topic)
 
     def stop(self) -> None:
         """Make ``run`` return once the records in hand are finished; from any thread or signal.

@@ -12,7 +12,7 @@ from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._aio._signal import Signal
 from streambus_client._arguments import partitions_of
 from streambus_client._consumer.core import ConsumerCore, all_offsets
-from streambus_client._network.arrival import Arrival
+from streambus_client._network.connection import Arrival
 from streambus_client._network.operations import Looks
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
@@ -125,10 +125,10 @@ class AsyncFetchingClient(AsyncClient):
                 raise
         return []
 
-    def _take_in(self, call: FetchCall, answer: FetchResponse, now: float) -> None:
+    def _take_in(self, call: FetchCall, response: FetchResponse, now: float) -> None:
         fetcher = self._core.fetcher
         try:
-            fetcher.answered(call, answer, now)
+            fetcher.answered(call, response, now)
         except BaseException as error:
             fetcher.undo.clear()  # records handed out earlier have reached the caller
             self._taking_failed(error)
@@ -343,14 +343,14 @@ class AsyncFetchingClient(AsyncClient):
                 self._tasks.start(flight.connection.close, str(late))
             del self._flights[node]
             try:
-                answer = flight.reply.message()
+                response = flight.reply.message()
             except ClientError as error:
                 self._core.fetcher.failed(flight.call, error, now)
             except BaseException:  # out of a signal handler
                 self._interrupted((flight.call,))
                 raise
             else:
-                self._take_in(flight.call, answer, now)
+                self._take_in(flight.call, response, now)
 
 
 class _Batches:

@@ -14,7 +14,7 @@ import logging
 import math
 import weakref
 from collections import deque
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 import anyio
 
@@ -26,8 +26,9 @@ from streambus_client.errors import ClientClosedError, ClientError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
+    from contextlib import AbstractAsyncContextManager
 
-    from streambus_client._aio._member import AsyncMemberClient
+    from streambus_client._aio._consumer_io import AsyncFetchingClient
     from streambus_client._group.options import GroupOptions, OnPartitions, Order, Retry
     from streambus_client._group.workers import Task
     from streambus_client._types import Record, TopicPartition
@@ -39,10 +40,17 @@ _ALONE_S_MAX, _TURN_S = 0.1, 0.001
 """A program that awaits nothing else sleeps this often, and this long: heartbeats need the loop."""
 _AFTER_BUG_S = 0.5
 _log = logging.getLogger("streambus_client")
-LOOK_S = 0.1
+CHECK_S = 0.1
 """How often a program that waits for records looks whether its partitions are still the same."""
-WORK_LOOK_S = 0.02
+WORK_CHECK_S = 0.02
 """The check interval while workers wait for a retry."""
+
+
+class AsyncDeadLetterSink(Protocol):
+    """The destination of records whose retries are exhausted."""
+
+    async def dead_letter(self, task: Task, error: BaseException) -> None:
+        """Write the record to the dead letter topic and commit its offset, atomically."""
 
 
 class AsyncHeartbeats:
@@ -56,10 +64,10 @@ class AsyncHeartbeats:
         group: the state that the tasks share with the program.
     """
 
-    def __init__(self, client: AsyncMemberClient, options: GroupOptions) -> None:
+    def __init__(self, client: AsyncFetchingClient, options: GroupOptions) -> None:
         random = client._session.options.random
         self.group = GroupCore(client._core, options, lambda: f"{random.getrandbits(64):016x}")
-        self._client: AsyncMemberClient = weakref.proxy(client)  # the tasks must not keep it alive
+        self._client: AsyncFetchingClient = weakref.proxy(client)  # tasks must not keep it alive
         self._run, self._session = client._run, client._session
         self._running: set[int] = set()  # the ids of the tasks of `work`
         self._feeder = 0  # the id of the task that called `work`
@@ -133,7 +141,7 @@ class AsyncHeartbeats:
             if taken:
                 group.delivers = False
                 return taken
-            left_s = min(max(deadline - clock(), 0.0), LOOK_S)
+            left_s = min(max(deadline - clock(), 0.0), CHECK_S)
             if looked and not left_s:
                 client._core.fetcher.raise_failure()
                 await anyio.lowlevel.checkpoint()
@@ -204,6 +212,7 @@ class AsyncHeartbeats:
         order: Order,
         retry: Retry | None,
         dead_letters: str | None,
+        open_sink: Callable[[str], AbstractAsyncContextManager[AsyncDeadLetterSink]],
     ) -> None:
         """Handle the records in tasks, until ``stop`` or a failure."""
         group, workers = self.group, Workers(count, order, retry)
@@ -213,49 +222,41 @@ class AsyncHeartbeats:
             self._feeder = anyio.get_current_task().id
             self._running.add(self._feeder)
             async with contextlib.AsyncExitStack() as stack:
-                bury = None
+                dead_letter = None
                 if dead_letters is not None:
-                    bury = await self._undertaker(stack, dead_letters)
-                crew = _Crew(group, workers, handle, bury, self._session.clock)
+                    sink = await stack.enter_async_context(open_sink(dead_letters))
+                    dead_letter = sink.dead_letter
+                pool = _WorkerTasks(group, workers, handle, dead_letter, self._session.clock)
                 async with anyio.create_task_group() as tasks:
                     for _ in range(count):
-                        tasks.start_soon(self._worker, crew)
+                        tasks.start_soon(self._worker, pool)
                     try:
-                        while crew.failure is None and not self._stopped:
+                        while pool.failure is None and not self._stopped:
                             if not workers.room:  # `next` does not wait while records are there
-                                await anyio.sleep(WORK_LOOK_S)
+                                await anyio.sleep(WORK_CHECK_S)
                             taken = await self.next(
                                 lambda now: group.take_for_workers(workers.room, now),
-                                WORK_LOOK_S if workers.room else 0.0,
+                                WORK_CHECK_S if workers.room else 0.0,
                             )
-                            crew.put([*workers.add(taken or ()), *workers.due(crew.clock())])
+                            pool.put([*workers.add(taken or ()), *workers.due(pool.clock())])
                     except Exception as error:  # noqa: BLE001 - raised below, not in an exception group
-                        crew.failure = crew.failure or error
+                        pool.failure = pool.failure or error
                     finally:
-                        crew.end()
+                        pool.end()
         finally:
             self._stopped = False
             self._running.clear()
             self._changed.notify()
             group.work(parallel=False)
-        if crew.failure is not None:
-            raise crew.failure
+        if pool.failure is not None:
+            raise pool.failure
 
-    async def _worker(self, crew: _Crew) -> None:
+    async def _worker(self, pool: _WorkerTasks) -> None:
         self._running.add(anyio.get_current_task().id)
-        await crew.work(self._give_turn)
-
-    async def _undertaker(
-        self, stack: contextlib.AsyncExitStack, topic: str
-    ) -> Callable[[Task, BaseException], Awaitable[Any]]:
-        """Make the function that stores records that were given up."""
-        from streambus_client._aio._transactions import AsyncDeadLetters
-
-        letters = AsyncDeadLetters(self._client, self.group, topic)
-        return (await stack.enter_async_context(letters)).bury
+        await pool.work(self._give_turn)
 
 
-class _Crew:
+class _WorkerTasks:
     """The tasks of one ``run``, and the records that are ready for them."""
 
     def __init__(
@@ -263,7 +264,7 @@ class _Crew:
         group: GroupCore,
         workers: Workers,
         handle: Callable[[Record], Any],
-        bury: Callable[[Task, BaseException], Awaitable[Any]] | None,
+        dead_letter: Callable[[Task, BaseException], Awaitable[Any]] | None,
         clock: Callable[[], float],
     ) -> None:
         self.failure: Exception | None = None
@@ -271,7 +272,7 @@ class _Crew:
         self._group = group
         self._workers = workers
         self._handle = handle
-        self._bury = bury
+        self._dead_letter = dead_letter
         self._ready: deque[Task] = deque()
         self._more = Signal()
         self._ending = False
@@ -292,7 +293,7 @@ class _Crew:
         membership = self._group.membership
         while not self._ending:
             if not self._ready or not membership.may_read(self.clock()):
-                await self._more.wait(LOOK_S)
+                await self._more.wait(CHECK_S)
                 continue
             task = self._ready.popleft()
             if self._group.may_begin(task.claim):
@@ -323,9 +324,9 @@ class _Crew:
         return True
 
     async def _give_up(self, task: Task, error: Exception) -> bool:
-        if self._bury is not None:
+        if self._dead_letter is not None:
             try:
-                await self._bury(task, error)
+                await self._dead_letter(task, error)
             except ClientError as unburied:
                 error = unburied
             else:

@@ -21,7 +21,9 @@ from streambus_client.errors import ClientClosedError, InvalidArgumentError, Oth
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
+    from contextlib import AbstractAsyncContextManager
 
+    from streambus_client._aio._heartbeats import AsyncDeadLetterSink
     from streambus_client._group.options import ConsumerHealth, GroupOptions, Order, Retry
     from streambus_client._options import ClientOptions, ConsumerOptions, Start
     from streambus_client._types import Record, RecordColumns
@@ -132,9 +134,10 @@ class AsyncMemberClient(AsyncFetchingClient):
         order: Order,
         retry: Retry | None,
         dead_letters: str | None,
+        open_sink: Callable[[str], AbstractAsyncContextManager[AsyncDeadLetterSink]],
     ) -> None:
         try:
-            await self._of_group().work(handle, count, order, retry, dead_letters)
+            await self._of_group().work(handle, count, order, retry, dead_letters, open_sink)
         finally:
             if self._closes_after_run:
                 await self.close()

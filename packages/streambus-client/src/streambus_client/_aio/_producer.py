@@ -264,7 +264,9 @@ class AsyncProducer(AsyncSendingClient):
             ClientError: on leaving, when it could not be committed. None of its records count,
                 except after ``TransactionUncertainError``: all of them may.
         """
-        return self._transaction(consumer, consumption_of(consumer, records))
+        from streambus_client._aio._transactions import new_transaction  # slow to import
+
+        return new_transaction(self, consumer, consumption_of(consumer, records))
 
     async def flush(self, timeout: float | None = None) -> None:
         """Send all records submitted so far; wait until each is acknowledged or has failed.

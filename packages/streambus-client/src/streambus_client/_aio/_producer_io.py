@@ -45,11 +45,7 @@ from streambus_client.errors import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from streambus_client._aio._member import AsyncMemberClient
-    from streambus_client._aio._transactions import AsyncTransactingClient, AsyncTransaction
     from streambus_client._arguments import FlatHeaders
-    from streambus_client._group.consumption import Consumption
-    from streambus_client._group.core import GroupCore
     from streambus_client._options import ClientOptions, ProducerOptions
     from streambus_client._producer.idempotence import Sequencer
     from streambus_client._producer.outcome import Outcome
@@ -86,18 +82,7 @@ class AsyncSendingClient(AsyncClient):
         self._batch_pool = AsyncConnectionPool(self._session, self._tasks)
         self._background = AsyncBackground(self._core, self._batch_pool, self._tasks, self._run)
 
-        self._transacting: AsyncTransactingClient | None = None
-
-    # --- Transactions -----------------------------------------------------------------------------
-
-    def _transaction(
-        self, consumer: AsyncMemberClient | None, *consume: Callable[[GroupCore], Consumption]
-    ) -> AsyncTransaction:
-        from streambus_client._aio._transactions import AsyncTransactingClient, AsyncTransaction
-
-        if self._transacting is None:
-            self._transacting = AsyncTransactingClient(self)
-        return AsyncTransaction(self, self._transacting, consumer, *consume)
+        self._transacting: AsyncSendingClient | None = None  # set by `new_transaction`
 
     # --- One record -------------------------------------------------------------------------------
 

@@ -75,7 +75,7 @@ class Work:
         self.scope: anyio.CancelScope | None = None
 
 
-class _Deed(Generic[T]):
+class _SharedCall(Generic[T]):
     """Something that one or several callers wait for."""
 
     def __init__(self) -> None:
@@ -95,7 +95,7 @@ class Tasks:
     def __init__(self) -> None:
         self._works: dict[Work, None] = {}
         self._held: dict[asyncio.Task[None], None] = {}  # a loop holds its tasks weakly
-        self._deeds: dict[Hashable, _Deed[Any]] = {}
+        self._shared_calls: dict[Hashable, _SharedCall[Any]] = {}
         self._kept: dict[Hashable, Work] = {}
         self._none_left = anyio.Event()
         self.ending = False
@@ -193,28 +193,30 @@ class Tasks:
             ClientClosedError: the client was closed before it was done.
         """
         while True:
-            deed: _Deed[T] | None = self._deeds.get(key)
-            if deed is None or deed.work not in self._works:  # a signal handler has cut it off
-                deed = self._deeds[key] = _Deed()
-                deed.work = self.start(self._do, key, deed, function)
-            assert deed.work is not None
-            await deed.work.ended.wait()
-            if deed.error is not None:
-                raise deed.error
-            if deed.done:
-                return deed.result  # type: ignore[return-value]  # it has one by now
+            shared_call: _SharedCall[T] | None = self._shared_calls.get(key)
+            if (
+                shared_call is None or shared_call.work not in self._works
+            ):  # a signal handler has cut it off
+                shared_call = self._shared_calls[key] = _SharedCall()
+                shared_call.work = self.start(self._do, key, shared_call, function)
+            assert shared_call.work is not None
+            await shared_call.work.ended.wait()
+            if shared_call.error is not None:
+                raise shared_call.error
+            if shared_call.done:
+                return shared_call.result  # type: ignore[return-value]  # it has one by now
 
     async def _do(
-        self, key: Hashable, deed: _Deed[T], function: Callable[[], Awaitable[T]]
+        self, key: Hashable, shared_call: _SharedCall[T], function: Callable[[], Awaitable[T]]
     ) -> None:
         try:
-            deed.result = await function()
-            deed.done = True
+            shared_call.result = await function()
+            shared_call.done = True
         except Exception as error:  # noqa: BLE001 - the waiting callers get it
-            deed.error = error
+            shared_call.error = error
         finally:
-            if self._deeds.get(key) is deed:
-                del self._deeds[key]
+            if self._shared_calls.get(key) is shared_call:
+                del self._shared_calls[key]
 
     async def end(self) -> None:
         """Cancel all tasks, and wait until they have ended."""

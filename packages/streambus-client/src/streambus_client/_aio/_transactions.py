@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import weakref
 from functools import partial
 from typing import TYPE_CHECKING, Self
 
@@ -13,7 +14,7 @@ import anyio
 from streambus_client._aio._member import AsyncMemberClient
 from streambus_client._aio._producer_io import AsyncSendingClient
 from streambus_client._group.consumption import Consumption
-from streambus_client._group.dead_letters import ELSEWHERE, Burial, options_of_letters
+from streambus_client._group.dead_letters import ELSEWHERE, DeadLetterInput, dead_letter_options
 from streambus_client._group.workers import dead_letter_headers
 from streambus_client._producer.transactions import (
     NOTHING,
@@ -233,33 +234,46 @@ class AsyncTransaction:
                 self._consumption.end(self.committed, self._client._session.clock())
 
 
+def new_transaction(
+    producer: AsyncSendingClient,
+    consumer: AsyncMemberClient | None,
+    consume: Callable[[GroupCore], Consumption],
+) -> AsyncTransaction:
+    """Create a transaction, and on first use the client that sends the producer's transactions."""
+    if producer._transacting is None:
+        producer._transacting = AsyncTransactingClient(producer)
+    client = producer._transacting
+    assert isinstance(client, AsyncTransactingClient)
+    return AsyncTransaction(producer, client, consumer, consume)
+
+
 class AsyncDeadLetters(AsyncSendingClient):
     """Sends records that a consumer's workers gave up to another topic.
 
     Args:
         consumer: whose workers.
-        group: the consumer's group state.
         topic: the dead letter topic.
     """
 
-    def __init__(self, consumer: AsyncMemberClient, group: GroupCore, topic: str) -> None:
-        super().__init__(consumer._session.options, options_of_letters())
-        self._consumer = consumer
-        self._group = group
+    def __init__(self, consumer: AsyncMemberClient, topic: str) -> None:
+        super().__init__(consumer._session.options, dead_letter_options())
+        self._consumer: AsyncMemberClient = weakref.proxy(consumer)
+        self._group = consumer._of_group().group
         self._topic = topic
         self._one_by_one = anyio.Lock()
 
-    async def bury(self, task: Task, error: BaseException) -> None:
+    async def dead_letter(self, task: Task, error: BaseException) -> None:
         """Store a record, and have it count as read with that.
 
         Raises:
             ClientError: it could not be stored, and comes again.
         """
         consumer, headers = self._consumer, dead_letter_headers(task, error)
+        consume = partial(DeadLetterInput, task=task)
         async with self._one_by_one:
             while self._group.membership.owns(task.claim):
                 try:
-                    async with self._transaction(consumer, partial(Burial, task=task)) as letter:
+                    async with new_transaction(self, consumer, consume) as letter:
                         value, key = task.record.value, task.record.key
                         await letter.send(self._topic, value, key=key, headers=headers)
                 except TransactionAbortedError:

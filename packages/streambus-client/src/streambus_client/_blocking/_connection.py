@@ -23,8 +23,8 @@ from streambus_client._network.connection import (
     CLOSED_AT_ONCE,
     LOGIN_S,
     TLS_CLOSED_AT_ONCE,
-    Answer,
     ConnectionCore,
+    Response,
 )
 from streambus_client._network.operations import OVERDUE_S, Looks
 from streambus_client._network.sockets import SelfClosingSocket, prepare, reason_of, refusal_in
@@ -48,7 +48,7 @@ RECEIVE_BYTES_MAX = 1024 * 1024
 """How much is asked for at once: little, so that little is allocated, until answers are large."""
 IDLE_S = 0.5
 """A connection that was idle for longer is checked before use; no broker closes one sooner."""
-_SHORT_ANSWER_BYTES = 4096
+_SHORT_RESPONSE_BYTES = 4096
 _TIMEVAL = struct.Struct("ll")
 _DONT_WAIT = getattr(socket, "MSG_DONTWAIT", 0)
 
@@ -197,7 +197,7 @@ class BlockingConnection:
         gives_up: Callable[[], bool] | None = None,
         *,
         overdue_s: float = OVERDUE_S,
-    ) -> Answer:
+    ) -> Response:
         """Wait for the answer to a request that was begun: a message, or the broker's refusal.
 
         Args:
@@ -240,9 +240,9 @@ class BlockingConnection:
             raise
         try:
             spin = self._spin
-            data = spin and spin.receive(self.socket, _SHORT_ANSWER_BYTES)
+            data = spin and spin.receive(self.socket, _SHORT_RESPONSE_BYTES)
             if data is None:
-                data = self.socket.recv(_SHORT_ANSWER_BYTES)
+                data = self.socket.recv(_SHORT_RESPONSE_BYTES)
         except OSError as error:
             if self._is_time_over(error):
                 return None
@@ -255,12 +255,12 @@ class BlockingConnection:
             raise ConnectionLostError(self.name, "the broker closed it")
         return data
 
-    def finish_with(self, data: bytes, correlation_id: int, timeout_s: float) -> Answer:
+    def finish_with(self, data: bytes, correlation_id: int, timeout_s: float) -> Response:
         """As ``finish``, where the first bytes of the answer were already read."""
         try:
-            answers = self.core.receive(data)
-            if answers:
-                return self._expected(answers, correlation_id)
+            responses = self.core.receive(data)
+            if responses:
+                return self._expected(responses, correlation_id)
             return self._receive_until(correlation_id, time.monotonic() + timeout_s)
         except BaseException:
             self.close()
@@ -308,7 +308,7 @@ class BlockingConnection:
             self._receive_bytes = RECEIVE_BYTES_MIN
         return data
 
-    def receive(self, timeout_s: float) -> list[Answer]:
+    def receive(self, timeout_s: float) -> list[Response]:
         """Read once and give the answers that are now whole; empty when the time is over."""
         data = self.receive_bytes(timeout_s)
         if data is None:
@@ -319,7 +319,7 @@ class BlockingConnection:
             self.close()
             raise
 
-    def receive_first(self, data: bytes) -> list[Answer]:
+    def receive_first(self, data: bytes) -> list[Response]:
         """As ``receive``, for bytes that were read already."""
         try:
             return self.core.receive(data)
@@ -361,14 +361,14 @@ class BlockingConnection:
         correlation_id: int,
         deadline: float,
         watch: tuple[Looks, Callable[[], bool]] | None = None,
-    ) -> Answer:
+    ) -> Response:
         """Receive until an answer is whole, or the time is over, or it is given up."""
         until = deadline if watch is None else min(watch[0].at, deadline)
         while True:
             # In whole milliseconds: most requests then find their timeout set already.
-            answers = self.receive(max(math.ceil((until - time.monotonic()) * 1000), 0) / 1000)
-            if answers:
-                return self._expected(answers, correlation_id)
+            responses = self.receive(max(math.ceil((until - time.monotonic()) * 1000), 0) / 1000)
+            if responses:
+                return self._expected(responses, correlation_id)
             now = time.monotonic()
             if now >= deadline:
                 self.close()
@@ -381,10 +381,10 @@ class BlockingConnection:
                 looks.done(time.monotonic())
                 until = min(looks.at, deadline)
 
-    def _expected(self, answers: list[Answer], correlation_id: int) -> Answer:
-        if len(answers) != 1 or answers[0].correlation_id != correlation_id:
+    def _expected(self, responses: list[Response], correlation_id: int) -> Response:
+        if len(responses) != 1 or responses[0].correlation_id != correlation_id:
             raise ProtocolViolationError(f"{self.name} sent more answers than were asked for")
-        return answers[0]
+        return responses[0]
 
     def _set_timeout(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s

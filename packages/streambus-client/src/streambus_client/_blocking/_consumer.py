@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
     from random import Random
 
+    from streambus_client._blocking._transactions import DeadLetters
     from streambus_client._group.options import (
         CommitMode,
         ConsumerHealth,
@@ -315,7 +316,12 @@ class Consumer(MemberClient):
         """
         count = whole_number("workers", workers, 1, WORKERS_MAX)
         check_run(handler, order, retry, dead_letters)
-        self._work(handler, count, order, retry, dead_letters)
+        self._work(handler, count, order, retry, dead_letters, self._open_dead_letters)
+
+    def _open_dead_letters(self, topic: str) -> DeadLetters:
+        from streambus_client._blocking._transactions import DeadLetters  # slow to import
+
+        return DeadLetters(self, topic)
 
     def stop(self) -> None:
         """Make ``run`` return once the records in hand are finished; from any thread or signal.

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, TypeVar
 
 from streambus_client._arguments import partitions_of
 from streambus_client._blocking._driver import Client
-from streambus_client._blocking._flight import Flight, QuickFetch, readable
+from streambus_client._blocking._flight import FastFetch, Flight, readable
 from streambus_client._consumer.core import ConsumerCore, all_offsets
 from streambus_client._consumer.quick_fetch import FetchTemplate
-from streambus_client._network.arrival import Arrival
+from streambus_client._network.connection import Arrival
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
     BrokerUnreachableError,
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from streambus_client._blocking._connection import BlockingConnection
     from streambus_client._consumer.fetcher import FetchCall
     from streambus_client._consumer.partition_reader import PartitionReader
-    from streambus_client._network.connection import Answer
+    from streambus_client._network.connection import Response
     from streambus_client._options import ClientOptions, ConsumerOptions, Start
     from streambus_client._types import Record, RecordColumns
 
@@ -64,7 +64,7 @@ class FetchingClient(Client):
         self._core = ConsumerCore(self._session, self._options)
         self._connections: dict[int, BlockingConnection] = {}
         self._flights: dict[int, Flight] = {}
-        self._quick: QuickFetch | None = None
+        self._quick: FastFetch | None = None
         self._unreachable: BrokerUnreachableError | None = None
         self._inside = False
 
@@ -118,8 +118,8 @@ class FetchingClient(Client):
         try:
             if quick is not None and timeout > 0 and not self._flights:
                 began = time.monotonic()
-                if self._may_fetch_quickly(quick, began):
-                    record = self._fetch_quickly(quick, began, timeout, fetcher.took_one)
+                if self._may_fast_fetch(quick, began):
+                    record = self._fast_fetch(quick, began, timeout, fetcher.took_one)
                     if record is not None:
                         self._ask_ahead()
                         self._inside = False
@@ -217,10 +217,10 @@ class FetchingClient(Client):
         deadline = clock() + timeout
         if timeout > 0 and not self._flights:
             quick = self._quick
-            if quick is None or not self._may_fetch_quickly(quick, deadline - timeout):
-                quick = self._prepare_quickly(deadline - timeout)
+            if quick is None or not self._may_fast_fetch(quick, deadline - timeout):
+                quick = self._prepare_fast_fetch(deadline - timeout)
             if quick is not None:
-                self._fetch_quickly(quick, clock(), timeout, fetcher.took)
+                self._fast_fetch(quick, clock(), timeout, fetcher.took)
                 if fetcher.has_records():
                     return True
         left_s = deadline - clock()
@@ -243,7 +243,7 @@ class FetchingClient(Client):
                 self._raise_unreachable()
                 return False
 
-    def _may_fetch_quickly(self, quick: QuickFetch, now: float) -> bool:
+    def _may_fast_fetch(self, quick: FastFetch, now: float) -> bool:
         """Whether a prepared request still equals the request of the general path."""
         reader = self._core.fetcher.lone_reader()
         return (
@@ -252,9 +252,9 @@ class FetchingClient(Client):
             and not self._core.needs_settling(now)
         )
 
-    def _fetch_quickly(
+    def _fast_fetch(
         self,
-        quick: QuickFetch,
+        quick: FastFetch,
         began: float,
         timeout_s: float,
         take: Callable[[PartitionReader, int, bytes], Record | None],
@@ -282,7 +282,7 @@ class FetchingClient(Client):
             self._arrived(flight, lambda: connection.receive_first(data))
         return None
 
-    def _prepare_quickly(self, now: float) -> QuickFetch | None:
+    def _prepare_fast_fetch(self, now: float) -> FastFetch | None:
         """Prepare a lone partition's request, if there is one, and a connection to its broker."""
         self._quick = None
         fetcher, cluster = self._core.fetcher, self._session.cluster
@@ -297,9 +297,11 @@ class FetchingClient(Client):
             return None
         version = connection.core.version(ApiKey.FETCH)
         template = FetchTemplate(fetcher.request([reader], now), version)
-        answer = plain_fetched(version)
+        response = plain_fetched(version)
         until = min(reader.place.settled_until(now), connection.renew_at)
-        self._quick = QuickFetch(reader, node, connection, template, answer, cluster.changes, until)
+        self._quick = FastFetch(
+            reader, node, connection, template, response, cluster.changes, until
+        )
         return self._quick
 
     def _raise_unreachable(self) -> None:
@@ -387,13 +389,13 @@ class FetchingClient(Client):
         for flight in ready:
             self._arrived(flight, partial(flight.connection.receive, timeout_s))
 
-    def _arrived(self, flight: Flight, receive: Callable[[], list[Answer]]) -> None:
+    def _arrived(self, flight: Flight, receive: Callable[[], list[Response]]) -> None:
         """Take in what ``receive`` gives of a flight: nothing yet, the answer, or its end."""
         node, fetcher = flight.call.node_id, self._core.fetcher
         try:
-            answers = receive()
+            responses = receive()
             now = time.monotonic()
-            if not answers and flight.arrival.is_late(now):
+            if not responses and flight.arrival.is_late(now):
                 flight.connection.close()
                 raise RequestTimedOutError(f"{flight.connection.name} did not answer a fetch")
         except ClientError as error:
@@ -402,14 +404,14 @@ class FetchingClient(Client):
                 self._pool.lost(flight.connection.address, error)
             fetcher.failed(flight.call, error, time.monotonic())
             return
-        if answers and self._session.circuits.troubled:
+        if responses and self._session.circuits.troubled:
             self._session.circuits.answered(flight.connection.address)
-        for answer in answers:
+        for response in responses:
             del self._flights[node]
-            if answer.error is not None:
-                fetcher.failed(flight.call, answer.error, now)
+            if response.error is not None:
+                fetcher.failed(flight.call, response.error, now)
             else:
-                fetcher.answered(flight.call, answer.message, now)
+                fetcher.answered(flight.call, response.message, now)
 
     def _connection(self, node: int) -> BlockingConnection:
         connection = self._connections.get(node)

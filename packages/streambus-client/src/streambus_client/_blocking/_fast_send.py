@@ -23,12 +23,12 @@ if TYPE_CHECKING:
     from streambus_client._addresses import Address
     from streambus_client._blocking._connection import BlockingConnection
     from streambus_client._blocking._driver import Runner
-    from streambus_client._network.connection import Answer
+    from streambus_client._network.connection import Response
     from streambus_client._producer.core import ProducerCore
     from streambus_client._types import TopicPartition
 
 
-class Lane:
+class FastPath:
     """The prepared state for a ``send`` to one partition.
 
     Attributes:
@@ -56,7 +56,7 @@ class Lane:
         self.topic_id = topic_id
 
 
-class Lanes:
+class FastPaths:
     """All lanes of one producer.
 
     Args:
@@ -74,16 +74,16 @@ class Lanes:
         self._session = runner.session
         self._core = core
         self.pool = runner.pool.for_requests(answered=core.options.acks != 0)
-        self._lanes: dict[TopicPartition, Lane] = {}
-        self.single: dict[str, Lane] = {}
+        self._fast_paths: dict[TopicPartition, FastPath] = {}
+        self.single: dict[str, FastPath] = {}
         self.expire_at = 0.0
 
     def clear(self) -> None:
         """Drop all lanes; each is prepared again when needed. Call under the client's lock."""
-        self._lanes.clear()
+        self._fast_paths.clear()
         self.single.clear()
 
-    def find(self, topic: str, key: bytes | None, partition: int | None) -> Lane:
+    def find(self, topic: str, key: bytes | None, partition: int | None) -> FastPath:
         """Choose the partition of a record and find or prepare its lane.
 
         Raises:
@@ -91,45 +91,49 @@ class Lanes:
         """
         core, runner = self._core, self._runner
         now = time.monotonic()
-        if (self._lanes and now >= self.expire_at) or now > core.fresh_until(topic):
+        if (self._fast_paths and now >= self.expire_at) or now > core.fresh_until(topic):
             self._renew(topic)
         count = runner.run(count_for(self._session, topic, partition, self._deadline()))
         with runner.lock:
             where = core.place(topic, key, partition, count)
             core.partitioner.batch_closed(topic, where.partition)
-            lane = self._lanes.get(where)
-        if lane is None:
-            lane = self._prepare(where)
-            self._lanes[where] = lane
+            fast_path = self._fast_paths.get(where)
+        if fast_path is None:
+            fast_path = self._prepare(where)
+            self._fast_paths[where] = fast_path
             if count == 1 and not callable(core.options.partitioner):
-                self.single[topic] = lane
-        return lane
+                self.single[topic] = fast_path
+        return fast_path
 
-    def connection(self, lane: Lane) -> BlockingConnection | None:
+    def connection(self, fast_path: FastPath) -> BlockingConnection | None:
         """Take a connection to the leader, or None where the general path has to find one."""
         try:
-            connection = lane.idle.pop()
+            connection = fast_path.idle.pop()
             if connection.is_usable():
                 return connection
         except IndexError:  # other threads use them
             pass
         try:
-            return self.pool.take(lane.address, connect_patience_s(0))
+            return self.pool.take(fast_path.address, connect_patience_s(0))
         except (ConnectionLostError, RequestTimedOutError):
             if self._core.options.retries_max == 0:
-                self._doubt(lane.where, lane.address)
+                self._doubt(fast_path.where, fast_path.address)
                 raise
             return None
 
     def wait_longer(
-        self, lane: Lane, connection: BlockingConnection, correlation_id: int, timeout_s: float
-    ) -> Answer:
+        self,
+        fast_path: FastPath,
+        connection: BlockingConnection,
+        correlation_id: int,
+        timeout_s: float,
+    ) -> Response:
         """Wait for an answer that is overdue, and see who leads by now, where it may be given up.
 
         The connection goes back to the pool.
 
         Args:
-            lane: the lane of the request.
+            fast_path: the lane of the request.
             connection: where it was sent.
             correlation_id: the request's correlation id.
             timeout_s: how long the answer may take in all; seconds.
@@ -141,11 +145,13 @@ class Lanes:
         options = self._core.options
         if options.retries_max != 0:
             repeatable = options.repeatable
-            look = look_for(self._session, lane.address, (lane.where,), 0, repeatable=repeatable)
+            look = look_for(
+                self._session, fast_path.address, (fast_path.where,), 0, repeatable=repeatable
+            )
             gives_up, left_s = partial(self._runner.look, look), timeout_s - OVERDUE_S
         return self.pool.finish(connection, correlation_id, left_s, gives_up, overdue_s=0.0)
 
-    def _prepare(self, where: TopicPartition) -> Lane:
+    def _prepare(self, where: TopicPartition) -> FastPath:
         options, pool = self._core.options, self.pool
         address = self._runner.run(leader(self._session, where, self._deadline()))
         backoff = self._session.backoff()
@@ -179,14 +185,14 @@ class Lanes:
         fresh_until = self._core.fresh_until(where.topic)
         self.expire_at = min(self.expire_at, connection.renew_at, fresh_until)
         topic_id = self._session.cluster.topic_id(where.topic)
-        return Lane(where, address, pool.idle(address), template, topic_id)
+        return FastPath(where, address, pool.idle(address), template, topic_id)
 
     def _doubt(self, where: TopicPartition, address: Address) -> None:
         """A leader could not be reached: the next attempt first asks other brokers who leads."""
         with self._runner.lock:
             self.clear()
             self._session.cluster.mark_stale(where.topic)
-            self._session.cluster.note_answer(address, came=False)
+            self._session.cluster.note_response(address, came=False)
 
     def _renew(self, topic: str) -> None:
         """Refresh the metadata, and drop all lanes."""

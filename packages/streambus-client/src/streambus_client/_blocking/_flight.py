@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from streambus_client._consumer.fetcher import FetchCall
     from streambus_client._consumer.partition_reader import PartitionReader
     from streambus_client._consumer.quick_fetch import FetchTemplate
-    from streambus_client._network.arrival import Arrival
+    from streambus_client._network.connection import Arrival
     from streambus_protocol import PlainFetched
 
 
@@ -66,7 +66,7 @@ def _wait_readable(numbers: list[int], timeout_s: float) -> set[int]:
         return set()
 
 
-class QuickFetch:
+class FastFetch:
     """The prepared request of a lone partition, valid while nothing of the cluster changes.
 
     Attributes:
@@ -85,7 +85,7 @@ class QuickFetch:
         node: int,
         connection: BlockingConnection,
         template: FetchTemplate,
-        answer: PlainFetched,
+        response: PlainFetched,
         changes: int,
         until: float,
     ) -> None:
@@ -95,7 +95,7 @@ class QuickFetch:
         self.node = node
         self.connection = connection
         self.template = template
-        self.answer = answer
+        self.answer = response
 
     def serves(self, reader: PartitionReader, changes: int, now: float) -> bool:
         """Whether it still equals the request of the general path."""

@@ -11,7 +11,7 @@ import math
 import threading
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from streambus_client._admin.groups import committed_offsets
 from streambus_client._arguments import check_function
@@ -27,6 +27,7 @@ from streambus_client.errors import ClientClosedError, InvalidArgumentError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
+    from contextlib import AbstractContextManager
 
     from streambus_client._blocking._finalizers import Threads
     from streambus_client._group.options import (
@@ -42,10 +43,17 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-WORK_LOOK_S = 0.02
+WORK_CHECK_S = 0.02
 """The check interval while workers wait for a retry."""
-LOOK_S = 0.1
+CHECK_S = 0.1
 """How often a program that waits for records looks whether its partitions are still the same."""
+
+
+class DeadLetterSink(Protocol):
+    """The destination of records whose retries are exhausted."""
+
+    def dead_letter(self, task: Task, error: BaseException) -> None:
+        """Write the record to the dead letter topic and commit its offset, atomically."""
 
 
 class MemberClient(FetchingClient):
@@ -106,7 +114,7 @@ class MemberClient(FetchingClient):
                 return
             deadline = self._deadline()
             while not self._closed and time.monotonic() < deadline:
-                time.sleep(WORK_LOOK_S)
+                time.sleep(WORK_CHECK_S)
         member = self._member
         if member is not None and not self._closed:
             with contextlib.suppress(ClientClosedError):  # another call of close was faster
@@ -214,7 +222,7 @@ class MemberClient(FetchingClient):
                 if self._options.prefetch_bytes_max:
                     self._send_due()
                 return taken
-            left_s = min(max(deadline - now, 0.0), LOOK_S)
+            left_s = min(max(deadline - now, 0.0), CHECK_S)
             if looked and not left_s:
                 self._core.fetcher.raise_failure()
                 return None
@@ -296,6 +304,7 @@ class MemberClient(FetchingClient):
         order: Order,
         retry: Retry | None,
         dead_letters: str | None,
+        open_sink: Callable[[str], AbstractContextManager[DeadLetterSink]],
     ) -> None:
         member = self._of_group()
         check_function("handler", handle)
@@ -304,9 +313,13 @@ class MemberClient(FetchingClient):
             with contextlib.ExitStack() as stack:
                 with self._lock:
                     member.group.work(parallel=True)
-                bury = None if dead_letters is None else self._undertaker(stack, dead_letters)
+                dead_letter = None
+                if dead_letters is not None:
+                    dead_letter = stack.enter_context(open_sink(dead_letters)).dead_letter
                 workers = Workers(count, order, retry)
-                threads = WorkerThreads(count, workers, member.group, self._lock, handle, bury)
+                threads = WorkerThreads(
+                    count, workers, member.group, self._lock, handle, dead_letter
+                )
                 stack.callback(threads.end)
                 self._running = threads
                 threads.start()
@@ -324,18 +337,10 @@ class MemberClient(FetchingClient):
         """Give the workers records, until ``stop``, ``close`` or a failure."""
         while threads.failure is None and not self._stopped and not self._closing:
             take = partial(member.group.take_for_workers, workers.room)
-            taken = self._whole(partial(self._next, member, take, WORK_LOOK_S))
+            taken = self._whole(partial(self._next, member, take, WORK_CHECK_S))
             threads.add(taken or ())
             if not workers.room:
-                time.sleep(WORK_LOOK_S)
-
-    def _undertaker(
-        self, stack: contextlib.ExitStack, topic: str
-    ) -> Callable[[Task, BaseException], Any]:
-        """Make the function that stores records that were given up."""
-        from streambus_client._blocking._transactions import DeadLetters
-
-        return stack.enter_context(DeadLetters(self, topic)).bury
+                time.sleep(WORK_CHECK_S)
 
     def _health(self) -> ConsumerHealth:
         member = self._member

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_client._addresses import Address
-    from streambus_client._network.connection import Answer
+    from streambus_client._network.connection import Response
     from streambus_client._network.operations import Call, Session
 
 CONNECTIONS_MAX = 4
@@ -130,12 +130,12 @@ class ConnectionPool:
             self.give_back(connection)
             return None
         overdue_s = call.holds_s + OVERDUE_S
-        answer = self.finish(
+        response = self.finish(
             connection, correlation_id, call.timeout_s, gives_up, overdue_s=overdue_s
         )
-        if answer.error is not None:
-            raise answer.error
-        return answer.message
+        if response.error is not None:
+            raise response.error
+        return response.message
 
     def finish(
         self,
@@ -145,7 +145,7 @@ class ConnectionPool:
         gives_up: Callable[[], bool] | None = None,
         *,
         overdue_s: float = OVERDUE_S,
-    ) -> Answer:
+    ) -> Response:
         """Like ``BlockingConnection.finish``, but reports a long wait.
 
         The pool has the connection.
@@ -157,14 +157,14 @@ class ConnectionPool:
             return gives_up is not None and gives_up()
 
         try:
-            answer = connection.finish(correlation_id, timeout_s, overdue, overdue_s=overdue_s)
+            response = connection.finish(correlation_id, timeout_s, overdue, overdue_s=overdue_s)
         except (ConnectionLostError, RequestTimedOutError) as error:
             self.lost(connection.address, error)
             raise
         finally:
             waits.over(what)
         self.give_back(connection)
-        return answer
+        return response
 
     def lost(self, address: Address, error: ConnectionLostError | RequestTimedOutError) -> None:
         """A connection could not be opened, or ended: rules 3 and 4."""

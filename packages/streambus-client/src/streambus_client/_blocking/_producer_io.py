@@ -17,16 +17,16 @@ from streambus_client._arguments import (
 )
 from streambus_client._blocking._background import Background
 from streambus_client._blocking._driver import Client
-from streambus_client._blocking._fast_send import Lane, Lanes
+from streambus_client._blocking._fast_send import FastPath, FastPaths
 from streambus_client._blocking._futures import SendFuture, SendManyFuture
 from streambus_client._blocking._signal import owned
 from streambus_client._callbacks import call_back
 from streambus_client._network.metadata import OUTDATED_CODES
 from streambus_client._network.operations import (
     OVERDUE_S,
-    answer_timeout_s,
     partition_count,
     refresh,
+    response_timeout_s,
 )
 from streambus_client._options import EXIT_S, time_of_record
 from streambus_client._producer.core import (
@@ -58,16 +58,12 @@ from streambus_client.errors import (
 from streambus_protocol import FRAME_BYTES_MAX, NO_PRODUCER, ApiKey
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
     from types import TracebackType
 
     from streambus_client._arguments import FlatHeaders
     from streambus_client._blocking._connection import BlockingConnection
     from streambus_client._blocking._finalizers import Threads
-    from streambus_client._blocking._member import MemberClient
-    from streambus_client._blocking._transactions import TransactingClient, Transaction
-    from streambus_client._group.consumption import Consumption
-    from streambus_client._group.core import GroupCore
     from streambus_client._options import ClientOptions, ProducerOptions
     from streambus_client._producer.idempotence import Sequencer
     from streambus_client._producer.outcome import Outcome
@@ -95,32 +91,21 @@ class SendingClient(Client):
     def _begin(self) -> None:
         super()._begin()
         repeatable = self._options.repeatable
-        self._answer_timeout_s = answer_timeout_s(self._session.options, 0, repeatable=repeatable)
+        self._response_timeout_s = response_timeout_s(
+            self._session.options, 0, repeatable=repeatable
+        )
         looks = self._options.retries_max != 0
-        self._overdue_s = min(OVERDUE_S if looks else math.inf, self._answer_timeout_s)
+        self._overdue_s = min(OVERDUE_S if looks else math.inf, self._response_timeout_s)
         self._core = ProducerCore(self._session, self._options)
         self._background = Background(self._core, self._runner)
-        self._lanes = Lanes(self._runner, self._core)
+        self._fast_paths = FastPaths(self._runner, self._core)
         self._sequencers: list[Sequencer] = []  # idle sequencers
         self._submitted = False  # since the background was last empty; then send goes behind it
 
-        self._transacting: TransactingClient | None = None
+        self._transacting: SendingClient | None = None  # set by `new_transaction`
 
     def _threads(self) -> Threads:
         return self._background
-
-    # --- Transactions -----------------------------------------------------------------------------
-
-    def _transaction(
-        self, consumer: MemberClient | None, *consume: Callable[[GroupCore], Consumption]
-    ) -> Transaction:
-        from streambus_client._blocking._transactions import TransactingClient, Transaction
-
-        with self._lock:
-            self._check_open()
-            if self._transacting is None:
-                self._transacting = TransactingClient(self)
-        return Transaction(self._transacting, consumer, *consume)
 
     def _begin_in_child(self) -> None:
         """After a fork: the parent alone sends the records submitted before it."""
@@ -155,35 +140,35 @@ class SendingClient(Client):
     ) -> RecordMetadata:
         timestamp_ms = self._now_ms() if timestamp_ms is None else timestamp_of(timestamp_ms)
         flat = headers_of(headers) if headers else None
-        lanes = self._lanes
-        lane = None
+        fast_paths = self._fast_paths
+        fast_path = None
         if partition is not None:
             partition = partition_of(partition)
         elif type(topic) is str:
-            lane = lanes.single.get(topic)
-        if lane is None or time.monotonic() >= lanes.expire_at:
+            fast_path = fast_paths.single.get(topic)
+        if fast_path is None or time.monotonic() >= fast_paths.expire_at:
             take_record(topic, value, key, headers)
             self._check_open()
-            lane = lanes.find(topic, key, partition)
+            fast_path = fast_paths.find(topic, key, partition)
         try:
             if self._options.idempotent:
-                offset = self._send_numbered(lane, value, key, flat, timestamp_ms)
+                offset = self._send_numbered(fast_path, value, key, flat, timestamp_ms)
             else:
-                offset = self._send_on(lane, value, key, flat, timestamp_ms, None)
+                offset = self._send_on(fast_path, value, key, flat, timestamp_ms, None)
         except PartitionNotFoundError:
             count = self._session.cluster.partition_count(topic)
-            if partition is not None or count is None or lane.where.partition < count:
+            if partition is not None or count is None or fast_path.where.partition < count:
                 raise
             # The topic was re-created with fewer partitions: choose among those.
             return self._send_record(topic, value, key, None, headers, timestamp_ms)
         sent: RecordMetadata = _new_tuple(
-            RecordMetadata, (topic, lane.where.partition, offset, timestamp_ms)
+            RecordMetadata, (topic, fast_path.where.partition, offset, timestamp_ms)
         )
         return sent
 
     def _send_numbered(
         self,
-        lane: Lane,
+        fast_path: FastPath,
         value: bytes | None,
         key: bytes | None,
         headers: FlatHeaders | None,
@@ -196,9 +181,9 @@ class SendingClient(Client):
             deadline = self._deadline(self._options.delivery_timeout_s)
             sequencer = self._run(new_sequencer(self._session, deadline))
         try:
-            offset = self._send_on(lane, value, key, headers, timestamp_ms, sequencer)
+            offset = self._send_on(fast_path, value, key, headers, timestamp_ms, sequencer)
         except BaseException:
-            sequencer.restart(lane.where)
+            sequencer.restart(fast_path.where)
             self._free(sequencer)
             raise
         self._free(sequencer)
@@ -210,7 +195,7 @@ class SendingClient(Client):
 
     def _send_on(
         self,
-        lane: Lane,
+        fast_path: FastPath,
         value: bytes | None,
         key: bytes | None,
         headers: FlatHeaders | None,
@@ -220,12 +205,12 @@ class SendingClient(Client):
         """Send on the lane; take the general path if that does not succeed at once."""
         codec = self._options.codec
         stamp: ProducerStamp | None = None
-        connection = None if self._submitted else self._lanes.connection(lane)
+        connection = None if self._submitted else self._fast_paths.connection(fast_path)
         if connection is not None:
             try:
                 if sequencer is not None:
-                    stamp = sequencer.stamp(lane.where, 1)
-                number, template = stamp or NO_PRODUCER, lane.template
+                    stamp = sequencer.stamp(fast_path.where, 1)
+                number, template = stamp or NO_PRODUCER, fast_path.template
                 correlation_id = connection.core.next_id()
                 if headers or codec:
                     batch = encode_record(value, key, headers, timestamp_ms, codec, number)
@@ -233,33 +218,33 @@ class SendingClient(Client):
                 else:
                     frame = template.record_frame(correlation_id, value, key, timestamp_ms, number)
                 if len(frame) > FRAME_BYTES_MAX:
-                    raise too_large(lane.where.topic, len(frame))
+                    raise too_large(fast_path.where.topic, len(frame))
                 if len(frame) > connection.core.frame_bytes_max:
                     raise connection.core.too_large(frame)
             except BaseException:  # a program may keep the traceback, and the connection with it
-                lane.idle.append(connection)
+                fast_path.idle.append(connection)
                 raise
             try:
-                offset = self._exchange(lane, connection, frame, correlation_id)
+                offset = self._exchange(fast_path, connection, frame, correlation_id)
             except BrokerError as error:
                 if sequencer is None or error.code not in SEQUENCE_CODES:
                     raise
                 # A first attempt: so it is not in the log.
-                sequencer.refused(lane.where, error.code)
+                sequencer.refused(fast_path.where, error.code)
                 offset = stamp = None
             if offset is not None:
                 return offset
-        return self._send_slowly(lane, value, key, headers, timestamp_ms, sequencer, stamp)
+        return self._send_slowly(fast_path, value, key, headers, timestamp_ms, sequencer, stamp)
 
     def _exchange(
-        self, lane: Lane, connection: BlockingConnection, frame: bytes, correlation_id: int
+        self, fast_path: FastPath, connection: BlockingConnection, frame: bytes, correlation_id: int
     ) -> int | None:
         """Send a batch on its lane; None if it has to be retried on the general path.
 
         Raises:
             ClientError: a final refusal, or a failure while no retries are allowed.
         """
-        pool = self._lanes.pool
+        pool = self._fast_paths.pool
         try:
             if self._options.acks == 0:
                 connection.send_bytes(frame)
@@ -267,51 +252,51 @@ class SendingClient(Client):
                 return -1
             data = connection.exchange(frame, self._overdue_s)
             if data is not None:
-                offset = lane.template.read_offset(data, correlation_id)
+                offset = fast_path.template.read_offset(data, correlation_id)
                 if offset is not None:
                     pool.give_back(connection)
                     return offset
             connection.core.expect(correlation_id, ApiKey.PRODUCE)
             if data is not None:
-                answer = connection.finish_with(data, correlation_id, self._answer_timeout_s)
+                response = connection.finish_with(data, correlation_id, self._response_timeout_s)
                 pool.give_back(connection)
         except ClientError as error:
             if isinstance(error, ConnectionLostError | RequestTimedOutError):
-                pool.lost(lane.address, error)
-            self._failed(error, lane)
+                pool.lost(fast_path.address, error)
+            self._failed(error, fast_path)
             return None
         if data is None:
             try:
-                answer = self._lanes.wait_longer(
-                    lane, connection, correlation_id, self._answer_timeout_s
+                response = self._fast_paths.wait_longer(
+                    fast_path, connection, correlation_id, self._response_timeout_s
                 )
             except ClientError as error:
-                self._failed(error, lane)
+                self._failed(error, fast_path)
                 return None
-        if answer.error is not None:
-            self._failed(answer.error, lane)
+        if response.error is not None:
+            self._failed(response.error, fast_path)
             return None
-        code, detail = produced_code(answer.message)
+        code, detail = produced_code(response.message)
         if not code:
-            time.sleep(answer.message.throttle_ms / 1000)  # over the user's quota: it has to wait
-            found: int = answer.message.partitions[0].base_offset
+            time.sleep(response.message.throttle_ms / 1000)  # over the user's quota: it has to wait
+            found: int = response.message.partitions[0].base_offset
             return found
-        self._failed(error_for(code, str(lane.where), detail or ""), lane)
+        self._failed(error_for(code, str(fast_path.where), detail or ""), fast_path)
         return None
 
-    def _failed(self, error: ClientError, lane: Lane) -> None:
+    def _failed(self, error: ClientError, fast_path: FastPath) -> None:
         with self._lock:
-            self._lanes.clear()
+            self._fast_paths.clear()
             if error.code in OUTDATED_CODES:
-                self._session.cluster.forget(lane.where.topic)
+                self._session.cluster.forget(fast_path.where.topic)
                 return  # the general path shows whether it is so
-            self._session.cluster.mark_stale(lane.where.topic)
+            self._session.cluster.mark_stale(fast_path.where.topic)
         if not error.retriable or self._options.retries_max == 0:
             raise error
 
     def _send_slowly(
         self,
-        lane: Lane,
+        fast_path: FastPath,
         value: bytes | None,
         key: bytes | None,
         headers: FlatHeaders | None,
@@ -323,7 +308,7 @@ class SendingClient(Client):
 
         A record that already has a sequence number is retried with the same number.
         """
-        where = lane.where
+        where = fast_path.where
         if stamp is None:  # the fast path has not measured it
             size_bytes, _ = take_record(where.topic, value, key, None)
             size_bytes += header_bytes(headers) if headers else 0
@@ -350,7 +335,7 @@ class SendingClient(Client):
             self._core.ack_timeout_ms,
             self._deadline(options.delivery_timeout_s),
             options.retries_max,
-            lane.topic_id,
+            fast_path.topic_id,
         )
         if sequencer is None:
             operation = send_one(self._session, record)

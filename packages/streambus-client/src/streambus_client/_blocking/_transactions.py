@@ -14,7 +14,7 @@ from streambus_client._blocking._background import Background
 from streambus_client._blocking._member import MemberClient
 from streambus_client._blocking._producer_io import SendingClient
 from streambus_client._group.consumption import Consumption
-from streambus_client._group.dead_letters import ELSEWHERE, Burial, options_of_letters
+from streambus_client._group.dead_letters import ELSEWHERE, DeadLetterInput, dead_letter_options
 from streambus_client._group.workers import dead_letter_headers
 from streambus_client._producer.transactions import (
     HOLD_S,
@@ -293,6 +293,21 @@ class Transaction:
             self._owns = False
 
 
+def new_transaction(
+    producer: SendingClient,
+    consumer: MemberClient | None,
+    consume: Callable[[GroupCore], Consumption],
+) -> Transaction:
+    """Create a transaction, and on first use the client that sends the producer's transactions."""
+    with producer._lock:
+        producer._check_open()
+        if producer._transacting is None:
+            producer._transacting = TransactingClient(producer)
+        client = producer._transacting
+    assert isinstance(client, TransactingClient)
+    return Transaction(client, consumer, consume)
+
+
 class DeadLetters(SendingClient):
     """Sends records that a consumer's workers gave up to another topic.
 
@@ -302,12 +317,12 @@ class DeadLetters(SendingClient):
     """
 
     def __init__(self, consumer: MemberClient, topic: str) -> None:
-        super().__init__(consumer._client_options, options_of_letters())
+        super().__init__(consumer._client_options, dead_letter_options())
         self._consumer = consumer
         self._topic = topic
         self._one_by_one = threading.Lock()
 
-    def bury(self, task: Task, error: BaseException) -> None:
+    def dead_letter(self, task: Task, error: BaseException) -> None:
         """Store a record, and have it count as read with that.
 
         Raises:
@@ -315,13 +330,14 @@ class DeadLetters(SendingClient):
         """
         consumer = self._consumer
         member, headers = consumer._of_group(), dead_letter_headers(task, error)
+        consume = partial(DeadLetterInput, task=task)
         with self._one_by_one:
             while True:
                 with member.lock:
                     if not member.group.membership.owns(task.claim):
                         return
                 try:
-                    with self._transaction(consumer, partial(Burial, task=task)) as letter:
+                    with new_transaction(self, consumer, consume) as letter:
                         value, key = task.record.value, task.record.key
                         letter.send(self._topic, value, key=key, headers=headers)
                 except TransactionAbortedError:

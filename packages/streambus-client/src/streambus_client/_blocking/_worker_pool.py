@@ -31,7 +31,7 @@ class WorkerThreads:
         group: the member, to which workers report finished records.
         lock: guards both.
         handle: the program's function.
-        bury: stores a record that was given up; None where that ends everything.
+        dead_letter: stores a record that was given up; None where that ends everything.
 
     Attributes:
         caller: the thread that called ``run``.
@@ -45,14 +45,14 @@ class WorkerThreads:
         group: GroupCore,
         lock: threading.RLock,
         handle: Callable[[Record], Any],
-        bury: Callable[[Task, BaseException], Any] | None,
+        dead_letter: Callable[[Task, BaseException], Any] | None,
     ) -> None:
         self.failure: BaseException | None = None
         self._workers = workers
         self._group = group
         self._lock = lock
         self._handle = handle
-        self._bury = bury
+        self._dead_letter = dead_letter
         self._ending = False
         self.caller = threading.current_thread()
         self._ready: SimpleQueue[Task | None] = SimpleQueue()
@@ -133,9 +133,9 @@ class WorkerThreads:
         return True
 
     def _give_up(self, task: Task, error: BaseException) -> bool:
-        if self._bury is not None and isinstance(error, Exception):
+        if self._dead_letter is not None and isinstance(error, Exception):
             try:
-                self._bury(task, error)
+                self._dead_letter(task, error)
             except Exception as unburied:  # noqa: BLE001 - the same
                 error = unburied
             else:

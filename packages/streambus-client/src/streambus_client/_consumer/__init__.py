@@ -1,0 +1,1 @@
+"""Consumer logic, without I/O: fetching, buffering, partition claims and progress."""

@@ -22,11 +22,11 @@ from collections import deque
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from streambus_client._consumer.fetch_buffer import CONTROL, Taking
+from streambus_client._consumer.fetch_buffer import CONTROL, FetchBuffer
 from streambus_client._consumer.partition_reader import PartitionReader
-from streambus_client._consumer.read_place import ReadPlace
+from streambus_client._consumer.read_place import ReadReplica
 from streambus_client._network.metadata import NO_NODE, OUTDATED_CODES
-from streambus_client._network.operations import OVERDUE_S, answer_timeout_s, connect_patience_s
+from streambus_client._network.operations import OVERDUE_S, connect_patience_s, response_timeout_s
 from streambus_client._types import Record
 from streambus_client.errors import (
     BrokerError,
@@ -87,7 +87,7 @@ class TopicTrouble:
         self.until = self.told_until = 0.0
 
 
-class Fetcher(Taking):
+class Fetcher(FetchBuffer):
     """All assigned partitions of one consumer.
 
     Args:
@@ -119,7 +119,7 @@ class Fetcher(Taking):
             self._readers.pop(gone)._drop()
         for where in wanted:
             if where not in self._readers:
-                backoff, place = self._session.backoff(), ReadPlace(self._session.patient_backoff())
+                backoff, place = self._session.backoff(), ReadReplica(self._session.slow_backoff())
                 self._readers[where] = PartitionReader(where, start, backoff, place)
         self._turn = deque(self._readers.values())
         if self.in_group:
@@ -252,7 +252,7 @@ class Fetcher(Taking):
         """How long a broker may be silent after a fetch; it costs little to ask again."""
         backoff = self._node_backoffs.get(node)
         failures = 0 if backoff is None else backoff.failures
-        timeout_s = answer_timeout_s(self._session.options, failures, repeatable=True)
+        timeout_s = response_timeout_s(self._session.options, failures, repeatable=True)
         return self._options.fetch_wait_ms / 1000 + timeout_s
 
     def has_moved(self, call: FetchCall, now: float) -> bool:
@@ -367,21 +367,21 @@ class Fetcher(Taking):
 
     # --- Answers ----------------------------------------------------------------------------------
 
-    def answered(self, call: FetchCall, answer: FetchResponse, now: float) -> None:
+    def answered(self, call: FetchCall, response: FetchResponse, now: float) -> None:
         """Process a broker's answer."""
         self._busy.pop(call.node_id, None)
         if self._node_backoffs.pop(call.node_id, None) is not None:
             self._session.waits.over(f"records of broker {call.node_id}")
-        if answer.throttle_ms:  # over the user's quota: the broker says how long to wait
-            self._node_blocked_until[call.node_id] = now + answer.throttle_ms / 1000
+        if response.throttle_ms:  # over the user's quota: the broker says how long to wait
+            self._node_blocked_until[call.node_id] = now + response.throttle_ms / 1000
             self._calm = False
-        if len(answer.partitions) != len(call.readers):
+        if len(response.partitions) != len(call.readers):
             violation = ProtocolViolationError(
                 "a broker answered for other partitions than were asked"
             )
             self.failed(call, violation, now)
             return
-        rows = zip(call.readers, call.request.partitions, answer.partitions, strict=True)
+        rows = zip(call.readers, call.request.partitions, response.partitions, strict=True)
         for (reader, generation), asked, result in rows:
             if reader.generation != generation:
                 continue

@@ -232,31 +232,31 @@ class Membership:
         )
 
     def answered(
-        self, request: GroupHeartbeatRequest, answer: GroupHeartbeatResponse, sent: float
+        self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse, sent: float
     ) -> None:
         """Take in the answer to a request that was sent at this time, in seconds."""
         if request.member_id != self.member_id or self._leaves:
             return
         self.joined, self.problem = True, None
         self._hurries = False
-        self._interval_ms = answer.interval_ms
-        self.session_s = answer.session_ms / 1000
+        self._interval_ms = response.interval_ms
+        self.session_s = response.session_ms / 1000
         self._reads_until = sent + self.session_s
         self._returned.difference_update(request.returned)
-        self._note_unmatched(answer.unmatched, sent)
-        self.matched.update(topic for topic in request.topics if topic not in answer.unmatched)
+        self._note_unmatched(response.unmatched, sent)
+        self.matched.update(topic for topic in request.topics if topic not in response.unmatched)
         known = {claim.epoch: claim for claim in self.claims.values()}
-        for epoch in answer.taken:
+        for epoch in response.taken:
             if epoch in known:
                 self._lose(known.pop(epoch))
-        for told in answer.gained:
+        for told in response.gained:
             if told.epoch not in known and told.epoch not in self._returned:
                 claim = Claim(told, sent)
                 if claim.where in self.claims:  # it was taken and given back to this member
                     self._lose(self.claims[claim.where])
                 self.claims[claim.where] = claim
                 self.changes += 1
-        for epoch in answer.asked_back:
+        for epoch in response.asked_back:
             asked = known.get(epoch)
             if asked is None:
                 self._returned.add(epoch)

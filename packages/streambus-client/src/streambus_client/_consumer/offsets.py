@@ -9,7 +9,7 @@ from streambus_client._network.operations import (
     ANSWER_S,
     Call,
     Operation,
-    Patience,
+    RetryDeadline,
     Session,
     leader,
 )
@@ -41,7 +41,7 @@ def list_offsets(
     found: dict[TopicPartition, int] = {}
     open_queries = dict(queries)
     patience_s = ANSWER_S
-    with Patience(session, "offsets", deadline) as patience:
+    with RetryDeadline(session, "offsets", deadline) as retry:
         while open_queries:
             by_address: dict[Address, list[TopicPartition]] = {}
             for where in open_queries:
@@ -57,7 +57,7 @@ def list_offsets(
                 open_queries.pop(where, None)
             patience_s *= 2
             if failure is not None:
-                yield patience.pause(failure)
+                yield retry.pause(failure)
     return found
 
 
@@ -78,19 +78,19 @@ def _offsets_of(
     failure: ClientError | None = None
     try:
         timeout_s = min(session.options.request_timeout_s, patience_s)
-        answer = yield Call(address, request, timeout_s)
+        response = yield Call(address, request, timeout_s)
     except ClientError as error:
         if not error.retriable:
             raise
-        session.cluster.note_answer(address, came=False)
+        session.cluster.note_response(address, came=False)
         for where in partitions:
             session.cluster.mark_stale(where.topic)
         return error
-    if len(answer.partitions) != len(partitions):
+    if len(response.partitions) != len(partitions):
         return RequestTimedOutError(
             f"{address} answered for other partitions than were asked about"
         )
-    for where, result in zip(partitions, answer.partitions, strict=True):
+    for where, result in zip(partitions, response.partitions, strict=True):
         if not result.error or (
             result.error == ErrorCode.OFFSET_NOT_AVAILABLE and where in stalled
         ):

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from streambus_client._backoff import Backoff
-    from streambus_client._consumer.read_place import ReadPlace
+    from streambus_client._consumer.read_place import ReadReplica
     from streambus_client._options import Start
     from streambus_client._types import TopicPartition
 
@@ -49,7 +49,7 @@ class PartitionReader:
     )
 
     def __init__(
-        self, where: TopicPartition, start: Start, backoff: Backoff, place: ReadPlace
+        self, where: TopicPartition, start: Start, backoff: Backoff, place: ReadReplica
     ) -> None:
         self.where = where
         self.start: Start | None = start

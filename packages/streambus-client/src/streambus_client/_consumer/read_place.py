@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from streambus_client._backoff import Backoff
 
 
-class ReadPlace:
+class ReadReplica:
     """The choice between one partition's leader and its preferred read replica.
 
     Args:

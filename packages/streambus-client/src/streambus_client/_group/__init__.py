@@ -1,0 +1,1 @@
+"""Consumer group logic, without I/O: heartbeats, commits, workers and dead letters."""

@@ -13,7 +13,7 @@ from __future__ import annotations
 import contextlib
 from contextvars import ContextVar
 from itertools import groupby
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from streambus_client._backoff import FAILOVER_S
 from streambus_client._consumer.membership import Membership, Stage
@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from streambus_client._consumer.core import ConsumerCore
     from streambus_client._consumer.membership import Claim
     from streambus_client._consumer.polled import Loop
-    from streambus_client._group.consumption import Consumption
     from streambus_client._group.options import GroupOptions
     from streambus_client._network.operations import Operation
 
@@ -52,6 +51,13 @@ class Span(NamedTuple):
     claim: Claim
     start: int
     stop: int
+
+
+class OpenTransaction(Protocol):
+    """The transaction that a member currently takes part in."""
+
+    def asks(self) -> None:
+        """Note that the application requests more records inside the transaction."""
 
 
 class GroupCore:
@@ -96,7 +102,7 @@ class GroupCore:
         self._failures = 0
         self.failure: ClientError | None = None
         self._out_of_range: dict[Claim, ClientError] = {}  # not yet reported to the program
-        self.consumption: Consumption | None = None
+        self.consumption: OpenTransaction | None = None
         self.revoked: list[TopicPartition] = []
         self.assigned: list[TopicPartition] = []
         self.unchecked: list[TopicPartition] = []

@@ -22,7 +22,7 @@ ELSEWHERE = (PartitionLostError, TransactionUncertainError)
 """The group decides who continues with the partition, and whether this record comes again."""
 
 
-class Burial(Consumption):
+class DeadLetterInput(Consumption):
     """The input of a dead letter's transaction: one record of a worker.
 
     Args:
@@ -48,7 +48,7 @@ class Burial(Consumption):
         self._release()
 
 
-def options_of_letters() -> ProducerOptions:
+def dead_letter_options() -> ProducerOptions:
     """How dead letters are sent."""
     return ProducerOptions.make(
         acks="all",

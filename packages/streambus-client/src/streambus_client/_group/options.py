@@ -11,7 +11,7 @@ from streambus_client._types import TopicPartition
 from streambus_client.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
-    from streambus_client._circuit import BrokerCircuit
+    from streambus_client._types import BrokerCircuit
     from streambus_client._waits import Waiting
 
 CommitMode: TypeAlias = Literal["done", "manual"]

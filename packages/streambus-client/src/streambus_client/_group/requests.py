@@ -78,7 +78,7 @@ def beat(session: Session, membership: Membership, failures: int) -> Operation[b
         request = membership.request(sent)
         holds_s = request.wait_max_ms / 1000
         late_s = LATE_S * 2 ** min(failures, _DOUBLED_MAX)
-        answer = yield Call(
+        response = yield Call(
             address, request, holds_s + late_s, connect_s=connect_patience_s(failures),
             holds_s=holds_s,
         )  # fmt: skip
@@ -91,7 +91,7 @@ def beat(session: Session, membership: Membership, failures: int) -> Operation[b
         if not error.retriable:
             raise
         return False
-    membership.answered(request, answer, sent)
+    membership.answered(request, response, sent)
     return True
 
 
@@ -118,16 +118,16 @@ def cut_below(
         if session.cluster.leader_epoch(claim.where) == claim.leader_epoch:
             continue
         request = OffsetForLeaderEpochRequest((EpochQuery(*claim.where, claim.leader_epoch),))
-        answer = yield from at_leader(
+        response = yield from at_leader(
             session, claim.where, request, _epoch_code, deadline, repeatable=True
         )
-        end = answer.partitions[0].end_offset
+        end = response.partitions[0].end_offset
         if 0 <= end < claim.begins:
             found[claim] = end
 
 
-def _epoch_code(answer: OffsetForLeaderEpochResponse) -> tuple[int, str | None]:
-    return answer.partitions[0].error, answer.partitions[0].detail
+def _epoch_code(response: OffsetForLeaderEpochResponse) -> tuple[int, str | None]:
+    return response.partitions[0].error, response.partitions[0].detail
 
 
 def leave(session: Session, membership: Membership) -> Operation[None]:
@@ -165,11 +165,11 @@ def commit(
             claim_offset(claim, stored, epoch_of(claim.where)) for claim, stored in ready
         )
         request = CommitOffsetsRequest(membership.group, membership.member_id, offsets)
-        answer = yield from at_coordinator(session, membership.group, request, deadline)
+        response = yield from at_coordinator(session, membership.group, request, deadline)
     finally:
         membership.committing = False
     lost: ClientError | None = None
-    for (claim, stored), result in zip(ready, answer.claims, strict=True):
+    for (claim, stored), result in zip(ready, response.claims, strict=True):
         if result.error:
             lost = error_for(result.error, str(claim.where), result.detail or "")
         else:

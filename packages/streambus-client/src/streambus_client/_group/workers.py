@@ -42,10 +42,10 @@ class Task:
 
     __slots__ = ("claim", "failures", "lane", "record")
 
-    def __init__(self, record: Record, claim: Claim, lane: Hashable) -> None:
+    def __init__(self, record: Record, claim: Claim, ordering_key: Hashable) -> None:
         self.record = record
         self.claim = claim
-        self.lane = lane
+        self.lane = ordering_key
         self.failures = 0
 
 
@@ -74,7 +74,7 @@ class Workers:
         self._window = count * WINDOW_PER_WORKER
         self._order = order
         self._retry = retry
-        self._lanes: dict[Hashable, deque[Task]] = {}
+        self._by_ordering_key: dict[Hashable, deque[Task]] = {}
         self._later: list[_Later] = []
         self._number = 0
 
@@ -87,17 +87,17 @@ class Workers:
         """Queue records in order; return the records that are first in their lanes."""
         ready = []
         for record, claim in records:
-            task = Task(record, claim, self._lane(record, claim))
+            task = Task(record, claim, self._ordering_key(record, claim))
             self.open_count += 1
-            lane = self._lanes.get(task.lane)
-            if lane is None:
-                self._lanes[task.lane] = deque((task,))
+            ordering_key = self._by_ordering_key.get(task.lane)
+            if ordering_key is None:
+                self._by_ordering_key[task.lane] = deque((task,))
                 ready.append(task)
             else:
-                lane.append(task)
+                ordering_key.append(task)
         return ready
 
-    def _lane(self, record: Record, claim: Claim) -> Hashable:
+    def _ordering_key(self, record: Record, claim: Claim) -> Hashable:
         if self._order == "partition":
             return claim.epoch
         if self._order == "key" and record.key is not None:
@@ -107,11 +107,11 @@ class Workers:
     def finished(self, task: Task) -> Task | None:
         """A record is done with; give the next one of its lane."""
         self.open_count -= 1
-        lane = self._lanes[task.lane]
-        lane.popleft()
-        if lane:
-            return lane[0]
-        del self._lanes[task.lane]
+        ordering_key = self._by_ordering_key[task.lane]
+        ordering_key.popleft()
+        if ordering_key:
+            return ordering_key[0]
+        del self._by_ordering_key[task.lane]
         return None
 
     def failed(self, task: Task, now: float) -> bool:

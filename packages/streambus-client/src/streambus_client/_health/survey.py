@@ -13,7 +13,7 @@ from streambus_client._arguments import texts_of
 from streambus_client._health.assessment import assess_cluster
 from streambus_client._health.fallback import assemble_status
 from streambus_client._health.report import ClusterFacts
-from streambus_client._network.operations import Parallel, Patience, Pause, ask_one
+from streambus_client._network.operations import Parallel, Pause, RetryDeadline, ask_one
 from streambus_client.errors import (
     BrokerUnreachableError,
     CertificateRefusedError,
@@ -104,7 +104,7 @@ class _Survey:
 
     def reach_any(self, deadline: float) -> Operation[None]:
         """Ask all known addresses until one responds; raise as `ask_any` does."""
-        with Patience(self._session, "a broker", deadline) as patience:
+        with RetryDeadline(self._session, "a broker", deadline) as retry:
             while True:
                 self._errors.clear()
                 yield from self.ask(self._session.cluster.candidates())
@@ -116,7 +116,7 @@ class _Survey:
                     if getattr(error, "is_refused", False):
                         raise CertificateRefusedError({str(address): self._reason(address)})
                 reasons = {str(address): self._reason(address) for address in self._errors}
-                yield patience.pause(BrokerUnreachableError(reasons))
+                yield retry.pause(BrokerUnreachableError(reasons))
 
     def ask(self, addresses: Sequence[Address]) -> Operation[None]:
         """Ask brokers at the same time, and keep the results."""
@@ -134,7 +134,7 @@ class _Survey:
                     self._errors[address] = error_for(ErrorCode.WRONG_CLUSTER, str(address), detail)
             if isinstance(self._errors.get(address), WrongClusterError):
                 self.foreign.add(str(address))
-            self._session.cluster.note_answer(address, came=address in self._reports)
+            self._session.cluster.note_response(address, came=address in self._reports)
 
     def newest(self) -> _Report:
         """The report with the most current metadata."""

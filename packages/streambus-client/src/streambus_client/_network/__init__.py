@@ -1,0 +1,1 @@
+"""Connection state, authentication, cluster metadata, and request routing with retries."""

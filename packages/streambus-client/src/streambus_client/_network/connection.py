@@ -42,7 +42,7 @@ from streambus_protocol import (
 from streambus_protocol.errors import UnsupportedVersionError
 
 CLIENT_NAME = "streambus-client-python"
-ANSWER_BYTES_MAX = 4 * FRAME_BYTES_MAX
+RESPONSE_BYTES_MAX = 4 * FRAME_BYTES_MAX
 """The largest answer that the client accepts. One batch always fits, regardless of fetch limits."""
 
 CLOSED_AT_ONCE = (
@@ -66,7 +66,7 @@ _RESPONSE, _ERROR = int(FrameFlags.RESPONSE), int(FrameFlags.ERROR)  # an int te
 _TRACED = int(FrameFlags.TRACED)
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """The response to a request: a message, or the broker's error."""
 
     correlation_id: int
@@ -87,7 +87,7 @@ class ConnectionCore:
         self.address = address
         self._client_id = client_id
         self._cluster_id = cluster_id
-        self._decoder = FrameDecoder(ANSWER_BYTES_MAX)
+        self._decoder = FrameDecoder(RESPONSE_BYTES_MAX)
         self._waiting: dict[int, tuple[Api, int]] = {}
         self._last_id = 0
         self._versions: dict[int, int] = {}
@@ -173,7 +173,7 @@ class ConnectionCore:
         """Wait for the answer to a request that was encoded elsewhere, under ``next_id``."""
         self._waiting[correlation_id] = (APIS[key], self.version(key))
 
-    def receive(self, data: bytes) -> list[Answer]:
+    def receive(self, data: bytes) -> list[Response]:
         """Take the next bytes of the stream and give the answers that are now whole.
 
         Raises:
@@ -190,7 +190,7 @@ class ConnectionCore:
             ) from error
         return [self._answer(frame) for frame in frames]
 
-    def _answer(self, frame: Frame) -> Answer:
+    def _answer(self, frame: Frame) -> Response:
         expected = self._waiting.pop(frame.correlation_id, None)
         if not frame.flags & _RESPONSE:
             raise ProtocolViolationError(f"{self.address} sent a request instead of an answer")
@@ -203,7 +203,7 @@ class ConnectionCore:
                 if self.has_logged_in and problem.error == ErrorCode.NOT_AUTHENTICATED:
                     # Nothing was done; a new connection logs in again.
                     raise ConnectionLostError(self.address, "the session has ended")
-                return Answer(frame.correlation_id, None, refused)
+                return Response(frame.correlation_id, None, refused)
             if expected is None or expected[0].key != frame.api:
                 raise ProtocolViolationError(
                     f"{self.address} answered request {frame.correlation_id}, which is not waiting"
@@ -213,7 +213,7 @@ class ConnectionCore:
             raise ProtocolViolationError(f"{self.address}: {error}") from error
         if type(message) is HandshakeResponse:
             self._greeted(message)
-        return Answer(frame.correlation_id, message, None)
+        return Response(frame.correlation_id, message, None)
 
     def _greeted(self, message: HandshakeResponse) -> None:
         if message.error != ErrorCode.NONE:
@@ -221,3 +221,37 @@ class ConnectionCore:
         self.broker = message
         self.frame_bytes_max = message.frame_bytes_max
         self._versions = negotiate(message.apis)
+
+
+class Arrival:
+    """An answer on its way: it is late where nothing of it has come for a while.
+
+    So a dead connection is noticed soon, and a slow one has all the time that it needs.
+
+    Args:
+        core: The connection's state.
+        began: When the answer was asked for; seconds.
+        patience_s: The longest allowed silence.
+
+    Attributes:
+        deadline: When it is late, unless more of it comes; seconds.
+    """
+
+    __slots__ = ("_core", "_patience_s", "_received_bytes", "deadline")
+
+    def __init__(self, core: ConnectionCore, began: float, patience_s: float) -> None:
+        self._core = core
+        self._patience_s = patience_s
+        self._received_bytes = 0
+        self.deadline = began + patience_s
+
+    def is_late(self, now: float) -> bool:
+        """Whether it is waited for no longer."""
+        if now < self.deadline:
+            return False
+        received_bytes = self._core.unfinished_bytes
+        if received_bytes <= self._received_bytes:
+            return True
+        self._received_bytes = received_bytes
+        self.deadline = now + self._patience_s
+        return False

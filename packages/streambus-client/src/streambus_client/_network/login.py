@@ -10,7 +10,7 @@ from streambus_protocol import ErrorCode
 from streambus_protocol.sasl.errors import SaslError
 
 if TYPE_CHECKING:
-    from streambus_client._network.connection import Answer, ConnectionCore
+    from streambus_client._network.connection import ConnectionCore, Response
     from streambus_client._security import Security
     from streambus_protocol import AuthenticateRequest, AuthenticateResponse
 
@@ -45,22 +45,24 @@ class LoginSteps:
         """
         return self._go_on(None)
 
-    def answered(self, answer: Answer) -> AuthenticateRequest | None:
+    def answered(self, response: Response) -> AuthenticateRequest | None:
         """Take an answer; give the next request, or None once the client has logged in.
 
         Raises:
             NotAllowedError: The broker refuses the login, or does not prove itself.
             ConnectionLostError: The broker judges no logins at the moment.
         """
-        if answer.error is not None:
-            if answer.error.retriable:
-                raise ConnectionLostError(self._core.address, str(answer.error)) from answer.error
-            raise answer.error
-        return self._go_on(answer.message)
+        if response.error is not None:
+            if response.error.retriable:
+                raise ConnectionLostError(
+                    self._core.address, str(response.error)
+                ) from response.error
+            raise response.error
+        return self._go_on(response.message)
 
-    def _go_on(self, answer: AuthenticateResponse | None) -> AuthenticateRequest | None:
+    def _go_on(self, response: AuthenticateResponse | None) -> AuthenticateRequest | None:
         try:
-            return next(self._steps) if answer is None else self._steps.send(answer)
+            return next(self._steps) if response is None else self._steps.send(response)
         except StopIteration as end:
             if end.value:
                 self.lasts_s = end.value / 1000 * _RENEWED_AFTER

@@ -67,12 +67,12 @@ class ClusterView:
         self.missing: dict[str, int] = {}
 
     def apply(
-        self, answer: MetadataResponse, asked: Iterable[str] | None, source: Address, now: float
+        self, response: MetadataResponse, asked: Iterable[str] | None, source: Address, now: float
     ) -> None:
         """Take in a metadata answer.
 
         Args:
-            answer: from a broker.
+            response: from a broker.
             asked: the topics it was asked about; None for all.
             source: the broker that answered; it is asked first next time.
             now: seconds.
@@ -82,15 +82,15 @@ class ClusterView:
         """
         self.changes += 1
         # a broker that is still forming its cluster has no id to say yet
-        self.cluster_id = answer.cluster_id or self.cluster_id
-        self.controller = answer.controller
+        self.cluster_id = response.cluster_id or self.cluster_id
+        self.controller = response.controller
         self._preferred = source
-        if answer.brokers:
+        if response.brokers:
             self.brokers = {
-                broker.broker_id: Address(broker.host, broker.port) for broker in answer.brokers
+                broker.broker_id: Address(broker.host, broker.port) for broker in response.brokers
             }
         seen: set[str] = set()
-        for topic in answer.topics:
+        for topic in response.topics:
             seen.add(topic.name)
             if topic.error:
                 self.missing[topic.name] = topic.error
@@ -186,7 +186,7 @@ class ClusterView:
         self._preferred = address
         return True
 
-    def note_answer(self, address: Address, *, came: bool) -> None:
+    def note_response(self, address: Address, *, came: bool) -> None:
         """A broker answered a request, or it did not in time or could not be reached."""
         self._failing.pop(address, None)
         if not came:

@@ -50,7 +50,7 @@ OVERDUE_S = 0.3
 for it. A look costs one metadata request. Giving up costs a resend to a broker that may only be
 slow, so it always follows a look."""
 LOOK_PAUSE_S = 0.25
-NO_ANSWER = (ConnectionLostError, RequestTimedOutError)
+NO_RESPONSE = (ConnectionLostError, RequestTimedOutError)
 """Errors that concern the broker, not the request."""
 _LAST_LOOK_S = 0.05
 """An attempt that had less time than this says less than the one before it."""
@@ -68,7 +68,7 @@ def connect_patience_s(failures: int) -> float:
     return patience_s
 
 
-def answer_timeout_s(options: ClientOptions, failures: int, *, repeatable: bool) -> float:
+def response_timeout_s(options: ClientOptions, failures: int, *, repeatable: bool) -> float:
     """How long a leader may owe an answer after so many failures, in seconds.
 
     The timeout never exceeds the client's option. It starts shorter if the request is safe to
@@ -140,7 +140,7 @@ Look: TypeAlias = Callable[[], Operation[bool]]
 """Finds out whether an answer that is overdue need not be waited for."""
 
 
-class Patience:
+class RetryDeadline:
     """The pauses between the attempts of one operation, until its deadline.
 
     While it is entered, the session tells the object of the wait, and why.
@@ -160,7 +160,7 @@ class Patience:
         self._backoff: Backoff | None = None  # most operations need none
         self._began = session.clock()
 
-    def __enter__(self) -> Patience:
+    def __enter__(self) -> RetryDeadline:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -226,7 +226,7 @@ class Session:
         """A fresh backoff for one operation."""
         return Backoff(self.options.random, self.options.backoff)
 
-    def patient_backoff(self) -> Backoff:
+    def slow_backoff(self) -> Backoff:
         """Like `backoff`, for failures that may outlast a failover."""
         return Backoff(self.options.random, self.options.backoff, quick_for_s=0.0)
 
@@ -249,7 +249,7 @@ def ask_any(
     """
     reasons: dict[str, str] = {}
     patience_s = ANSWER_S
-    with Patience(session, "a broker", deadline) as patience:
+    with RetryDeadline(session, "a broker", deadline) as retry:
         while True:
             refusals: dict[str, str] = {}
             for address in session.cluster.candidates():
@@ -259,25 +259,25 @@ def ask_any(
                 attempt_s = max(min(left_s, patience_s), attempt_s_min, 0.001)
                 timeout_s = min(session.options.request_timeout_s, attempt_s)
                 try:
-                    answer = yield Call(address, request, timeout_s)
+                    response = yield Call(address, request, timeout_s)
                 except ClientError as error:
                     if not error.retriable:
                         raise
-                    session.cluster.note_answer(address, came=False)
+                    session.cluster.note_response(address, came=False)
                     reason = getattr(error, "reason", str(error)).removeprefix(f"{address} ")
                     if getattr(error, "is_refused", False):
                         refusals[str(address)] = reason
                     if left_s > _LAST_LOOK_S or str(address) not in reasons:
                         reasons[str(address)] = reason
                     continue
-                session.cluster.note_answer(address, came=True)
+                session.cluster.note_response(address, came=True)
                 session.attempt_s = ANSWER_S
-                return answer, address
+                return response, address
             if refusals:
                 raise CertificateRefusedError(refusals)
             patience_s *= 2
             session.attempt_s = min(2 * session.attempt_s, FAILOVER_S)
-            yield patience.pause(BrokerUnreachableError(reasons))
+            yield retry.pause(BrokerUnreachableError(reasons))
 
 
 def ask_one(
@@ -306,9 +306,9 @@ def refresh(
     """Ask for metadata and take it in, as `ask_any` does; ``None`` asks for all topics."""
     asked = None if topics is None else tuple(topics)
     request = MetadataRequest(asked, session.creates)
-    answer, address = yield from ask_any(session, request, deadline, attempt_s_min)
-    session.cluster.apply(answer, asked, address, session.clock())
-    return answer  # type: ignore[no-any-return]  # ask_any carries every type of answer
+    response, address = yield from ask_any(session, request, deadline, attempt_s_min)
+    session.cluster.apply(response, asked, address, session.clock())
+    return response  # type: ignore[no-any-return]  # ask_any carries every type of answer
 
 
 def confirm_missing(
@@ -331,7 +331,7 @@ def look_around(
 ) -> Operation[None]:
     """Ask others than brokers that owe an answer who leads these topics by now."""
     for address in silent:
-        session.cluster.note_answer(address, came=False)
+        session.cluster.note_response(address, came=False)
     with contextlib.suppress(ClientError):  # nobody knows better: wait on, and ask again
         yield from refresh(session, topics, session.clock() + ANSWER_S)
 
@@ -435,7 +435,7 @@ def leader(session: Session, where: TopicPartition, deadline: float) -> Operatio
     node = session.cluster.leader(where)
     if node is not None:
         return session.cluster.brokers[node]
-    with Patience(session, f"a leader of {where}", deadline) as patience:
+    with RetryDeadline(session, f"a leader of {where}", deadline) as retry:
         while True:
             yield from refresh(session, [where.topic], deadline)
             yield from confirm_missing(session, [where], deadline)
@@ -445,7 +445,7 @@ def leader(session: Session, where: TopicPartition, deadline: float) -> Operatio
             node = session.cluster.leader(where)
             if node is not None:
                 return session.cluster.brokers[node]
-            yield patience.pause(NotLeaderError(ErrorCode.LEADER_NOT_AVAILABLE, str(where)))
+            yield retry.pause(NotLeaderError(ErrorCode.LEADER_NOT_AVAILABLE, str(where)))
 
 
 def at_leader(
@@ -482,26 +482,26 @@ def at_leader(
             deadline or the retries are used up.
     """
     attempts = 0
-    with Patience(session, str(where), deadline) as patience:
+    with RetryDeadline(session, str(where), deadline) as retry:
         while True:
             address = yield from leader(session, where, deadline)
             left_s = max(deadline - session.clock(), 0.001)
             timeout_s, connect_s, look = session.options.request_timeout_s, math.inf, None
             if retries_max != 0:
-                timeout_s = answer_timeout_s(session.options, attempts, repeatable=repeatable)
+                timeout_s = response_timeout_s(session.options, attempts, repeatable=repeatable)
                 connect_s = connect_patience_s(attempts)
                 look = look_for(session, address, (where,), attempts, repeatable=repeatable)
             timeout_s = min(timeout_s, left_s)
             attempts += 1
             try:
-                answer = yield Call(address, request, timeout_s, answered, connect_s, look)
-                code, detail = code_of(answer)
+                response = yield Call(address, request, timeout_s, answered, connect_s, look)
+                code, detail = code_of(response)
                 if not code:
-                    return answer
+                    return response
                 failure = error_for(code, str(where), detail or "")
             except ClientError as error:
-                if isinstance(error, NO_ANSWER):
-                    session.cluster.note_answer(address, came=False)
+                if isinstance(error, NO_RESPONSE):
+                    session.cluster.note_response(address, came=False)
                 failure = error
             if failure.code in OUTDATED_CODES:
                 session.cluster.forget(where.topic)  # looking for the leader shows whether it is so
@@ -513,4 +513,4 @@ def at_leader(
                 on_failure()
             if retries_max is not None and attempts > retries_max:
                 raise failure
-            yield patience.pause(failure)
+            yield retry.pause(failure)

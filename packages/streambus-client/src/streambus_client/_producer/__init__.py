@@ -1,0 +1,1 @@
+"""Producer logic, without I/O: partitioning, batching, idempotence and transactions."""

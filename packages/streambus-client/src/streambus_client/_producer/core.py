@@ -19,8 +19,8 @@ from streambus_client._arguments import (
 )
 from streambus_client._network.operations import (
     Operation,
-    Patience,
     Pause,
+    RetryDeadline,
     Session,
     ask_any,
     at_leader,
@@ -465,7 +465,7 @@ def send_numbered(
         nonlocal uncertain
         uncertain = True
 
-    with Patience(session, str(record.where), record.deadline) as patience:
+    with RetryDeadline(session, str(record.where), record.deadline) as retry:
         while True:
             if stamp is None:
                 if sequencer.exhausted:
@@ -485,7 +485,7 @@ def send_numbered(
                     raise
                 sequencer.refused(record.where, error.code)
                 stamp, uncertain = None, False
-                yield patience.pause(error)
+                yield retry.pause(error)
 
 
 def _send_batch(
@@ -496,7 +496,7 @@ def _send_batch(
 ) -> Operation[int]:
     where, acks = record.where, record.acks
     batch = ProducePartition(where.topic, where.partition, record.encode(stamp))
-    answer: ProduceResponse | None = yield from at_leader(
+    response: ProduceResponse | None = yield from at_leader(
         session,
         where,
         ProduceRequest(acks, record.timeout_ms, (batch,)),
@@ -507,11 +507,11 @@ def _send_batch(
         repeatable=stamp is not NO_PRODUCER,
         on_failure=on_failure,
     )
-    if answer is None:
+    if response is None:
         return -1
-    if answer.throttle_ms:  # over the user's quota: the broker says how long to wait
-        yield Pause(answer.throttle_ms / 1000)
-    return answer.partitions[0].base_offset
+    if response.throttle_ms:  # over the user's quota: the broker says how long to wait
+        yield Pause(response.throttle_ms / 1000)
+    return response.partitions[0].base_offset
 
 
 def new_sequencer(
@@ -523,19 +523,19 @@ def new_sequencer(
         ClientError: no broker gave one before the deadline, or it was refused for good.
     """
     request = InitProducerIdRequest(NO_PRODUCER.producer_id, NO_PRODUCER.producer_epoch)
-    with Patience(session, "a producer id", deadline) as patience:
+    with RetryDeadline(session, "a producer id", deadline) as retry:
         while True:
-            answer, _ = yield from ask_any(session, request, deadline, attempt_s_min)
-            if not answer.error:
-                return Sequencer(answer.producer_id, answer.producer_epoch)
-            failure = error_for(answer.error, "a producer id", answer.detail or "")
+            response, _ = yield from ask_any(session, request, deadline, attempt_s_min)
+            if not response.error:
+                return Sequencer(response.producer_id, response.producer_epoch)
+            failure = error_for(response.error, "a producer id", response.detail or "")
             if not failure.retriable:
                 raise failure
-            yield patience.pause(failure)
+            yield retry.pause(failure)
 
 
-def produced_code(answer: ProduceResponse) -> tuple[int, str | None]:
+def produced_code(response: ProduceResponse) -> tuple[int, str | None]:
     """The code and detail in the answer about one partition."""
-    if len(answer.partitions) != 1:
+    if len(response.partitions) != 1:
         return int(ErrorCode.MALFORMED_REQUEST), "the broker answered for other partitions"
-    return answer.partitions[0].error, answer.partitions[0].detail
+    return response.partitions[0].error, response.partitions[0].detail

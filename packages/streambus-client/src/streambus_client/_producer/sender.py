@@ -22,10 +22,10 @@ from typing import TYPE_CHECKING
 from streambus_client._backoff import Backoff, wait_before_retry_s
 from streambus_client._network.metadata import OUTDATED_CODES
 from streambus_client._network.operations import (
-    NO_ANSWER,
-    answer_timeout_s,
+    NO_RESPONSE,
     connect_patience_s,
     look_for,
+    response_timeout_s,
 )
 from streambus_client._options import REQUEST_OVERHEAD_BYTES, ProducerOptions
 from streambus_client._producer.idempotence import SEQUENCE_CODES, Verdict, judge
@@ -209,7 +209,7 @@ class Sender:
         last = max(batch.deadline for batch in call.batches)
         failures = max(batch.attempts for batch in call.batches) - 1
         repeatable = self._options.repeatable
-        timeout_s = answer_timeout_s(self._session.options, failures, repeatable=repeatable)
+        timeout_s = response_timeout_s(self._session.options, failures, repeatable=repeatable)
         return min(timeout_s, max(last - now, 0.05))
 
     def connect_patience_s(self, call: ProduceCall) -> float:
@@ -258,25 +258,27 @@ class Sender:
             return self.failed(call, result, now)
         return self.succeeded(call, result, now)
 
-    def succeeded(self, call: ProduceCall, answer: ProduceResponse | None, now: float) -> Callbacks:
+    def succeeded(
+        self, call: ProduceCall, response: ProduceResponse | None, now: float
+    ) -> Callbacks:
         """A broker answered; with ``acks=0`` the answer is None, and sent counts as written."""
         self._busy.discard(call.node_id)
-        if answer is None:
+        if response is None:
             return [
                 callback
                 for batch in call.batches
                 if not batch.outcome.done
                 for callback in self._accumulator.acknowledge(batch, -1)
             ]
-        if answer.throttle_ms:
-            self._resting_until[call.node_id] = now + answer.throttle_ms / 1000
-        if len(answer.partitions) != len(call.batches):
+        if response.throttle_ms:
+            self._resting_until[call.node_id] = now + response.throttle_ms / 1000
+        if len(response.partitions) != len(call.batches):
             problem = ProtocolViolationError(
                 "a broker answered for other partitions than were sent"
             )
             return self._end(call.batches, problem, now)
         callbacks: Callbacks = []
-        for batch, result in zip(call.batches, answer.partitions, strict=True):
+        for batch, result in zip(call.batches, response.partitions, strict=True):
             if batch.outcome.done:  # abandoned by a hard close
                 continue
             if result.error == ErrorCode.NONE:
@@ -309,8 +311,8 @@ class Sender:
         """The request as a whole was not answered, or refused."""
         self._busy.discard(call.node_id)
         address = self._cluster.brokers.get(call.node_id)
-        if address is not None and isinstance(error, NO_ANSWER):
-            self._cluster.note_answer(address, came=False)
+        if address is not None and isinstance(error, NO_RESPONSE):
+            self._cluster.note_response(address, came=False)
         if error.code == ErrorCode.FRAME_TOO_LARGE and self._shrink(call.batches, error, now):
             return []
         return self._end(call.batches, error, now)

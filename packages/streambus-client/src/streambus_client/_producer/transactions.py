@@ -18,7 +18,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_client._network.operations import NO_ANSWER, Operation, Session, at_leader, leader
+from streambus_client._network.operations import NO_RESPONSE, Operation, Session, at_leader, leader
 from streambus_client._producer.core import new_sequencer
 from streambus_client._producer.idempotence import Sequencer
 from streambus_client._types import TopicPartition
@@ -204,7 +204,7 @@ class TransactionCore:
         self._commit_sent, sent = True, self._now()
         try:
             yield from self._end(consumed, deadline, commit=True)
-        except NO_ANSWER as error:
+        except NO_RESPONSE as error:
             raise uncertain(error) from error
         except (BrokerUnreachableError, CertificateRefusedError) as error:
             raise uncertain(error) from error
