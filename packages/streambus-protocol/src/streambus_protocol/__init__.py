@@ -7,6 +7,14 @@ storage and replication. ``docs/formats`` describes the bytes for other language
 """
 
 from streambus_protocol._audit import AUDIT_START, FORGOTTEN, AuditReader, seal_entry
+from streambus_protocol._batches import (
+    decode_columns,
+    detach_batch,
+    set_append_time,
+    set_producer,
+    set_settled,
+    thin_batch,
+)
 from streambus_protocol._compat import BrokerHeartbeatRequest, BrokerHeartbeatResponse
 from streambus_protocol._error_code import ErrorCode
 from streambus_protocol._messages.admin import (
@@ -222,6 +230,15 @@ from streambus_protocol._messages.links import (
     LogEnd,
     SourceTopic,
 )
+from streambus_protocol._messages.status import (
+    BrokerCondition,
+    BrokerStatusRequest,
+    BrokerStatusResponse,
+    ClusterLayout,
+    PartitionName,
+    PartitionPlacement,
+    replication_problem,
+)
 from streambus_protocol._messages.transactions import (
     TRANSACTIONS_PER_PRODUCER,
     AbortTransactionRequest,
@@ -252,12 +269,10 @@ from streambus_protocol._records.columns import (
     Columns,
     Headers,
     ProducerStamp,
-    decode_columns,
     encode_batch,
     flatten_headers,
 )
 from streambus_protocol._records.compression import DECOMPRESSED_BYTES_MAX, Codec
-from streambus_protocol._records.filter import thin_batch
 from streambus_protocol._records.header import (
     BATCH_HEADER_BYTES,
     KAFKA_MAGIC,
@@ -267,24 +282,11 @@ from streambus_protocol._records.header import (
     BatchHeader,
     check_batch,
     check_produced_batch,
-    detach_batch,
     iterate_batches,
     read_batch_header,
-    set_append_time,
-    set_producer,
-    set_settled,
     stamp_batch,
 )
 from streambus_protocol._records.single_record import LoneRecord, read_lone_record
-from streambus_protocol._status_messages import (
-    BrokerCondition,
-    BrokerStatusRequest,
-    BrokerStatusResponse,
-    ClusterLayout,
-    PartitionName,
-    PartitionPlacement,
-    replication_problem,
-)
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol._version import __version__
 from streambus_protocol._wire.frame import (

@@ -15,7 +15,13 @@ import shlex
 import sys
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._cli import BROKERS_VARIABLE, BUILT_IN, KNOWN_ELSEWHERE, PLAIN, elsewhere
+from streambus_client._cli._registry import (
+    BROKERS_VARIABLE,
+    BUILT_IN,
+    KNOWN_ELSEWHERE,
+    PLAIN,
+    elsewhere,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -9,8 +9,8 @@ from typing import Annotated, TypeAlias
 
 import typer
 
-from streambus_client._cli import BROKERS_VARIABLE
 from streambus_client._cli._places import Place, parse_place
+from streambus_client._cli._registry import BROKERS_VARIABLE
 from streambus_client._types import Timestamp
 from streambus_client.inputs import options
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any
 
-from streambus_protocol import _status_messages as sm
 from streambus_protocol._messages import admin as om
 from streambus_protocol._messages import auth as lm
 from streambus_protocol._messages import backup as bm
@@ -17,6 +16,7 @@ from streambus_protocol._messages import cluster as cm
 from streambus_protocol._messages import data as m
 from streambus_protocol._messages import groups as gm
 from streambus_protocol._messages import links as km
+from streambus_protocol._messages import status as sm
 from streambus_protocol._messages import transactions as tm
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.errors import UnsupportedApiError, UnsupportedVersionError

@@ -1,0 +1,1 @@
+"""The native record batch format: header, columns and compression."""

@@ -16,7 +16,6 @@ import msgpack
 from xxhash import xxh3_64_intdigest
 
 from streambus_protocol._records.compression import (
-    DECOMPRESSED_BYTES_MAX,
     Codec,
     compress,
     decompress,
@@ -24,7 +23,6 @@ from streambus_protocol._records.compression import (
 from streambus_protocol._records.header import (
     BATCH_HEADER_BYTES,
     CHECKED_HEADER,
-    KAFKA_MAGIC,
     LOG_APPEND_TIME,
     MAGIC,
     NO_PRODUCER_ID,
@@ -32,8 +30,6 @@ from streambus_protocol._records.header import (
     RECORDS_MAX,
     THINNED,
     BatchHeader,
-    check_batch,
-    read_batch_header,
 )
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol._wire.budget import SMALL_BYTES, ListBudget, no_maps
@@ -276,37 +272,25 @@ def _are_flat_headers(column: Any) -> bool:
     return set(map(type, every[::2])) <= {str} and set(map(type, every[1::2])) <= _BYTES_OR_NONE
 
 
-def decode_columns(
-    batch: bytes | memoryview,
-    *,
-    decompressed_bytes_max: int = DECOMPRESSED_BYTES_MAX,
-    verify: bool = True,
+def decode_native_columns(
+    header: BatchHeader, batch: bytes | memoryview, decompressed_bytes_max: int
 ) -> Columns:
-    """Open a batch.
-
-    Args:
-        batch: one whole batch; bytes after it are ignored.
-        decompressed_bytes_max: the most memory that its columns may take.
-        verify: check the checksum; False only for bytes that were verified in this process.
-
-    Raises:
-        BatchError: damaged, too large or of an unknown kind; see its subclasses.
-    """
-    header = check_batch(batch) if verify else read_batch_header(batch)
-    if header.magic == KAFKA_MAGIC:
-        from streambus_protocol.kafka._stored import open_stored  # loaded by who meets such a batch
-
-        return open_stored(header, batch, decompressed_bytes_max)
+    """Decode the records of a native batch (magic 1) whose header is already validated."""
     payload: Any = memoryview(batch)[BATCH_HEADER_BYTES : header.length]
     if header.codec or len(payload) != header.columns_length:
         payload = decompress(header.codec, payload, header.columns_length, decompressed_bytes_max)
     count = header.record_count
-    lengths = {"max_array_len": max(count, 2 * HEADERS_MAX), "max_map_len": 0, "max_ext_len": 0}
     hooks: dict[str, Any] = {}
     if len(payload) > SMALL_BYTES:
         hooks = {"list_hook": ListBudget(count + _COLUMNS + 1), "object_hook": no_maps}
     try:
-        columns = msgpack.unpackb(payload, **lengths, **hooks)
+        columns = msgpack.unpackb(
+            payload,
+            max_array_len=max(count, 2 * HEADERS_MAX),
+            max_map_len=0,
+            max_ext_len=0,
+            **hooks,
+        )
     except (ValueError, MemoryError, msgpack.UnpackException) as error:
         raise CorruptBatchError(f"the columns of a batch cannot be read: {error}") from error
     if type(columns) is not list or len(columns) != _COLUMNS:

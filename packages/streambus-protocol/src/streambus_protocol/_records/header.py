@@ -253,62 +253,6 @@ def stamp_batch(data: bytes, base_offset: int, leader_epoch: int) -> bytes:
     return STAMP.pack(base_offset, leader_epoch) + data[STAMP_BYTES:]
 
 
-def set_append_time(data: bytes, timestamp_ms: int) -> bytes:
-    """Give the batch with the leader's time as every record's timestamp, and a new checksum."""
-    header = BatchHeader._make(HEADER.unpack_from(data))
-    flags = header.flags | LOG_APPEND_TIME
-    changed = header._replace(flags=flags, max_timestamp_ms=timestamp_ms)
-    return _with_header(changed, data[BATCH_HEADER_BYTES:])
-
-
-def set_settled(data: bytes) -> bytes:
-    """Give a committed batch of a transaction as a plain one, with a new checksum.
-
-    Compaction does this before the transaction's marker may go.
-    """
-    header = BatchHeader._make(HEADER.unpack_from(data))
-    changed = header._replace(flags=header.flags & ~TRANSACTIONAL)
-    return _with_header(changed, data[BATCH_HEADER_BYTES:])
-
-
-def set_producer(data: bytes, producer_id: int, producer_epoch: int, base_sequence: int) -> bytes:
-    """Give the batch as another producer, epoch or sequence number's, with a new checksum.
-
-    Cost: a copy of the batch and its checksum; the columns are not opened.
-    """
-    header = BatchHeader._make(HEADER.unpack_from(data))
-    changed = header._replace(
-        producer_id=producer_id, producer_epoch=producer_epoch, base_sequence=base_sequence
-    )
-    return _with_header(changed, data[BATCH_HEADER_BYTES:])
-
-
-def detach_batch(data: bytes | memoryview) -> bytes:
-    """Give a batch of one cluster's log as another cluster imports it, with a new checksum.
-
-    Offsets, timestamps and records stay. The producer id is removed, because it names another
-    producer in the other cluster. So is the flag *transactional*: only committed records are
-    imported. The leader epoch is kept as ``BatchHeader.source_epoch``.
-
-    Cost: a copy of the batch and its checksum; the columns are not opened.
-    """
-    fields = list(HEADER.unpack_from(data))  # `_replace` would take longer than the checksum
-    fields[6] &= ~TRANSACTIONAL
-    fields[12:15] = NO_PRODUCER_ID, fields[1], -1  # producer id, base sequence, producer epoch
-    changed: BatchHeader = _new_tuple(BatchHeader, fields)
-    return _with_header(changed, data[BATCH_HEADER_BYTES:])
-
-
-def _with_header(header: BatchHeader, payload: bytes | memoryview) -> bytes:
-    """Put a changed header before its payload, and recompute the checksums."""
-    if header.magic == KAFKA_MAGIC:
-        from streambus_protocol.kafka._stored import seal_again
-
-        payload = seal_again(header, payload)
-    checked = CHECKED_HEADER.pack(*header[3:]) + payload
-    return PREFIX.pack(header[0], header[1], xxh3_64_intdigest(checked)) + checked
-
-
 def iterate_batches(data: bytes | memoryview) -> Iterator[tuple[BatchHeader, memoryview]]:
     """Iterate over consecutive whole batches, as a fetch returns them.
 

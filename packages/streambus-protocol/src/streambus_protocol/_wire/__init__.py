@@ -1,0 +1,1 @@
+"""Framing, and the msgpack encoding and validation of message bodies."""

@@ -18,7 +18,6 @@ import struct
 from enum import IntFlag
 
 from streambus_protocol._tuples import NamedTuple
-from streambus_protocol._wire.pieces import Pieces
 from streambus_protocol.errors import FrameTooLargeError, MalformedFrameError
 
 HEADER = struct.Struct(">IHBBI")
@@ -46,6 +45,8 @@ class FrameFlags(IntFlag):
 _new_tuple = tuple.__new__
 _LONG_FRAME_BYTES = 64 * 1024
 """From this length on a frame's pieces are kept as they came."""
+_PIECE_BYTES_MIN = 4096
+"""Smaller pieces are gathered."""
 _KNOWN_FLAGS = int(FrameFlags.RESPONSE | FrameFlags.ERROR | FrameFlags.TRACED)
 
 
@@ -70,6 +71,31 @@ class Frame(NamedTuple):
 def encode_frame(api: int, version: int, flags: int, correlation_id: int, body: bytes) -> bytes:
     """Put a header before ``body``; the caller keeps to the receiver's limit."""
     return HEADER.pack(_LENGTH_MIN + len(body), api, version, flags, correlation_id) + body
+
+
+class Pieces:
+    """The pieces of a body of which ``missing`` bytes have not come yet."""
+
+    __slots__ = ("missing", "pieces")
+
+    def __init__(self, missing: int) -> None:
+        self.missing = missing
+        self.pieces: list[bytes | bytearray | memoryview] = []
+
+    def add(self, data: bytes | memoryview) -> None:
+        """Take a piece that does not complete the body."""
+        self.missing -= len(data)
+        if len(data) >= _PIECE_BYTES_MIN:
+            self.pieces.append(data)
+        elif self.pieces and type(self.pieces[-1]) is bytearray:
+            self.pieces[-1] += data  # tiny reads do not cost one object each
+        else:
+            self.pieces.append(bytearray(data))
+
+    def finish(self, data: memoryview) -> bytes:
+        """Take the last piece and give the body."""
+        self.pieces.append(data)
+        return b"".join(self.pieces)
 
 
 class FrameDecoder:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
-from streambus_protocol._wire.pieces import Pieces
+from streambus_protocol._wire.frame import Pieces
 from streambus_protocol.kafka._apis import API_VERSIONS, APIS, api_of_message, find_api
 from streambus_protocol.kafka._error_codes import KafkaErrorCode
 from streambus_protocol.kafka._messages import (

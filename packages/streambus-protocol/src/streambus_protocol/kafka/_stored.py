@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from xxhash import xxh3_64
 
-from streambus_protocol._records.columns import Columns, decode_columns
+from streambus_protocol._records.columns import Columns, decode_native_columns
 from streambus_protocol._records.compression import DECOMPRESSED_BYTES_MAX
 from streambus_protocol._records.header import (
     BATCH_HEADER_BYTES,
@@ -27,7 +27,6 @@ from streambus_protocol._records.header import (
 )
 from streambus_protocol.errors import CorruptBatchError, InvalidRecordError, UnsupportedBatchError
 from streambus_protocol.kafka._batches import UNKNOWN_MARKER_KEY, seal_record_batch
-from streambus_protocol.kafka._checking import check_records
 from streambus_protocol.kafka._compression import decompress_records
 from streambus_protocol.kafka._record_batch import (
     APPEND_TIME,
@@ -43,6 +42,7 @@ from streambus_protocol.kafka._record_batch import (
 from streambus_protocol.kafka._record_batch import CHECKED_HEADER as KAFKA_CHECKED_HEADER
 from streambus_protocol.kafka._record_batch import PREFIX as KAFKA_PREFIX
 from streambus_protocol.kafka._records import decode_records, encode_records
+from streambus_protocol.kafka._validation import check_records
 
 if TYPE_CHECKING:
     from streambus_protocol._records.header import BatchHeader
@@ -181,7 +181,7 @@ def unwrap_record_batch(stored: bytes | memoryview, *, verify: bool = True) -> b
     try:
         if header.magic == KAFKA_MAGIC:
             return _restored(header, stored)
-        return _translate(decode_columns(stored, verify=False))
+        return _translate(decode_native_columns(header, stored, DECOMPRESSED_BYTES_MAX))
     except (struct.error, InvalidRecordError) as error:
         raise CorruptBatchError(f"a batch does not fit Kafka's format: {error}") from None
 

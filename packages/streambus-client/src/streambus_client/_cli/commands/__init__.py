@@ -1,0 +1,1 @@
+"""The built-in subcommands; each module is imported only when its command runs."""

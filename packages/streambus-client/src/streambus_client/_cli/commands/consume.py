@@ -32,7 +32,7 @@ from streambus_client._cli._reading import (
     tail_first,
 )
 from streambus_client._cli._running import say
-from streambus_client._cli._stopping import delaying_interrupts, interrupted_by_sigterm
+from streambus_client._cli._signals import delaying_interrupts, interrupted_by_sigterm
 from streambus_client._cli._topics import is_pattern, resolve
 from streambus_client._cli._writing import FormatOutput, JsonOutput, Output, Shape, ValueOutput
 from streambus_client._types import Timestamp

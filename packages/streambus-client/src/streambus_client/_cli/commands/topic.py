@@ -9,7 +9,7 @@ import typer
 
 from streambus_client import Admin, TopicPartition
 from streambus_client._cli._admin import admin_of
-from streambus_client._cli._copying import copy_facts, copy_rows
+from streambus_client._cli._copy_progress import copy_facts, copy_rows
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
     Brokers,

@@ -7,8 +7,8 @@ import random
 import pytest
 
 from streambus_protocol.errors import CorruptBatchError
-from streambus_protocol.kafka._checking import _walk, check_records
 from streambus_protocol.kafka._records import decode_any, encode_records
+from streambus_protocol.kafka._validation import _walk, check_records
 
 
 def test_record_with_a_wrong_offset_is_refused() -> None:
