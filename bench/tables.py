@@ -21,9 +21,9 @@ from bench.report import BENCH, PLOTS, RESULTS, number
 if TYPE_CHECKING:
     from pathlib import Path
 
-README = BENCH / "README.md"
+RESULT_PAGES = sorted((BENCH.parent / "docs/benchmarks").glob("*.md"))
 PAGES = (
-    README,
+    *RESULT_PAGES,
     BENCH.parent / "README.md",
     BENCH.parent / "docs" / "faq.md",
     BENCH.parent / "docs/operations/capacity.md",

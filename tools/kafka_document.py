@@ -102,7 +102,7 @@ created with the default retention and cleanup policy.
 - TLS with a login: kcat, confluent-kafka, kafka-python and Kafka's console producer
 
 [25 bugs of other implementations](../testing/kafka-failures.md) each have a test.
-[The benchmarks](../bench/README.md#kafkas-clients) compare speed and memory with Apache Kafka.
+[The benchmarks](../benchmarks/kafka.md#kafka-clients) compare speed and memory with Apache Kafka.
 
 ## The clients' own test suites
 

@@ -8,7 +8,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from bench.tables import CHARTS, PAGES, README, chart, filled
+from bench.tables import CHARTS, PAGES, RESULT_PAGES, chart, filled
 from tests.repository.conftest import ROOT
 
 if TYPE_CHECKING:
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def test_tables_of_the_benchmarks_are_those_of_the_results() -> None:
-    text = README.read_text(encoding="utf-8")
+    text = "".join(page.read_text(encoding="utf-8") for page in RESULT_PAGES)
     assert "<!-- table " in text
     assert filled(text) == text, "run python -m bench.tables after a benchmark"
 
