@@ -107,7 +107,7 @@ _DURABILITY = [
     ),
     Mutant(
         "end-of-later-append-is-synced",
-        "partitions.committing",
+        "partitions.node",
         "synced_later",
         "leading.synced(written.end)",
         "leading.synced(written.end + 5)",
@@ -280,7 +280,7 @@ _ELECTION = [
     ),
     Mutant(
         "restarted-leader-keeps-epoch",
-        "controller.registering",
+        "controller.registration",
         "register",
         "if record.leader == broker.broker_id:",
         "if record.leader == broker.broker_id and (not broker.leads):",
@@ -288,7 +288,7 @@ _ELECTION = [
     ),
     Mutant(
         "fenced-broker-leads",
-        "controller.registering",
+        "controller.registration",
         "_without",
         "electable = state.electable(broker)",
         "electable = state.electable()",
@@ -296,7 +296,7 @@ _ELECTION = [
     ),
     Mutant(
         "lost-disk-stays-in-sync",
-        "controller.registering",
+        "controller.registration",
         "register",
         "lost_disk = known is not None and known.storage_id != command.storage_id",
         "lost_disk = False",
@@ -470,7 +470,7 @@ _PRODUCERS = [
     ),
     Mutant(
         "retry-acknowledged-at-once",
-        "partitions.appending",
+        "partitions.append",
         "append",
         "return Appended(known.base_offset, known.last_offset + 1, -1, 0, 0)",
         "return Appended(known.base_offset, 0, -1, 0, 0)",
@@ -478,7 +478,7 @@ _PRODUCERS = [
     ),
     Mutant(
         "retry-answered-with-the-end",
-        "partitions.appending",
+        "partitions.append",
         "append",
         "return Appended(known.base_offset, known.last_offset + 1, -1, 0, 0)",
         "return Appended(log.next_offset, known.last_offset + 1, -1, 0, 0)",
@@ -486,7 +486,7 @@ _PRODUCERS = [
     ),
     Mutant(
         "producers-forgotten-by-followers",
-        "log.producer_marks",
+        "log.producer_snapshots",
         "learn",
         "if producer_id >= 0:",
         "if producer_id >= 0 and log.leads:",
@@ -518,8 +518,8 @@ _PRODUCERS = [
     ),
     Mutant(
         "producer-ids-given-twice",
-        "controller.state",
-        "ClusterState._take_ids",
+        "controller.state_machine",
+        "_take_ids",
         "return Changes(next_producer_id=first + command.count, answer=first)",
         "return Changes(next_producer_id=first, answer=first)",
         "two producers get the same id",
@@ -546,7 +546,7 @@ _FOLLOWER_READS = [
     ),
     Mutant(
         "leader-redirects-to-lagging",
-        "partitions.closest",
+        "partitions.replica_selector",
         "closest_replica",
         "each.rack == rack and each.serving and (each.log_end >= offset)]",
         "each.rack == rack and each.serving]",

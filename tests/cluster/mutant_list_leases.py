@@ -7,7 +7,7 @@ from tests.support.seeded_bugs import Mutant
 LEASES = [
     Mutant(
         "appends-without-lease",
-        "partitions.appending",
+        "partitions.append",
         "leading_of",
         "if leading is None or node.closing or (node.leads_until_s != math.inf and node.lapsed()):",
         "if leading is None or node.closing:",
@@ -48,7 +48,7 @@ LEASES = [
     ),
     Mutant(
         "grants-while-it-fences",
-        "controller.living",
+        "controller.failure_detector",
         "Living.heard",
         "if broker_id in self._ending:",
         "if False:",
@@ -64,7 +64,7 @@ LEASES = [
     ),
     Mutant(
         "past-life-judges-the-new",
-        "controller.living",
+        "controller.failure_detector",
         "Living.follow",
         "if self._epochs.get(broker_id) != epoch:",
         "if broker_id not in self._ends_s:",
@@ -81,7 +81,7 @@ LEASES = [
     ),
     Mutant(
         "new-controller-knows-nobody-lives",
-        "controller.living",
+        "controller.failure_detector",
         "Living.follow",
         "self._ends_s[broker_id] = now_s + self.timeout_s",
         "self._ends_s[broker_id] = now_s + self.suspect_s",
@@ -127,7 +127,7 @@ MOVES = [
     ),
     Mutant(
         "asked-for-does-not-count-yet",
-        "partitions.in_sync_requests",
+        "partitions.isr_shrink_expand",
         "InSyncRequests._due",
         "self._asking.add(replica.partition_id)\n        leading.asked(wanted)",
         "self._asking.add(replica.partition_id)",

@@ -10,16 +10,16 @@ from tests.support.seeded_bugs import Mutant
 
 FREQUENT = {
     "aborted transaction": Mutant(
-        "aborts-commit", "coordinators.markers", "Markers.send",
+        "aborts-commit", "coordinators.txn.markers", "Markers.send",
         "value.state is State.COMMITTED", "True", "aborted records are read",
     ),
     r"committed transaction .* \[(0, 1|1, 0)\]": Mutant(
-        "half-committed", "coordinators.markers", "Markers.send",
+        "half-committed", "coordinators.txn.markers", "Markers.send",
         "value.epoch, commit,", "value.epoch, commit and each[2] == 0,",
         "a transaction commits in one partition only",
     ),
     "key .* ends as": Mutant(
-        "compacts-the-newest", "log.thinning", "superseded",
+        "compacts-the-newest", "log.compaction_filter", "superseded",
         "newest <= offset", "newest < offset", "compaction removes the last value of a key",
     ),
     "the link's copy differs": Mutant(

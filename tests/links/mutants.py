@@ -42,7 +42,7 @@ MUTANTS = (
     Mutant("wrong-side", "links.planning", "_conflict", "former.generation > source.generation",
            "former.generation == 1", "the newer side is cut",
            "test_there_and_back_twice_loses_nothing"),
-    Mutant("tail-unsynced", "partitions.cut_records", "CutRecords.save",
+    Mutant("tail-unsynced", "partitions.truncated_records", "CutRecords.save",
            "await node.aside(file.sync)", "pass", "a power cut takes the cut records",
            "test_a_reversal_brings_compacted_records_back"),
     Mutant("cut-again", "partitions.replica_log", "ReplicaLog.rewind", "first_epoch - 1",

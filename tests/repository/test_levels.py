@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import fields
 
 from streambus_broker.controller import commands
-from streambus_broker.controller.command_kinds import KINDS, LEVEL_OF
+from streambus_broker.controller.commands import KINDS, LEVEL_OF
 
 FIELDS_OF_LEVEL_1 = {
     1: 1, 2: 11, 3: 2, 4: 2, 5: 2, 6: 1, 7: 6, 8: 1, 9: 2, 10: 2, 11: 1, 12: 2, 13: 2, 14: 1, 15: 1,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import ChangeSchemas, decode_command, encode_command
 from streambus_broker.controller.schemas import (
     Reference,
@@ -27,7 +28,7 @@ CHANGE = ChangeSchemas(
 def changed() -> ClusterState:
     state = ClusterState()
     command = decode_command(encode_command(CHANGE))
-    changes = state.judge(1, command)
+    changes = state_machine.judge(state, 1, command)
     assert changes.answer is True
     state.adopt(changes)
     return state
@@ -44,11 +45,11 @@ def test_a_snapshot_has_every_schema_and_the_next_id() -> None:
 
 def test_a_change_that_was_decided_on_older_schemas_is_not_made() -> None:
     state = changed()
-    assert state.judge(2, CHANGE).answer is False
+    assert state_machine.judge(state, 2, CHANGE).answer is False
 
 
 def test_an_id_keeps_its_meaning_whatever_is_proposed() -> None:
     state = changed()
     other = SchemaRecord(7, "AVRO", b"another", "x")
     with pytest.raises(RefusedError, match="never given twice"):
-        state.judge(2, ChangeSchemas(1, (other,)))
+        state_machine.judge(state, 2, ChangeSchemas(1, (other,)))

@@ -167,7 +167,7 @@ MUTANTS = (
     Mutant("37-two-steps", "requests.grants", "GrantsApi.alter", "add, remove))",
            "(), remove)); await self._quorum.propose(AlterGrants(request.user, add, ()))",
            "a producer meets a gap", "test_a_set_of_grants_changes_at_once"),
-    Mutant("38-judged-late", "controller.users", "set_password", "not is_name(user)",
+    Mutant("38-judged-late", "controller.security", "set_password", "not is_name(user)",
            "not state.grants",
            "a member with older grants refuses a command",
            "test_a_command_is_applied_whatever_grants_a_member_knows"),

@@ -6,6 +6,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, get_args
 
+from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import Command, SetPassword
 from streambus_broker.controller.grants import parse_grant
 from streambus_broker.controller.state import ClusterState
@@ -156,7 +157,7 @@ def test_a_command_is_applied_whatever_grants_a_member_knows() -> None:
     command = SetPassword("ann", True, keys_of("a"), b"secret")
     members = ClusterState(), ClusterState(grants={"bob": (parse_grant("manage user:*"),)})
     for state in members:
-        state.adopt(state.judge(1, command))
+        state.adopt(state_machine.judge(state, 1, command))
     assert members[0].users == members[1].users != ClusterState().users
     for kind in get_args(Command):
         assert not {"caller", "principal", "who"} & set(kind.__annotations__), kind

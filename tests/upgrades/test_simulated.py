@@ -24,7 +24,7 @@ MUTANTS = [
         "row[-1] != each.default", "True", "cannot read",
     ),
     Mutant(
-        "absent-broker-does-not-count", "controller.levels", "check_rise",
+        "absent-broker-does-not-count", "controller.cluster_version", "check_rise",
         "each.level_max < level", "each.level_max < level and not each.fenced", "rose early",
     ),
     Mutant(
@@ -32,7 +32,7 @@ MUTANTS = [
         "now_s - self._since_s < after_ms / 1000", "False", "rose early",
     ),
     Mutant(
-        "way-back-not-registered", "controller.registering", "register",
+        "way-back-not-registered", "controller.registration", "register",
         "level_max=command.level_max",
         "level_max=max(command.level_max, (known or command).level_max)",
         "rose early",

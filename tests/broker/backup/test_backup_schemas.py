@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import ChangeSchemas, Restore
 from streambus_broker.controller.schemas import SchemaRecord
 from streambus_broker.errors import RefusedError
@@ -18,7 +19,9 @@ if TYPE_CHECKING:
 def register(state: ClusterState, text: str) -> int:
     known = state.schemas
     record = SchemaRecord(known.next_id, "AVRO", text.encode(), text)
-    state.adopt(state.plan(ChangeSchemas(known.revision, (record,), {}, known.next_id + 1)))
+    state.adopt(
+        state_machine.plan(state, ChangeSchemas(known.revision, (record,), {}, known.next_id + 1))
+    )
     return record.schema_id
 
 
@@ -27,7 +30,7 @@ def test_an_id_given_after_the_restored_moment_is_not_given_again() -> None:
     saved_id = register(old, "saved")
     moment = old.encode()
     lost_id = register(old, "lost")
-    new.adopt(new.plan(Restore(moment)))
+    new.adopt(state_machine.plan(new, Restore(moment)))
     assert new.schemas.records[saved_id].text == "saved"
     assert register(new, "new") > lost_id
 
@@ -36,4 +39,4 @@ def test_a_cluster_with_schemas_of_its_own_is_not_restored_into() -> None:
     old, new = cluster_of(2, level=2), cluster_of(2, level=2)
     assert register(old, "saved") == register(new, "registered by an early producer")
     with pytest.raises(RefusedError, match="has had schemas"):
-        new.plan(Restore(old.encode()))
+        state_machine.plan(new, Restore(old.encode()))

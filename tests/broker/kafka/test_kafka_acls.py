@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from streambus_broker.controller import state_machine
 from streambus_broker.controller.acls import Acl
 from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.controller.commands import (
@@ -116,8 +117,12 @@ def on_cluster(operation):
 
 def state_with(acls, *grants):
     state = ClusterState()
-    state.adopt(state.plan(AlterGrants("bob", tuple(map(parse_grant, grants)), ())))
-    state.adopt(state.plan(decode_command(encode_command(AlterAcls(tuple(map(tuple, acls)))))))
+    state.adopt(state_machine.plan(state, AlterGrants("bob", tuple(map(parse_grant, grants)), ())))
+    state.adopt(
+        state_machine.plan(
+            state, decode_command(encode_command(AlterAcls(tuple(map(tuple, acls)))))
+        )
+    )
     return state
 
 
@@ -165,7 +170,7 @@ def test_alter_on_the_cluster_makes_no_administrator():
     assert is_allowed(state, BOB, "manage", "user", "eve")
     assert not is_allowed(state, BOB, "manage", "user", "admin")
     assert not is_allowed(state, BOB, "manage", "grants")
-    state.adopt(state.plan(AlterGrants("desk", (parse_grant("manage user:*"),), ())))
+    state.adopt(state_machine.plan(state, AlterGrants("desk", (parse_grant("manage user:*"),), ())))
     assert not is_allowed(state, BOB._replace(name="desk"), "manage", "user", "bob")
 
 
@@ -174,14 +179,14 @@ def test_acls_survive_a_snapshot_and_a_restore():
     loaded.load(saved.encode())
     assert list(loaded.acls) == [acl(READ, "*"), deny(READ)]
     state = state_with([acl(WRITE)])
-    state.adopt(state.plan(RegisterBroker(1, b"i", b"s", "h", 1, None)))
-    state.adopt(state.plan(Restore(saved.encode())))
+    state.adopt(state_machine.plan(state, RegisterBroker(1, b"i", b"s", "h", 1, None)))
+    state.adopt(state_machine.plan(state, Restore(saved.encode())))
     assert set(state.acls) == {*saved.acls, acl(WRITE)}
 
 
 def test_a_removed_user_keeps_only_the_acls_that_deny():
     state = state_with([acl(READ), deny(WRITE), for_all(acl(WRITE))])
-    state.adopt(state.plan(RemoveUser("bob")))
+    state.adopt(state_machine.plan(state, RemoveUser("bob")))
     assert set(state.acls) == {deny(WRITE), for_all(acl(WRITE))}
 
 

@@ -15,7 +15,7 @@ SEEDS_MAX = 300
 MUTANTS = [
     Mutant(
         "keeps-the-first",
-        "log.thinning",
+        "log.compaction_filter",
         "superseded",
         "newest is None or newest <= offset",
         "newest is None or newest > offset",
@@ -23,7 +23,7 @@ MUTANTS = [
     ),
     Mutant(
         "deletion-goes-early",
-        "log.cleaning",
+        "log.cleaner",
         "clean",
         "log.compaction.mark(log.high_watermark).forget_to",
         "log.compaction.mark(log.high_watermark).clean_to",
@@ -39,7 +39,7 @@ MUTANTS = [
     ),
     Mutant(
         "numbers-cleaned-away",
-        "log.producer_marks",
+        "log.producer_snapshots",
         "take_mark",
         "log.producers.load(producers)",
         "pass",
@@ -47,7 +47,7 @@ MUTANTS = [
     ),
     Mutant(
         "aborted-supersedes",
-        "log.cleaning",
+        "log.cleaner",
         "_is_aborted",
         "return bool(header.flags & TRANSACTIONAL)",
         "return False and bool(header.flags & TRANSACTIONAL)",
@@ -63,7 +63,7 @@ MUTANTS = [
     ),
     Mutant(
         "flag-outlives-marker",
-        "log.cleaning",
+        "log.cleaner",
         "_Sweep._thin",
         "if kept is None and (not header.flags & TRANSACTIONAL):",
         "if kept is None:",

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import AlterGrants, decode_command, encode_command
 from streambus_broker.controller.grants import Grant, may, parse_grant
 from streambus_broker.controller.state import ClusterState
@@ -97,7 +98,9 @@ def test_a_replayed_log_gives_the_same_grants_as_a_snapshot(
         command = AlterGrants(holder, tuple(map(parse_grant, add)), tuple(map(parse_grant, remove)))
         for state in (live, restored):
             with suppress(RefusedError):
-                state.adopt(state.judge(index, decode_command(encode_command(command))))
+                state.adopt(
+                    state_machine.judge(state, index, decode_command(encode_command(command)))
+                )
         roles = {name for name in live.grants if name.startswith("role:")}
         given_out = {grant.right for each in live.grants.values() for grant in each}
         assert {name for name in given_out if name.startswith("role:")} <= roles
@@ -108,7 +111,7 @@ def test_a_change_is_whole_and_survives_a_snapshot() -> None:
     state = ClusterState()
     add = (parse_grant("read t"), parse_grant("operate"))
     command = decode_command(encode_command(AlterGrants("bob", add, ())))
-    state.adopt(state.judge(1, command))
+    state.adopt(state_machine.judge(state, 1, command))
     read = ClusterState()
     read.load(state.encode())
     assert read.grants == state.grants == {"bob": (Grant("read", "topic", "t"), Grant("operate"))}

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from streambus_broker.controller.balancing import Where, rebalance
 from streambus_broker.controller.placement import Load
-from streambus_broker.partitions.catch_up import WINDOW_S, Rate
+from streambus_broker.partitions.rate import WINDOW_S, Rate
 
 Assignments = dict[Where, tuple[int, ...]]
 

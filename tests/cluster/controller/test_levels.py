@@ -11,6 +11,7 @@ import pytest
 
 from streambus_broker import BrokerConfig, EmbeddedBroker
 from streambus_broker.controller import commands as c
+from streambus_broker.controller import state_machine
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.errors import RefusedError
 from streambus_client import Admin
@@ -25,9 +26,9 @@ if TYPE_CHECKING:
 def cluster_of(*newest: int, level: int = 1) -> ClusterState:
     """A cluster whose brokers have releases with these newest levels."""
     state = ClusterState()
-    state.adopt(state.judge(1, c.FormCluster("id", level)))
+    state.adopt(state_machine.judge(state, 1, c.FormCluster("id", level)))
     for number, level_max in enumerate(newest, 1):
-        state.adopt(state.judge(number + 1, broker(number, 1, level_max)))
+        state.adopt(state_machine.judge(state, number + 1, broker(number, 1, level_max)))
     return state
 
 
@@ -39,12 +40,12 @@ def broker(number: int, level_min: int, level_max: int) -> c.RegisterBroker:
 def test_the_level_rises_when_the_last_broker_has_it() -> None:
     state = cluster_of(2, 1)
     with pytest.raises(RefusedError, match=r"level 2 needs a newer release on broker 2;"):
-        state.plan(c.SetLevel(2))
-    state.adopt(state.plan(broker(2, 1, 2)))
-    state.adopt(state.plan(c.SetLevel(2)))
+        state_machine.plan(state, c.SetLevel(2))
+    state.adopt(state_machine.plan(state, broker(2, 1, 2)))
+    state.adopt(state_machine.plan(state, c.SetLevel(2)))
     assert state.cluster.level == 2
     with pytest.raises(RefusedError, match="never lowered"):
-        state.plan(c.SetLevel(1))
+        state_machine.plan(state, c.SetLevel(1))
     restored = ClusterState()
     restored.load(state.encode())
     assert restored.cluster.level == 2
@@ -56,7 +57,7 @@ def test_the_level_rises_when_the_last_broker_has_it() -> None:
 )
 def test_a_broker_that_lacks_the_level_is_refused(levels: tuple[int, int], problem: str) -> None:
     with pytest.raises(RefusedError, match=problem):
-        cluster_of(level=2).plan(broker(1, *levels))
+        state_machine.plan(cluster_of(level=2), broker(1, *levels))
 
 
 def test_an_earlier_release_reads_what_says_nothing_new() -> None:

@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from streambus_broker.controller import commands as c
+from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import (
     AlterTopic,
     Command,
@@ -24,14 +25,14 @@ from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
-    from streambus_broker.controller.changes import Changes
     from streambus_broker.controller.records import PartitionRecord
+    from streambus_broker.controller.state import Changes
 
 
 def apply(state: ClusterState, command: Command) -> Changes:
     """Carry a command out, by way of its form in the log."""
     state.index += 1
-    changes = state.judge(state.index, decode_command(encode_command(command)))
+    changes = state_machine.judge(state, state.index, decode_command(encode_command(command)))
     state.adopt(changes)
     return changes
 
@@ -72,7 +73,7 @@ def in_sync(state: ClusterState, *members: int) -> c.AlterInSync:
 def refused(state: ClusterState, command: Command) -> ErrorCode:
     before = state.encode()
     with pytest.raises(RefusedError) as error:
-        state.judge(state.index + 1, decode_command(encode_command(command)))
+        state_machine.judge(state, state.index + 1, decode_command(encode_command(command)))
     assert state.encode() == before
     return error.value.code
 

@@ -7,6 +7,7 @@ import pytest
 
 from streambus_broker.config.table import DAY_MS
 from streambus_broker.controller import commands as c
+from streambus_broker.controller import state_machine
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.controller.topic_defaults import BUILT_IN, NO_DEFAULTS, Report
 from streambus_client import AsyncAdmin, TopicPartition
@@ -65,8 +66,8 @@ def test_a_changed_flag_that_deletes_more_needs_every_broker():
 def test_a_restore_keeps_the_saved_defaults(saved_ms, target_ms, restored_ms):
     saved = ClusterState(topic_defaults=founded(retention_ms=saved_ms))
     state = ClusterState(topic_defaults=founded(retention_ms=target_ms))
-    state.adopt(state.plan(c.RegisterBroker(1, b"i", b"disk", "host", 1, None)))
-    state.adopt(state.plan(c.Restore(saved.encode())))
+    state.adopt(state_machine.plan(state, c.RegisterBroker(1, b"i", b"disk", "host", 1, None)))
+    state.adopt(state_machine.plan(state, c.Restore(saved.encode())))
     assert state.topic_defaults.decided["retention_ms"] == restored_ms
 
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streambus_broker.controller.changes import Changes
+from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import (
     AlterTopic,
     Command,
@@ -17,7 +17,7 @@ from streambus_broker.controller.commands import (
     RegisterBroker,
 )
 from streambus_broker.controller.records import TopicRecord
-from streambus_broker.controller.state import ClusterState
+from streambus_broker.controller.state import Changes, ClusterState
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
 
@@ -34,14 +34,14 @@ def state(*commands: Command) -> ClusterState:
     """A cluster of one broker that has carried out these commands."""
     made = ClusterState()
     for command in (RegisterBroker(1, b"i", b"s", "host", 9000, None), *commands):
-        made.adopt(made.plan(command))
+        made.adopt(state_machine.plan(made, command))
     return made
 
 
 def refused(made: ClusterState, command: Command) -> ErrorCode:
     before = made.encode()
     with pytest.raises(RefusedError) as caught:
-        made.plan(command)
+        state_machine.plan(made, command)
     assert made.encode() == before
     assert caught.value.detail
     return caught.value.code
@@ -62,7 +62,7 @@ def test_a_topic_is_created_altered_and_deleted() -> None:
 
 def test_a_topic_that_is_created_again_under_its_own_id_is_there_already() -> None:
     made = state(create())
-    assert made.plan(create()) == Changes()
+    assert state_machine.plan(made, create()) == Changes()
     assert refused(made, create("u", factor=5)) is ErrorCode.INVALID_REPLICATION_FACTOR
 
 
@@ -83,7 +83,7 @@ def test_what_cannot_be_done_is_refused_and_changes_nothing() -> None:
     assert refused(made, alter("absent")) is ErrorCode.UNKNOWN_TOPIC
     assert refused(made, DeleteTopic("absent")) is ErrorCode.UNKNOWN_TOPIC
     assert refused(made, DeleteTopic("t", b"j" * 16)) is ErrorCode.UNKNOWN_TOPIC
-    assert made.plan(DeleteTopic("t", made.topics["t"].topic_id)).deleted == ("t",)
+    assert state_machine.plan(made, DeleteTopic("t", made.topics["t"].topic_id)).deleted == ("t",)
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", "a b", "a/b", "é", "x" * 250, "a\n", "a\0"])

@@ -10,7 +10,7 @@ from __future__ import annotations
 from random import Random
 
 from streambus_broker.partitions.append import append
-from streambus_broker.partitions.committing import when_committed
+from streambus_broker.partitions.node import when_committed
 from streambus_client import AsyncAdmin, AsyncProducer
 from streambus_protocol import encode_batch
 from tests.cluster.calm import CalmCluster

@@ -49,11 +49,11 @@ from streambus_broker.network.server import DataServer
 from streambus_broker.partitions.compacting import Compactor
 from streambus_broker.partitions.fetch_sessions import FetchSessions
 from streambus_broker.partitions.fetcher import Fetchers
-from streambus_broker.partitions.in_sync_requests import CHECK_S, InSyncRequests
+from streambus_broker.partitions.housekeeping import CHECKPOINT_S, Upkeep
+from streambus_broker.partitions.isr_shrink_expand import CHECK_S, InSyncRequests
 from streambus_broker.partitions.node import Node
 from streambus_broker.partitions.stamps import LOOK_S as STAMP_S
 from streambus_broker.partitions.throttle import Throttle
-from streambus_broker.partitions.upkeep import CHECKPOINT_S, Upkeep
 from streambus_broker.quorum.bootstrap import find_origin
 from streambus_broker.quorum.identity import keep_group, note_damage, note_repair
 from streambus_broker.quorum.joining import be_taken_in, seeds, withdraw

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import DATA, DamagedObjectError
 from streambus_broker.errors import BackupError
-from streambus_broker.partitions.committing import committed
+from streambus_broker.partitions.node import committed
 from streambus_broker.partitions.pacing import Pace
 from streambus_protocol import (
     BackupCheckRequest,

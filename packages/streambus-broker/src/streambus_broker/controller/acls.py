@@ -9,15 +9,11 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.changes import Changes
-from streambus_broker.controller.grants import Grant, altered
 from streambus_protocol import COORDINATION_TOPIC, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from streambus_broker.controller.commands import AlterAcls
-    from streambus_broker.controller.state import ClusterState
 
 # The numbers of Kafka's protocol.
 TOPIC, GROUP, CLUSTER, TRANSACTION, DELEGATION_TOKEN, USER = range(2, 8)
@@ -117,14 +113,3 @@ class Acls:
         """Drop the ACLs that allow this user something; those that deny stay."""
         dropped = (USER_PREFIX + user, ALLOW)
         return Acls(acl for acl in self._all if (acl.principal, acl.permission_type) != dropped)
-
-
-def alter(state: ClusterState, command: AlterAcls) -> Changes:
-    """Apply all changes of a request at once. Removing a missing ACL or grant changes nothing."""
-    acls = set(state.acls).difference(map(Acl._make, command.remove))
-    acls.update(map(Acl._make, command.add))
-    grants = dict(state.grants)
-    for holder, *fields in command.remove_grants:
-        if Grant(*fields) in grants.get(holder, ()):
-            grants = altered(grants, holder, (), (tuple(fields),))
-    return Changes(grants=grants, acls=Acls(acls))

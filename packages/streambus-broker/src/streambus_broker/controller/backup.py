@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import placement
 from streambus_broker.controller.acls import Acls
-from streambus_broker.controller.changes import Changes
-from streambus_broker.controller.records import PartitionRecord, TopicRecord
+from streambus_broker.controller.records import BackupRecord, PartitionRecord, TopicRecord
+from streambus_broker.controller.state import Changes
 from streambus_broker.controller.users import Users
 from streambus_broker.errors import RefusedError
-from streambus_protocol import COORDINATION_PARTITIONS, COORDINATION_TOPIC, ErrorCode, NamedTuple
+from streambus_protocol import COORDINATION_PARTITIONS, COORDINATION_TOPIC, ErrorCode
 
 if TYPE_CHECKING:
     from streambus_broker.controller import commands as c
@@ -41,20 +41,6 @@ _RANGE_IDS, _RANGES = math.lcm(*range(1, 17)) << 12, 1 << 20
 _SOURCE = "backup "
 _WRITERS_MAX = 8
 """Recent writer ids that are kept for a place: their manifests may still be on their way."""
-
-
-class BackupRecord(NamedTuple):
-    """The backup of a cluster.
-
-    Attributes:
-        url: The backup's folder or bucket.
-        keep_ms: How far back one can restore; -1 for to the beginning.
-        throttle_bytes_per_s: Each broker's upload limit; -1 for no limit.
-    """
-
-    url: str
-    keep_ms: int
-    throttle_bytes_per_s: int = -1
 
 
 def set_backup(state: ClusterState, command: c.SetBackup) -> Changes:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.changes import Changes
+from streambus_broker.controller.state import Changes
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
 

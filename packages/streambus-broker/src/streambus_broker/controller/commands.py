@@ -9,24 +9,79 @@ level that brought them, and are proposed only once the cluster is at that level
 
 from __future__ import annotations
 
-from dataclasses import field
-from typing import TYPE_CHECKING, Any
+from dataclasses import dataclass, field, fields
+from typing import TYPE_CHECKING, Any, TypeVar, dataclass_transform
 
 import msgpack
 
-from streambus_broker.controller.command_kinds import KINDS, LATER_FIELDS, LEVEL_OF, row_of
-from streambus_broker.controller.command_kinds import kind as _kind
-from streambus_broker.controller.link_commands import LinkCommand
 from streambus_protocol import pack_value
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
 FORMAT_VERSION = 1
 LEVEL_MIN, LEVEL_MAX = 1, 3
 """The levels of metadata that this release takes part in. The first command or field after a
 release raises the newest. The oldest rises when a release stops reading what an earlier one wrote.
 """
+
+_CommandT = TypeVar("_CommandT")
+KINDS: dict[int, type[Any]] = {}
+LEVEL_OF: dict[type[Any], int] = {}
+LATER_FIELDS: dict[type[Any], tuple[Any, ...]] = {}
+"""The fields of each command that a later level brought; the last ones of it."""
+
+
+def level_of_field(command: type[Any], name: str) -> int:
+    """The level that brought one of a command's later fields."""
+    [level] = (each.metadata["level"] for each in LATER_FIELDS[command] if each.name == name)
+    return int(level)
+
+
+def row_of(command: Any) -> list[Any]:
+    """The values of a command's fields, in their order."""
+    return [getattr(command, name) for name in command.__slots__]
+
+
+def _equals(one: Any, other: Any) -> bool:
+    return type(one) is type(other) and row_of(one) == row_of(other)
+
+
+def _hash(command: Any) -> int:
+    return hash((type(command), *row_of(command)))
+
+
+def _show(command: Any) -> str:
+    shown = (each.name for each in fields(command) if each.repr)
+    facts = ", ".join(f"{name}={getattr(command, name)!r}" for name in shown)
+    return f"{type(command).__name__}({facts})"
+
+
+@dataclass_transform(frozen_default=True, field_specifiers=(field,))
+def _kind(number: int, *, level: int = 1) -> Callable[[type[_CommandT]], type[_CommandT]]:
+    """Make a class a command: an immutable record with this number in the log.
+
+    The type checker keeps it immutable. `dataclass` would write six methods for each class, and all
+    commands together would take a twentieth of a broker's start. So the commands share these
+    methods.
+
+    Args:
+        number: The number that identifies this kind of command.
+        level: The level of the cluster that it needs.
+    """
+
+    def register(command: type[_CommandT]) -> type[_CommandT]:
+        assert number not in KINDS, f"kind {number} is taken"
+        record = dataclass(slots=True, eq=False, repr=False)(command)
+        for name, method in (("__eq__", _equals), ("__hash__", _hash), ("__repr__", _show)):
+            setattr(record, name, method)
+        KINDS[number] = record
+        LEVEL_OF[record] = level
+        known: Any = record
+        LATER_FIELDS[record] = tuple(each for each in fields(known) if "level" in each.metadata)
+        return record
+
+    return register
 
 
 @_kind(1)
@@ -526,6 +581,106 @@ class AddBackupWriter:
     writer: bytes
     follows: bytes
 
+
+# Each link command carries the link revision that it is based on. A late command, from a former
+# controller for example, is therefore refused.
+
+
+@_kind(90, level=2)
+class SetLink:
+    """Create, change or delete a link.
+
+    Attributes:
+        link: Its name.
+        revision: Its present revision; 0 where it does not exist.
+        record: Its new form, as `LinkRecord`; None deletes it.
+    """
+
+    link: str
+    revision: int
+    record: tuple[Any, ...] | None
+
+
+@_kind(91, level=2)
+class CopyTopic:
+    """Create the copy of a topic, or give it the partitions and settings of its source.
+
+    Attributes:
+        link: The link's name.
+        revision: The link's revision.
+        topic: The topic's name in both clusters.
+        topic_id: Its id in this cluster.
+        source_id: Its id in the source.
+        generation: See `CopyRecord`.
+        partitions: How many partitions the source has.
+        replication_factor: Replicas of each partition of a new topic; 0 where it has to exist.
+        settings: The source's settings, already typed.
+        partitions_max: How many partitions all topics together may have.
+        forks: For a reversal, where the source's partitions ended at their promotion.
+    """
+
+    link: str
+    revision: int
+    topic: str
+    topic_id: bytes
+    source_id: bytes
+    generation: int
+    partitions: int
+    replication_factor: int
+    settings: Mapping[str, int | bool | str]
+    partitions_max: int
+    forks: tuple[tuple[int, int], ...] = ()
+
+
+@_kind(92, level=2)
+class ChangeCopy:
+    """Move a copy from one state to another.
+
+    Attributes:
+        link: The link's name.
+        revision: The link's revision.
+        topic: The topic's name.
+        topic_id: Its id in this cluster.
+        before: The state that the copy must have.
+        after: Its new state.
+        problem: Why it stops.
+        forks: For a promotion, where its partitions end.
+        cleaned: (partition, offset) to add to `CopyRecord.cleaned`.
+    """
+
+    link: str
+    revision: int
+    topic: str
+    topic_id: bytes
+    before: str
+    after: str
+    problem: str = ""
+    forks: tuple[tuple[int, int], ...] = ()
+    cleaned: tuple[tuple[int, int], ...] = ()
+
+
+@_kind(93, level=2)
+class CutCopy:
+    """Truncate the log of every replica of a partition; the leader has saved the tail.
+
+    Attributes:
+        link: The link's name.
+        revision: The link's revision.
+        topic: The topic's name.
+        topic_id: Its id in this cluster.
+        partition: The partition's number.
+        cut: As `Cut`.
+    """
+
+    link: str
+    revision: int
+    topic: str
+    topic_id: bytes
+    partition: int
+    cut: tuple[Any, ...]
+
+
+LinkCommand = SetLink | CopyTopic | ChangeCopy | CutCopy
 
 Command = (
     FormCluster

@@ -19,9 +19,16 @@ from typing import TYPE_CHECKING, Any
 import msgpack
 
 from streambus_broker.controller import commands as c
-from streambus_broker.controller import election, placement, reassignment, replacing, topics
+from streambus_broker.controller import (
+    election,
+    placement,
+    reassignment,
+    replacing,
+    state_machine,
+    topics,
+)
 from streambus_broker.controller.brokers import NOBODY
-from streambus_broker.controller.changes import Changes, with_partitions
+from streambus_broker.controller.state import Changes, with_partitions
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, pack_value
 
@@ -68,10 +75,11 @@ def judge(state: ClusterState, index: int, command: c.Command) -> Changes:
             return _register(state, index, command)
         if level == LEVEL:
             cluster = state.cluster._replace(level=_NEXT_LEVEL)
-            return replace(state, cluster=cluster).judge(index, command)._replace(cluster=cluster)
+            changes = state_machine.judge(replace(state, cluster=cluster), index, command)
+            return changes._replace(cluster=cluster)
     elif level == LEVEL and type(command) in _RULES:
         return _RULES[type(command)](state, command)
-    return state.judge(index, command)
+    return state_machine.judge(state, index, command)
 
 
 def _refused() -> RefusedError:
@@ -97,7 +105,7 @@ def _register(state: ClusterState, index: int, command: c.RegisterBroker) -> Cha
     # The checks and the broker's record are today's; only the partitions changed differently.
     empty = replace(state, cluster=state.cluster._replace(level=_NEXT_LEVEL), topics={})
     checked = replace(command, level_min=_NEXT_LEVEL, level_max=_NEXT_LEVEL)
-    changes = empty.judge(index, checked)
+    changes = state_machine.judge(empty, index, checked)
     [broker] = changes.brokers
     known, electable = state.brokers.get(broker.broker_id), state.electable(broker)
 

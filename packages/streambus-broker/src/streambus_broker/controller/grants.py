@@ -17,7 +17,6 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.changes import Changes
 from streambus_broker.errors import RefusedError
 from streambus_broker.security.principal import BROKER
 from streambus_protocol import ErrorCode, NamedTuple
@@ -25,8 +24,6 @@ from streambus_protocol import ErrorCode, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
-    from streambus_broker.controller.commands import AlterGrants
-    from streambus_broker.controller.state import ClusterState
     from streambus_broker.security.principal import Principal
 
     Grants = Mapping[str, tuple["Grant", ...]]
@@ -128,15 +125,6 @@ def parse_grant(text: str) -> Grant:
         )
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     return Grant(right, kind, pattern)
-
-
-def alter(state: ClusterState, command: AlterGrants) -> Changes:
-    """Change all grants of a user or a role at once.
-
-    Raises:
-        RefusedError: The name is invalid, or a grant to remove or a role to add does not exist.
-    """
-    return Changes(grants=altered(state.grants, command.user, command.add, command.remove))
 
 
 def altered(

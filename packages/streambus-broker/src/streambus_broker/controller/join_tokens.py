@@ -12,31 +12,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.changes import Changes
+from streambus_broker.controller.records import JoinToken
+from streambus_broker.controller.state import Changes
 from streambus_broker.errors import RefusedError
-from streambus_protocol import ErrorCode, NamedTuple
+from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from streambus_broker.controller.commands import AddJoinToken, UseJoinToken
     from streambus_broker.controller.state import ClusterState
 
 _TOKENS_MAX = 1_000
-
-
-class JoinToken(NamedTuple):
-    """One token.
-
-    Attributes:
-        digest: The hash of its secret.
-        ends_ms: When it expires, milliseconds since 1970.
-        keys: Broker → hash of the key that it has come with; empty until then.
-    """
-
-    digest: bytes
-    ends_ms: int
-    keys: Mapping[int, bytes]
 
 
 def add(state: ClusterState, command: AddJoinToken) -> Changes:

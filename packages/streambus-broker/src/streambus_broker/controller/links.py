@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.config.topics import MOVED_TO
 from streambus_broker.controller import election, topics
-from streambus_broker.controller.changes import Changes, with_partitions
 from streambus_broker.controller.commands import AlterTopic, CreateTopic
 from streambus_broker.controller.link_records import (
     FOLLOWING,
@@ -18,11 +17,12 @@ from streambus_broker.controller.link_records import (
     Cut,
     LinkRecord,
 )
+from streambus_broker.controller.state import Changes, with_partitions
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, LogEnd
 
 if TYPE_CHECKING:
-    from streambus_broker.controller import link_commands as c
+    from streambus_broker.controller import commands as c
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.controller.state import ClusterState
 

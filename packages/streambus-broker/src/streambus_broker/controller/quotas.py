@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.table import INT64_MAX, parse_setting, setting, settings_of
-from streambus_broker.controller.changes import Changes
 from streambus_broker.controller.grants import ADMIN, ROLE, is_holder
+from streambus_broker.controller.state import Changes
 from streambus_broker.errors import RefusedError, SettingError
 from streambus_protocol import ErrorCode
 

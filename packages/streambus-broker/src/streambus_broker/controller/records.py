@@ -7,12 +7,15 @@ one wrote.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 import msgpack
 
 from streambus_broker.controller.link_records import PROMOTED, CopyRecord
 from streambus_protocol import NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
 
 
 class PartitionRecord(NamedTuple):
@@ -131,6 +134,34 @@ class ClusterRecord(NamedTuple):
     def has_skipped(self, partition_id: int) -> bool:
         """Whether lost metadata may have given out this id."""
         return any(first <= partition_id <= last for first, last in self.skipped_ids)
+
+
+class BackupRecord(NamedTuple):
+    """The backup of a cluster.
+
+    Attributes:
+        url: The backup's folder or bucket.
+        keep_ms: How far back one can restore; -1 for to the beginning.
+        throttle_bytes_per_s: Each broker's upload limit; -1 for no limit.
+    """
+
+    url: str
+    keep_ms: int
+    throttle_bytes_per_s: int = -1
+
+
+class JoinToken(NamedTuple):
+    """One token.
+
+    Attributes:
+        digest: The hash of its secret.
+        ends_ms: When it expires, milliseconds since 1970.
+        keys: Broker → hash of the key that it has come with; empty until then.
+    """
+
+    digest: bytes
+    ends_ms: int
+    keys: Mapping[int, bytes]
 
 
 def _partition(row: list[Any]) -> PartitionRecord:

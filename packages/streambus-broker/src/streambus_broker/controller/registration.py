@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import cluster_version, election, level_2
 from streambus_broker.controller.brokers import NOBODY, BrokerRecord
-from streambus_broker.controller.changes import Changes
+from streambus_broker.controller.state import Changes
 from streambus_broker.controller.truncations import with_truncations
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode

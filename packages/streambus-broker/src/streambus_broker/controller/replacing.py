@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import election, placement, reassignment
 from streambus_broker.controller.brokers import NOBODY
-from streambus_broker.controller.changes import Changes, with_partitions
+from streambus_broker.controller.state import Changes, with_partitions
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, NamedTuple
 

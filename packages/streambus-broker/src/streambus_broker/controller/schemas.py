@@ -14,15 +14,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller.changes import Changes
-from streambus_broker.errors import RefusedError
-from streambus_protocol import ErrorCode, NamedTuple
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from streambus_broker.controller.commands import ChangeSchemas
-    from streambus_broker.controller.state import ClusterState
 
 BACKWARD = "BACKWARD"
 READWRITE = "READWRITE"
@@ -199,21 +196,3 @@ def subject_from(row: Sequence[Any]) -> SubjectRecord:
     return SubjectRecord(
         tuple(map(VersionRecord._make, versions)), next_version, compatibility, mode
     )
-
-
-def change(state: ClusterState, command: ChangeSchemas) -> Changes:
-    """Judge a change of the schemas; the answer tells whether it was made.
-
-    Raises:
-        RefusedError: An id would mean another schema than before.
-    """
-    schemas = state.schemas
-    if command.revision != schemas.revision:
-        return Changes(answer=False)
-    for row in command.records:
-        record = record_from(row)
-        known = schemas.records.get(record.schema_id)
-        if known is not None and known.digest != record.digest:
-            detail = f"schema id {record.schema_id} is taken, and never given twice"
-            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-    return Changes(schemas=command, answer=True)

@@ -17,8 +17,7 @@ from streambus_broker.config.table import (
     settings_of,
     unknown_key,
 )
-from streambus_broker.controller.command_kinds import LEVEL_OF
-from streambus_broker.controller.commands import ReportTopicDefaults
+from streambus_broker.controller.commands import LEVEL_OF, ReportTopicDefaults
 from streambus_broker.controller.topic_defaults import BUILT_IN, PREFIX, SETTING_NAMES
 from streambus_broker.errors import RefusedError, SettingError
 from streambus_protocol import ClusterSetting, ErrorCode

@@ -1,10 +1,4 @@
-"""The metadata state machine: what the Raft group replicates. Pure and deterministic.
-
-`judge` gives the changes that a command makes, or raises `RefusedError`; the state stays as it is.
-`adopt` makes the changes the state. All brokers do both, in the order of the metadata log. Each
-subject has a module that decides what its commands mean: `topics`, `registering`, `in_sync`,
-`reassignment`, `replacing`.
-"""
+"""The cluster metadata that Raft replicates, changes to it, and its snapshots. Pure."""
 
 from __future__ import annotations
 
@@ -13,37 +7,21 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
-from streambus_broker.controller import (
-    acls,
-    backup,
-    cluster_version,
-    election,
-    in_sync,
-    join_tokens,
-    link_commands,
-    links,
-    placement,
-    quotas,
-    reassignment,
-    registration,
-    replacing,
-    schemas,
-    topic_defaults,
-    topics,
-    users,
-)
-from streambus_broker.controller import commands as c
+from streambus_broker.controller import election, placement
 from streambus_broker.controller.acls import Acl, Acls
-from streambus_broker.controller.backup import BackupRecord
 from streambus_broker.controller.brokers import BrokerRecord
-from streambus_broker.controller.changes import Changes, with_partitions
-from streambus_broker.controller.grants import Grant, alter
-from streambus_broker.controller.join_tokens import JoinToken
+from streambus_broker.controller.grants import Grant
 from streambus_broker.controller.link_records import LinkRecord
-from streambus_broker.controller.records import ClusterRecord, PartitionRecord, TopicRecord
+from streambus_broker.controller.records import (
+    BackupRecord,
+    ClusterRecord,
+    JoinToken,
+    PartitionRecord,
+    TopicRecord,
+)
 from streambus_broker.controller.schemas import Schemas
 from streambus_broker.controller.topic_defaults import NO_DEFAULTS, TopicDefaults
-from streambus_broker.controller.truncations import Truncation, with_truncations
+from streambus_broker.controller.truncations import Truncation
 from streambus_broker.controller.users import Users
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, NamedTuple
@@ -51,7 +29,7 @@ from streambus_protocol import ErrorCode, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from streambus_broker.controller.commands import Command
+    from streambus_broker.controller.commands import ChangeSchemas
     from streambus_broker.controller.truncations import Truncations
 
 SNAPSHOT_VERSION = 1
@@ -63,6 +41,72 @@ class Placed(NamedTuple):
     topic: TopicRecord
     number: int
     record: PartitionRecord
+
+
+class Changes(NamedTuple):
+    """A command's changes to the metadata, and its answer.
+
+    Attributes:
+        topics: Topics in their new form.
+        deleted: Names of deleted topics.
+        cluster: The cluster record in its new form; None where it is unchanged.
+        brokers: Brokers in their new form.
+        removed: Ids of removed brokers.
+        next_producer_id: The first id not yet handed out; None where unchanged.
+        settings: The settings of the cluster; None where unchanged.
+        topic_defaults: The defaults of topic settings; None where unchanged.
+        grants: The grants of all users and roles; None where unchanged.
+        acls: All ACLs; None where unchanged. They always come with a new ``grants`` object, whose
+            identity invalidates cached authorizations.
+        quotas: All quotas; None where unchanged.
+        revoked: For each owner, the time before which its certificates are revoked; None where
+            unchanged.
+        audited: The newest known entry of each broker's audit log; None where unchanged.
+        stamps: The newest stamp of each broker's data directory; None where unchanged.
+        users: Everybody with a password; None where unchanged.
+        join_tokens: The tokens with which new brokers may join; None where unchanged.
+        schemas: The change of the schemas; None if there is none.
+        restored: The whole new state after a restore. The other attributes say which parts changed.
+        backup: The backup of the cluster, or nothing where it has none; None where unchanged.
+        backup_writers: The writer ids of each backup's place; None where unchanged.
+        links: The links to other clusters, by name; None where unchanged.
+        truncations: The possible losses of all partitions; None where unchanged.
+        answer: The result for the proposer; any value that msgpack can encode.
+        warnings: Sentences that an operator must see.
+    """
+
+    topics: tuple[TopicRecord, ...] = ()
+    deleted: tuple[str, ...] = ()
+    cluster: ClusterRecord | None = None
+    brokers: tuple[BrokerRecord, ...] = ()
+    removed: tuple[int, ...] = ()
+    next_producer_id: int | None = None
+    settings: dict[str, int | str] | None = None
+    topic_defaults: TopicDefaults | None = None
+    grants: dict[str, tuple[Grant, ...]] | None = None
+    acls: Acls | None = None
+    quotas: dict[str, Mapping[str, int]] | None = None
+    revoked: dict[str, int] | None = None
+    audited: dict[int, tuple[int, str]] | None = None
+    stamps: dict[int, int] | None = None
+    users: Users | None = None
+    join_tokens: dict[str, JoinToken] | None = None
+    schemas: ChangeSchemas | None = None
+    backup: tuple[BackupRecord, ...] | None = None
+    backup_writers: dict[str, tuple[bytes, ...]] | None = None
+    links: dict[str, LinkRecord] | None = None
+    truncations: Truncations | None = None
+    restored: ClusterState | None = None
+    answer: Any = None
+    warnings: tuple[str, ...] = ()
+
+
+def with_partitions(topic: TopicRecord, changed: dict[int, PartitionRecord]) -> TopicRecord:
+    """The topic with some of its partitions changed."""
+    partitions = list(topic.partitions)
+    for number, record in changed.items():
+        partitions[number] = record
+    return replace(topic, partitions=tuple(partitions))
 
 
 @dataclass(slots=True)
@@ -238,24 +282,6 @@ class ClusterState:
 
     # --- changes -------------------------------------------------------------------------------
 
-    def judge(self, index: int, command: Command) -> Changes:
-        """Judge the command at ``index`` of the log; the state stays as it is.
-
-        Raises:
-            RefusedError: It cannot be carried out.
-        """
-        if isinstance(command, c.RegisterBroker):
-            return registration.register(self, index, command)
-        return _JUDGES[type(command)](self, command)
-
-    def plan(self, command: Any) -> Changes:
-        """Compute a command's changes without applying them; for dry runs.
-
-        Raises:
-            RefusedError: It could not be carried out.
-        """
-        return self.judge(self.index + 1, command)
-
     def adopt(self, changes: Changes) -> None:
         """Apply the changes that `judge` returned."""
         if changes.restored is not None:
@@ -304,102 +330,6 @@ class ClusterState:
             self.links = changes.links
         if changes.next_producer_id is not None:
             self.next_producer_id = changes.next_producer_id
-
-    def _form(self, command: c.FormCluster) -> Changes:
-        if self.cluster.cluster_id:
-            return Changes(answer=self.cluster.cluster_id)
-        cluster = self.cluster._replace(cluster_id=command.cluster_id, level=command.level)
-        return Changes(cluster=cluster, answer=command.cluster_id)
-
-    def _reassign(self, command: c.Reassign) -> Changes:
-        changed: dict[str, dict[int, PartitionRecord]] = {}
-        electable = self.electable()
-        for name, number, target in command.moves:
-            record = changed.get(name, {}).get(number) or self.partition(name, number)
-            overrides = self.topics[name].overrides
-            if target is None:
-                moved = reassignment.cancel(record, electable, overrides)
-            else:
-                reassignment.check_target(target, self.brokers)
-                moved = reassignment.begin(record, target, electable, overrides)
-            changed.setdefault(name, {})[number] = moved
-        return Changes(
-            tuple(
-                with_partitions(replace(self.topics[name], grows=False), records)
-                for name, records in changed.items()
-            )
-        )
-
-    def _elect(self, command: c.ElectLeaders) -> Changes:
-        electable, living = self.electable(), self.living
-        chosen = None if command.partitions is None else set(command.partitions)
-        for name, number in command.partitions or ():
-            self.partition(name, number)
-        fullest = {(name, number): broker_id for name, number, broker_id in command.fullest}
-        if gone := set(fullest.values()) - living:
-            detail = f"broker {min(gone)} has the fullest log, but was fenced just now; try again"
-            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-        warnings: list[str] = []
-        elected = 0
-        reported = dict(zip(fullest, command.log_ends, strict=False))
-        ends: dict[int, int] = {}
-
-        def change(placed: Placed) -> PartitionRecord:
-            nonlocal elected
-            record = placed.record
-            name = placed.topic.name
-            if chosen is not None and (name, placed.number) not in chosen:
-                return record
-            leader = election.choose_leader(record, electable)
-            is_compared = not fullest or (name, placed.number) in fullest
-            if command.unclean and is_compared and leader < 0 and record.leader < 0:
-                ranked = [*reassignment.settled(record), *record.adding]
-                ranked.sort(key=lambda each: each != fullest.get((name, placed.number)))
-                leader = next((each for each in ranked if each in living), -1)
-                if leader >= 0:
-                    record = record._replace(in_sync=(leader,), unproven=())
-                    if (name, placed.number) in reported:
-                        ends[record.partition_id] = reported[name, placed.number]
-                    warnings.append(
-                        f"unclean election: broker {leader} leads {name}[{placed.number}] although"
-                        " it was not in sync; acknowledged records may be lost"
-                    )
-            if leader < 0 or leader == record.leader:
-                return record
-            if record.leader >= 0 and leader not in electable.able:
-                return record
-            if record.leader in electable.able and leader != record.replicas[0]:
-                return record  # not the preferred one: moving would gain nothing
-            elected += 1
-            led = election.with_leader(record, leader)
-            return reassignment.finish(led, electable, placed.topic.overrides)
-
-        changed = self.each_partition(change)
-        lost = with_truncations(self.truncations, self.topics.values(), ends) if ends else None
-        return Changes(changed, truncations=lost, answer=elected, warnings=tuple(warnings))
-
-    def _take_ids(self, command: c.TakeProducerIds) -> Changes:
-        first = self.next_producer_id
-        return Changes(next_producer_id=first + command.count, answer=first)
-
-    def _set_vote(self, command: c.SetVote) -> Changes:
-        broker = self.broker(command.broker_id)._replace(vote=command.wanted)
-        return Changes(brokers=(broker,))
-
-    def _set_settings(self, command: c.SetClusterSettings) -> Changes:
-        settings = {**self.settings}
-        for key, value in command.settings:
-            if value is None:
-                settings.pop(key, None)
-            else:
-                settings[key] = value
-        return Changes(settings=settings)
-
-    def _revoke(self, command: c.RevokeCertificates) -> Changes:
-        return Changes(revoked=self.revoked | {command.owner: command.time_s})
-
-    def _note_audit(self, command: c.NoteAudit) -> Changes:
-        return Changes(audited=self.audited | {command.broker_id: (command.number, command.seal)})
 
     # --- parts ---------------------------------------------------------------------------------
 
@@ -519,48 +449,3 @@ class ClusterState:
         self.settings, self.removed = dict(settings), dict(removed)
         self.brokers = {record.broker_id: record for record in records}
         self.topics = {topic.name: topic for topic in decoded}
-
-
-_JUDGES: dict[type, Callable[..., Changes]] = {
-    c.FormCluster: ClusterState._form,
-    c.FenceBroker: registration.fence,
-    c.LeaveBroker: registration.leave,
-    c.SetMaintenance: registration.maintain,
-    c.SetReadOnly: registration.set_read_only,
-    c.NoteStamp: registration.note_stamp,
-    c.RemoveBroker: registration.remove,
-    c.AlterInSync: in_sync.alter,
-    c.AlterInSyncs: in_sync.alter_many,
-    c.Reassign: ClusterState._reassign,
-    c.SetReplicationFactor: topics.set_factor,
-    c.ElectLeaders: ClusterState._elect,
-    c.ElectByLogs: in_sync.elect_by_logs,
-    c.TakeProducerIds: ClusterState._take_ids,
-    c.SetVote: ClusterState._set_vote,
-    c.SetClusterSettings: ClusterState._set_settings,
-    c.ReportTopicDefaults: topic_defaults.note,
-    c.SetLevel: cluster_version.set_level,
-    c.AlterGrants: alter,
-    c.AlterAcls: acls.alter,
-    c.AlterQuota: quotas.alter,
-    c.RevokeCertificates: ClusterState._revoke,
-    c.NoteAudit: ClusterState._note_audit,
-    c.SetPassword: users.set_password,
-    c.AlterCredentials: users.alter_credentials,
-    c.RemoveUser: users.remove,
-    c.AddJoinToken: join_tokens.add,
-    c.UseJoinToken: join_tokens.use,
-    c.ChangeSchemas: schemas.change,
-    c.ReplaceBroker: replacing.begin,
-    c.CancelReplace: replacing.cancel,
-    c.CreateTopic: topics.create,
-    c.AlterTopic: links.alter_topic,
-    c.DeleteTopic: topics.delete,
-    c.SetBackup: backup.set_backup,
-    c.AddBackupWriter: backup.add_writer,
-    c.Restore: backup.restore,
-    link_commands.SetLink: links.set_link,
-    link_commands.CopyTopic: links.copy_topic,
-    link_commands.ChangeCopy: links.change_copy,
-    link_commands.CutCopy: links.cut_copy,
-}

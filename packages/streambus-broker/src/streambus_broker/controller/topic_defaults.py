@@ -19,14 +19,11 @@ from typing import TYPE_CHECKING, Any, Self
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.table import settings_of
 from streambus_broker.config.topics import SINGLE_TOPIC_SETTINGS, TopicSettings
-from streambus_broker.controller.changes import Changes
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
-    from streambus_broker.controller import commands as c
-    from streambus_broker.controller.state import ClusterState
 
 Value = int | str
 PREFIX = "default_"
@@ -146,16 +143,3 @@ def in_force(settings: Mapping[str, Value], defaults: TopicDefaults) -> dict[str
 def of_topics(values: Mapping[str, Value]) -> dict[str, Value]:
     """The values that are topic settings."""
     return {key: value for key, value in values.items() if key not in BROKER_SETTINGS}
-
-
-def note(state: ClusterState, command: c.ReportTopicDefaults) -> Changes:
-    """Apply a broker's report.
-
-    Raises:
-        RefusedError: The broker's registration is over.
-    """
-    broker = state.registered_broker(command.broker_id, command.epoch)
-    report = Report(broker.storage_id, dict(command.flags), command.timeout_ms)
-    members = (*state.brokers, *command.voters)
-    defaults = state.topic_defaults.with_report(broker.broker_id, report, members)
-    return Changes(topic_defaults=defaults)

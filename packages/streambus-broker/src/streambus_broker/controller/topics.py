@@ -11,8 +11,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import placement, reassignment
-from streambus_broker.controller.changes import Changes, with_partitions
 from streambus_broker.controller.records import ClusterRecord, PartitionRecord, TopicRecord
+from streambus_broker.controller.state import Changes, with_partitions
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 

@@ -4,7 +4,7 @@ New records reuse the offsets of the lost ones. So everything that refers to off
 
 - Coordinators set group offsets back and abort open transactions (`coordinators.recovery`).
 - Brokers tell running consumers, in the response to a fetch of an earlier leader epoch.
-- Followers save the records that they have to truncate (`partitions.cut_records`).
+- Followers save the records that they have to truncate (`partitions.truncated_records`).
 """
 
 from __future__ import annotations

@@ -14,20 +14,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.acls import WILDCARD
-from streambus_broker.controller.changes import Changes
 from streambus_broker.controller.commands import SetPassword
 from streambus_broker.errors import RefusedError
-from streambus_broker.security.principal import is_name
 from streambus_protocol import ErrorCode, NamedTuple
 from streambus_protocol.sasl import (
-    ITERATIONS_MAX,
-    ITERATIONS_MIN,
     PLAIN,
     PLUS,
-    SALT_BYTES_MAX,
     SCRAM_SHA_256,
-    SCRAM_SHA_512,
     ScramKeys,
     false_keys,
 )
@@ -35,11 +28,7 @@ from streambus_protocol.sasl import (
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from streambus_broker.controller.commands import AlterCredentials, RemoveUser
-    from streambus_broker.controller.state import ClusterState
-
-_KEY_BYTES = {SCRAM_SHA_256: 32, SCRAM_SHA_512: 64}
-_SALT_BYTES_MIN = 8
+    from streambus_broker.controller.commands import AlterCredentials
 
 
 class Users(NamedTuple):
@@ -95,39 +84,6 @@ class Users(NamedTuple):
         )
 
 
-def set_password(state: ClusterState, command: SetPassword) -> Changes:
-    """Add a user, or give one another password.
-
-    Raises:
-        RefusedError: The name is invalid, taken or unknown; or the keys are not valid SCRAM keys.
-    """
-    user, known = command.user, state.users.passwords
-    if not is_name(user):
-        detail = f"{user!r:.300} is no name of a user: use 1 to 100 of a-z A-Z 0-9 . _ -"
-        raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-    if command.is_new and user in known:
-        detail = f"user {user} exists; `streambus user password {user}` changes the password"
-        raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-    if not command.is_new and user not in known:
-        raise _unknown(user)
-    keys = {each[0]: ScramKeys._make(each[1:]) for each in command.keys}
-    if (command.is_new and not keys) or not all(
-        _is_usable(mechanism, each) for mechanism, each in keys.items()
-    ):
-        detail = "these are no keys of a password for SCRAM-SHA-256 or SCRAM-SHA-512"
-        raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-    secret = state.users.secret or command.secret
-    passwords = {**known, user: keys}
-    if not keys:
-        del passwords[user]
-    return Changes(users=Users(secret, passwords))
-
-
-def alter_credentials(state: ClusterState, command: AlterCredentials) -> Changes:
-    """Change some credentials of a user; raises as `as_set_password` and `set_password`."""
-    return set_password(state, as_set_password(state.users, command))
-
-
 def as_set_password(users: Users, command: AlterCredentials) -> SetPassword:
     """Merge a change with a user's current credentials; the new ones come first.
 
@@ -142,32 +98,3 @@ def as_set_password(users: Users, command: AlterCredentials) -> SetPassword:
     changed = {*command.deleted, *(each[0] for each in command.keys)}
     kept = tuple((name, *keys) for name, keys in current.items() if name not in changed)
     return SetPassword(command.user, not current, (*command.keys, *kept), command.secret)
-
-
-def remove(state: ClusterState, command: RemoveUser) -> Changes:
-    """Remove a user with password, grants and the ACLs that allow.
-
-    Raises:
-        RefusedError: No user has this name.
-    """
-    user = command.user
-    passwords, grants = dict(state.users.passwords), dict(state.grants)
-    acls = state.acls if user == WILDCARD else state.acls.without_allowed(user)
-    if passwords.pop(user, None) is None and user not in grants and acls == state.acls:
-        raise _unknown(user)
-    grants.pop(user, None)
-    return Changes(users=Users(state.users.secret, passwords), grants=grants, acls=acls)
-
-
-def _unknown(user: str) -> RefusedError:
-    detail = f"there is no user {user!r:.300}; see `streambus user list`"
-    return RefusedError(ErrorCode.INVALID_REQUEST, detail)
-
-
-def _is_usable(mechanism: str, keys: ScramKeys) -> bool:
-    size = _KEY_BYTES.get(mechanism)
-    return (
-        len(keys.stored_key) == len(keys.server_key) == size
-        and _SALT_BYTES_MIN <= len(keys.salt) <= SALT_BYTES_MAX
-        and ITERATIONS_MIN <= keys.iterations <= ITERATIONS_MAX
-    )

@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any, get_args, get_origin, get_type_hints
 from streambus_broker.config.table import HOUR_MS, INT64_MAX
 from streambus_broker.config.topics import TopicSettings
 from streambus_broker.controller import commands as c
-from streambus_broker.controller.link_commands import CopyTopic
+from streambus_broker.controller.commands import CopyTopic
 from streambus_broker.controller.schemas import record_from, subject_from
 from streambus_broker.controller.settings import ClusterSettings, check_defaults
 from streambus_broker.controller.topic_defaults import of_topics
 
 if TYPE_CHECKING:
-    from streambus_broker.controller.changes import Changes
+    from streambus_broker.controller.state import Changes
 
 _PRODUCER_IDS_MAX = 1 << 24  # in one command
 

@@ -31,7 +31,7 @@ from streambus_broker.coordinators.txn.state import overwrite
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import Later
 from streambus_broker.partitions.append import append
-from streambus_broker.partitions.committing import committed, when_committed
+from streambus_broker.partitions.node import committed, when_committed
 from streambus_protocol import (
     ACKS_ALL,
     CommitOffsetsResponse,

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.partitions.committing import when_committed
+from streambus_broker.partitions.node import when_committed
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ import contextlib
 import re
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.link_commands import SetLink
+from streambus_broker.controller.commands import SetLink
 from streambus_broker.controller.link_records import (
     DRAINING,
     FOLLOWING,

@@ -16,8 +16,8 @@ from streambus_broker.jobs import set_or_later
 from streambus_broker.links.continuity import detached, why_broken
 from streambus_broker.links.lag import Lag
 from streambus_broker.links.source import FAILURES, TIMEOUT_S, open_source
-from streambus_broker.partitions.committing import call_when_committed
 from streambus_broker.partitions.importing import append_imported
+from streambus_broker.partitions.node import call_when_committed
 from streambus_protocol import (
     ErrorCode,
     LinkFetchRequest,

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from xxhash import xxh3_128_digest
 
 from streambus_broker.config.topics import SINGLE_TOPIC_SETTINGS, parse_topic_settings
-from streambus_broker.controller.link_commands import ChangeCopy, CopyTopic
+from streambus_broker.controller.commands import ChangeCopy, CopyTopic
 from streambus_broker.controller.link_records import OWN_SETTINGS, STOPPED
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, NamedTuple

@@ -15,7 +15,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.topics import MOVED_TO
-from streambus_broker.controller.link_commands import SetLink
+from streambus_broker.controller.commands import SetLink
 from streambus_broker.controller.link_records import (
     DRAINING,
     FOLLOWING,

@@ -18,7 +18,7 @@ from streambus_broker.log.delayed_fetch import Wait
 from streambus_broker.log.transactions import committed_only
 from streambus_broker.network.repeats import refuse_repeated_partitions
 from streambus_broker.partitions.append import leading_of
-from streambus_broker.partitions.committing import committed
+from streambus_broker.partitions.node import committed
 from streambus_protocol import (
     COORDINATION_TOPIC,
     BrokerInfo,

@@ -12,12 +12,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.link_commands import CutCopy
+from streambus_broker.controller.commands import CutCopy
 from streambus_broker.controller.link_records import Cut
 from streambus_broker.errors import RefusedError
 from streambus_broker.links.continuity import QuietPoint, common_offset, why_broken
 from streambus_broker.log.transactions import is_marker
-from streambus_broker.partitions.cut_records import CutRecords
+from streambus_broker.partitions.truncated_records import CutRecords
 from streambus_protocol import ErrorCode, iterate_batches
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.common_time import UNKNOWN_MS
 from streambus_broker.controller.failure_detector import Living
-from streambus_broker.controller.growing import more_replicas
 from streambus_broker.controller.lease import Office
+from streambus_broker.controller.replication_growth import more_replicas
 from streambus_broker.controller.votes import answers, strangers
 from streambus_broker.errors import BrokerError, RefusedError, UncertainError
 from streambus_broker.jobs import set_or_later

@@ -5,8 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.command_kinds import LEVEL_OF
-from streambus_broker.controller.commands import ReportTopicDefaults
+from streambus_broker.controller.commands import LEVEL_OF, ReportTopicDefaults
 from streambus_broker.controller.topic_defaults import SETTING_NAMES, Value, in_force
 from streambus_broker.errors import RefusedError, UncertainError
 

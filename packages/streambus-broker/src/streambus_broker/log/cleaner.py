@@ -18,19 +18,19 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from streambus_broker.log.compaction import is_control
+from streambus_broker.log.compaction_filter import (
+    LastOffsets,
+    count_deletions,
+    superseded,
+    thinned,
+    without_deletions,
+)
 from streambus_broker.log.keys import (
     TOTALS,
     TOTALS_BYTES,
     batch_key,
     compaction_key,
     partition_prefix,
-)
-from streambus_broker.log.thinning import (
-    LastOffsets,
-    count_deletions,
-    superseded,
-    thinned,
-    without_deletions,
 )
 from streambus_broker.log.transactions import TRANSACTIONAL, is_marker
 from streambus_protocol import (

@@ -13,7 +13,7 @@ from streambus_broker.controller.links import refuse_copy
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.rewrite import check_keys
 from streambus_broker.log.transactions import TRANSACTIONAL
-from streambus_broker.partitions.committing import appended
+from streambus_broker.partitions.node import appended
 from streambus_protocol import (
     ACKS_ALL,
     KAFKA_MAGIC,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import deque
 from typing import TYPE_CHECKING
 
 from streambus_protocol import PartitionReplicas, ReplicaProgress
@@ -12,42 +11,6 @@ if TYPE_CHECKING:
 
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
-
-WINDOW_S = 10.0
-"""Time over which a rate is taken: long enough to be steady, short enough to follow a throttle."""
-
-
-class Rate:
-    """Bytes per second over a sliding window. Pure."""
-
-    __slots__ = ("_began_s", "_taken")
-
-    def __init__(self) -> None:
-        self._taken: deque[tuple[float, int]] = deque()
-        self._began_s = 0.0
-
-    def took(self, size_bytes: int, now_s: float) -> None:
-        """Count bytes. Counts within a tenth of a second share one entry."""
-        self._forget(now_s)
-        if not self._taken:
-            self._began_s = now_s
-        if self._taken and now_s - self._taken[-1][0] < 0.1:
-            at_s, before = self._taken[-1]
-            self._taken[-1] = (at_s, before + size_bytes)
-        else:
-            self._taken.append((now_s, size_bytes))
-
-    def bytes_per_s(self, now_s: float) -> int:
-        """The mean over the window, or since the beginning where that is shorter."""
-        self._forget(now_s)
-        if not self._taken:
-            return 0
-        span_s = min(WINDOW_S, max(1.0, now_s - self._began_s))
-        return int(sum(size for _, size in self._taken) / span_s)
-
-    def _forget(self, now_s: float) -> None:
-        while self._taken and self._taken[0][0] < now_s - WINDOW_S:
-            self._taken.popleft()
 
 
 def is_copied(replica: Replica) -> bool:

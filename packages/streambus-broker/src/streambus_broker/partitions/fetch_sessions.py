@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import Later
-from streambus_broker.partitions.catch_up import Rate
-from streambus_broker.partitions.committing import watermark_moved
 from streambus_broker.partitions.epochs import NO_EPOCH
+from streambus_broker.partitions.node import watermark_moved
+from streambus_broker.partitions.rate import Rate
 from streambus_protocol import (
     FRAME_BYTES_MAX,
     ErrorCode,

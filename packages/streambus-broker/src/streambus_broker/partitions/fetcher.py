@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.election import PROOF_LEVEL
 from streambus_broker.network.peers import PeerConnection, PeerError, connect
-from streambus_broker.partitions.committing import readable
 from streambus_broker.partitions.delete_records import shorten
 from streambus_broker.partitions.epochs import NO_EPOCH
 from streambus_broker.partitions.follower import Append, FollowerFetchSession, StartOver, Truncate
+from streambus_broker.partitions.node import readable
 from streambus_broker.partitions.replica import NOBODY
 from streambus_broker.partitions.rescue import Rescues
 from streambus_protocol import (

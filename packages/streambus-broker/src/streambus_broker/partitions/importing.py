@@ -20,8 +20,8 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.log.compaction import check_mark, is_control
 from streambus_broker.log.transactions import is_marker
 from streambus_broker.partitions.append import check_living, leading_of
-from streambus_broker.partitions.committing import appended, call_when_committed
 from streambus_broker.partitions.delete_records import shorten
+from streambus_broker.partitions.node import appended, call_when_committed
 from streambus_protocol import (
     BatchFlags,
     BatchHeader,

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.transactions import encode_marker
 from streambus_broker.partitions.append import append_own
-from streambus_broker.partitions.committing import when_committed
 from streambus_broker.partitions.lingering import Lingering
+from streambus_broker.partitions.node import when_committed
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode, PartitionAnswer
 from streambus_storage import StorageError
 

@@ -55,7 +55,9 @@ class Rescues:
         return True
 
     async def _save(self, replica: Replica, start: int, stop: int) -> None:
-        from streambus_broker.partitions.cut_records import CutRecords  # it imports the client
+        from streambus_broker.partitions.truncated_records import (
+            CutRecords,  # it imports the client
+        )
 
         node = self._node
         try:

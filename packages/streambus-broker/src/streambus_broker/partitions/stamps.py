@@ -20,7 +20,7 @@ from streambus_broker.log.keys import STAMP_KEY
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:
-    from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.interfaces import StampHost
 
 LOOK_S = 0.1
 _REST_S = 10.0
@@ -40,7 +40,7 @@ class Stamps:
         StorageError: The stored stamp cannot be read.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: StampHost) -> None:
         self.stored = int.from_bytes(node.store.tree.get(STAMP_KEY) or b"")
         self.held: set[int] = set()
         self._node = node

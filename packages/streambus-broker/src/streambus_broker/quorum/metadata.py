@@ -11,7 +11,7 @@ import contextlib
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller import format_1, votes
+from streambus_broker.controller import format_1, state_machine, votes
 from streambus_broker.controller.cluster_version import check_rise
 from streambus_broker.controller.commands import (
     LEVEL_MAX,
@@ -455,7 +455,7 @@ class MetadataQuorum:
         if node_id not in self.membership.members() and node_id not in self.state.removed:
             self.state.broker(node_id)
         if node_id in self.state.brokers:
-            self.state.plan(RemoveBroker(node_id))
+            state_machine.plan(self.state, RemoveBroker(node_id))
         removal = Change(ChangeKind.REMOVE, NodeId(node_id))
         self._check_harm(removal)
         if node_id == self.node_id:

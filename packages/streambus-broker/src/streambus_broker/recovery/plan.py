@@ -14,8 +14,8 @@ from streambus_broker.controller.backup import EPOCHS_AHEAD, PRODUCERS_AHEAD, SC
 from streambus_broker.controller.brokers import NOBODY
 from streambus_broker.controller.commands import LEVEL_MAX, LEVEL_MIN
 from streambus_broker.controller.election import NO_LEADER
-from streambus_broker.controller.growing import will_grow
 from streambus_broker.controller.records import PartitionRecord
+from streambus_broker.controller.replication_growth import will_grow
 from streambus_broker.controller.topic_defaults import in_force
 from streambus_broker.controller.truncations import TRUNCATIONS_LEVEL, with_truncations
 from streambus_broker.controller.votes import VOTERS_MIN

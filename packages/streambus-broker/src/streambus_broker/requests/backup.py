@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.backup.coordinator import behind
 from streambus_broker.backup.store import check_url
+from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import Restore, SetBackup
 from streambus_broker.controller.settings import ClusterSettings, check_defaults
 from streambus_broker.controller.state import ClusterState
@@ -132,7 +133,7 @@ def _rehearse(state: ClusterState, command: Restore) -> None:
     trial = ClusterState()
     trial.load(state.encode())
     try:
-        trial.adopt(trial.judge(state.index + 1, command))
+        trial.adopt(state_machine.judge(trial, state.index + 1, command))
         trial.load(trial.encode())
         _check_numbers(trial)
     except RefusedError:

@@ -6,9 +6,9 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
-from streambus_broker.controller import growing, replacing
+from streambus_broker.controller import replacing, replication_growth, state_machine
 from streambus_broker.controller.balancing import rebalance
-from streambus_broker.controller.command_kinds import level_of_field
+from streambus_broker.controller.commands import level_of_field
 from streambus_broker.controller.settings import (
     LEVEL,
     list_in_force,
@@ -185,7 +185,9 @@ class OperationsApi:
             await quorum.catch_up(LISTED_S)  # the default may have been lowered a moment ago
             default = node.default_replication_factor()
             try:
-                growing.check_factor(node.state, quorum.membership.voters, default, wanted)
+                replication_growth.check_factor(
+                    node.state, quorum.membership.voters, default, wanted
+                )
             except RefusedError as error:
                 return SetReplicationFactorResponse(error.code, error.detail)
         command = c.SetReplicationFactor(request.topic, wanted)
@@ -212,7 +214,7 @@ class OperationsApi:
         """
         state, keepers = self._node.state, set[int]()
         try:
-            topics = state.plan(command).topics
+            topics = state_machine.plan(state, command).topics
         except RefusedError:
             return keepers  # the metadata here may be old: the log decides
         for topic in topics:

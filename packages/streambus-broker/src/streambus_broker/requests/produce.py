@@ -11,7 +11,7 @@ from streambus_broker.log.transactions import TRANSACTIONAL
 from streambus_broker.network.calls import TURN_S, Call, Later
 from streambus_broker.network.connection import response_frame
 from streambus_broker.partitions.append import append, is_unannounced
-from streambus_broker.partitions.committing import call_when_committed
+from streambus_broker.partitions.node import call_when_committed
 from streambus_broker.requests.fast_path import batch_behind, remember_produce
 from streambus_broker.security.principal import user_of
 from streambus_protocol import (

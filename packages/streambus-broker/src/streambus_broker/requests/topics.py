@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.config.table import setting_text, settings_of
 from streambus_broker.config.topics import TopicSettings as EffectiveSettings
 from streambus_broker.config.topics import parse_topic_settings
+from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import AlterTopic, CreateTopic, DeleteTopic
-from streambus_broker.controller.growing import will_grow
+from streambus_broker.controller.replication_growth import will_grow
 from streambus_broker.coordinators.topic import creation, refuse_clients
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.calls import Turn
@@ -126,7 +127,7 @@ class TopicsApi:
             node.config.partitions_max,
             grows=topic.replication_factor == -1 and will_grow(node.state),
         )
-        node.state.plan(command)
+        state_machine.plan(node.state, command)
         if not validate_only:
             await self._quorum.propose(command)
             node.topics_logger.info(
@@ -173,7 +174,7 @@ class TopicsApi:
             reset,
             node.config.partitions_max,
         )
-        node.state.plan(command)
+        state_machine.plan(node.state, command)
         if not validate_only:
             await self._quorum.propose(command)
             node.topics_logger.info("alter_topic", "topic altered", topic=alteration.name)
@@ -181,7 +182,7 @@ class TopicsApi:
     async def _delete(self, name: str, topic_id: bytes, *, validate_only: bool) -> None:
         refuse_clients(name)
         node = self._node
-        node.state.plan(DeleteTopic(name, topic_id))
+        state_machine.plan(node.state, DeleteTopic(name, topic_id))
         if not validate_only:
             await self._quorum.propose(DeleteTopic(name, topic_id))
             node.topics_logger.info("delete_topic", "topic deleted", topic=name)

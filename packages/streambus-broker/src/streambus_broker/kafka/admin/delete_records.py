@@ -15,8 +15,8 @@ from streambus_broker.coordinators.topic import refuse_clients
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic_requests import GroupRequest
 from streambus_broker.kafka.translation import kafka_code
-from streambus_broker.partitions.committing import COMMIT_S
 from streambus_broker.partitions.delete_records import shorten, shortened
+from streambus_broker.partitions.node import COMMIT_S
 from streambus_broker.requests.authorizer import Operation
 from streambus_protocol import ApiKey
 from streambus_protocol.kafka import KafkaErrorCode

@@ -9,8 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller.command_kinds import LEVEL_OF
-from streambus_broker.controller.commands import AlterCredentials
+from streambus_broker.controller.commands import LEVEL_OF, AlterCredentials
 from streambus_broker.controller.users import as_set_password
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.kafka.group.classic_requests import GroupRequest

@@ -16,8 +16,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.command_kinds import level_of_field
-from streambus_broker.controller.commands import CreateTopic, SetReplicationFactor
+from streambus_broker.controller.commands import CreateTopic, SetReplicationFactor, level_of_field
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 

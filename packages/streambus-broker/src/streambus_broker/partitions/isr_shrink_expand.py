@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
 from streambus_broker.errors import RefusedError, UncertainError
-from streambus_broker.partitions.committing import watermark_moved
+from streambus_broker.partitions.node import watermark_moved
 from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
 from streambus_broker.controller import election, reassignment
-from streambus_broker.controller.changes import Changes, with_partitions
+from streambus_broker.controller.state import Changes, with_partitions
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
 

@@ -1,0 +1,239 @@
+"""The metadata state machine: dispatches each command to its handler. Pure and deterministic.
+
+`judge` returns the changes that a command makes, or raises `RefusedError`. `ClusterState.adopt`
+applies the changes. Every broker calls both, in the order of the metadata log.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.controller import (
+    backup,
+    cluster_version,
+    election,
+    isr_changes,
+    join_tokens,
+    links,
+    quotas,
+    reassignment,
+    registration,
+    replacing,
+    security,
+    topics,
+)
+from streambus_broker.controller import commands as c
+from streambus_broker.controller.schemas import record_from
+from streambus_broker.controller.state import Changes, with_partitions
+from streambus_broker.controller.topic_defaults import Report
+from streambus_broker.controller.truncations import with_truncations
+from streambus_broker.errors import RefusedError
+from streambus_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_broker.controller.commands import Command
+    from streambus_broker.controller.records import PartitionRecord
+    from streambus_broker.controller.state import ClusterState, Placed
+
+
+def judge(state: ClusterState, index: int, command: Command) -> Changes:
+    """Judge the command at ``index`` of the log; the state stays as it is.
+
+    Raises:
+        RefusedError: It cannot be carried out.
+    """
+    if isinstance(command, c.RegisterBroker):
+        return registration.register(state, index, command)
+    return _HANDLERS[type(command)](state, command)
+
+
+def plan(state: ClusterState, command: Any) -> Changes:
+    """Compute a command's changes without applying them; for dry runs.
+
+    Raises:
+        RefusedError: It could not be carried out.
+    """
+    return judge(state, state.index + 1, command)
+
+
+def _form(state: ClusterState, command: c.FormCluster) -> Changes:
+    if state.cluster.cluster_id:
+        return Changes(answer=state.cluster.cluster_id)
+    cluster = state.cluster._replace(cluster_id=command.cluster_id, level=command.level)
+    return Changes(cluster=cluster, answer=command.cluster_id)
+
+
+def _reassign(state: ClusterState, command: c.Reassign) -> Changes:
+    changed: dict[str, dict[int, PartitionRecord]] = {}
+    electable = state.electable()
+    for name, number, target in command.moves:
+        record = changed.get(name, {}).get(number) or state.partition(name, number)
+        overrides = state.topics[name].overrides
+        if target is None:
+            moved = reassignment.cancel(record, electable, overrides)
+        else:
+            reassignment.check_target(target, state.brokers)
+            moved = reassignment.begin(record, target, electable, overrides)
+        changed.setdefault(name, {})[number] = moved
+    return Changes(
+        tuple(
+            with_partitions(replace(state.topics[name], grows=False), records)
+            for name, records in changed.items()
+        )
+    )
+
+
+def _elect(state: ClusterState, command: c.ElectLeaders) -> Changes:
+    electable, living = state.electable(), state.living
+    chosen = None if command.partitions is None else set(command.partitions)
+    for name, number in command.partitions or ():
+        state.partition(name, number)
+    fullest = {(name, number): broker_id for name, number, broker_id in command.fullest}
+    if gone := set(fullest.values()) - living:
+        detail = f"broker {min(gone)} has the fullest log, but was fenced just now; try again"
+        raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+    warnings: list[str] = []
+    elected = 0
+    reported = dict(zip(fullest, command.log_ends, strict=False))
+    ends: dict[int, int] = {}
+
+    def change(placed: Placed) -> PartitionRecord:
+        nonlocal elected
+        record = placed.record
+        name = placed.topic.name
+        if chosen is not None and (name, placed.number) not in chosen:
+            return record
+        leader = election.choose_leader(record, electable)
+        is_compared = not fullest or (name, placed.number) in fullest
+        if command.unclean and is_compared and leader < 0 and record.leader < 0:
+            ranked = [*reassignment.settled(record), *record.adding]
+            ranked.sort(key=lambda each: each != fullest.get((name, placed.number)))
+            leader = next((each for each in ranked if each in living), -1)
+            if leader >= 0:
+                record = record._replace(in_sync=(leader,), unproven=())
+                if (name, placed.number) in reported:
+                    ends[record.partition_id] = reported[name, placed.number]
+                warnings.append(
+                    f"unclean election: broker {leader} leads {name}[{placed.number}] although"
+                    " it was not in sync; acknowledged records may be lost"
+                )
+        if leader < 0 or leader == record.leader:
+            return record
+        if record.leader >= 0 and leader not in electable.able:
+            return record
+        if record.leader in electable.able and leader != record.replicas[0]:
+            return record  # not the preferred one: moving would gain nothing
+        elected += 1
+        led = election.with_leader(record, leader)
+        return reassignment.finish(led, electable, placed.topic.overrides)
+
+    changed = state.each_partition(change)
+    lost = with_truncations(state.truncations, state.topics.values(), ends) if ends else None
+    return Changes(changed, truncations=lost, answer=elected, warnings=tuple(warnings))
+
+
+def _take_ids(state: ClusterState, command: c.TakeProducerIds) -> Changes:
+    first = state.next_producer_id
+    return Changes(next_producer_id=first + command.count, answer=first)
+
+
+def _set_vote(state: ClusterState, command: c.SetVote) -> Changes:
+    broker = state.broker(command.broker_id)._replace(vote=command.wanted)
+    return Changes(brokers=(broker,))
+
+
+def _set_settings(state: ClusterState, command: c.SetClusterSettings) -> Changes:
+    settings = {**state.settings}
+    for key, value in command.settings:
+        if value is None:
+            settings.pop(key, None)
+        else:
+            settings[key] = value
+    return Changes(settings=settings)
+
+
+def _revoke(state: ClusterState, command: c.RevokeCertificates) -> Changes:
+    return Changes(revoked=state.revoked | {command.owner: command.time_s})
+
+
+def _note_audit(state: ClusterState, command: c.NoteAudit) -> Changes:
+    return Changes(audited=state.audited | {command.broker_id: (command.number, command.seal)})
+
+
+def _change_schemas(state: ClusterState, command: c.ChangeSchemas) -> Changes:
+    """Judge a change of the schemas; the answer tells whether it was made.
+
+    Raises:
+        RefusedError: An id would mean another schema than before.
+    """
+    schemas = state.schemas
+    if command.revision != schemas.revision:
+        return Changes(answer=False)
+    for row in command.records:
+        record = record_from(row)
+        known = schemas.records.get(record.schema_id)
+        if known is not None and known.digest != record.digest:
+            detail = f"schema id {record.schema_id} is taken, and never given twice"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+    return Changes(schemas=command, answer=True)
+
+
+def _report_topic_defaults(state: ClusterState, command: c.ReportTopicDefaults) -> Changes:
+    """Apply a broker's report.
+
+    Raises:
+        RefusedError: The broker's registration is over.
+    """
+    broker = state.registered_broker(command.broker_id, command.epoch)
+    report = Report(broker.storage_id, dict(command.flags), command.timeout_ms)
+    members = (*state.brokers, *command.voters)
+    defaults = state.topic_defaults.with_report(broker.broker_id, report, members)
+    return Changes(topic_defaults=defaults)
+
+
+_HANDLERS: dict[type, Callable[..., Changes]] = {
+    c.FormCluster: _form,
+    c.FenceBroker: registration.fence,
+    c.LeaveBroker: registration.leave,
+    c.SetMaintenance: registration.maintain,
+    c.SetReadOnly: registration.set_read_only,
+    c.NoteStamp: registration.note_stamp,
+    c.RemoveBroker: registration.remove,
+    c.AlterInSync: isr_changes.alter,
+    c.AlterInSyncs: isr_changes.alter_many,
+    c.Reassign: _reassign,
+    c.SetReplicationFactor: topics.set_factor,
+    c.ElectLeaders: _elect,
+    c.ElectByLogs: isr_changes.elect_by_logs,
+    c.TakeProducerIds: _take_ids,
+    c.SetVote: _set_vote,
+    c.SetClusterSettings: _set_settings,
+    c.ReportTopicDefaults: _report_topic_defaults,
+    c.SetLevel: cluster_version.set_level,
+    c.AlterGrants: security.alter_grants,
+    c.AlterAcls: security.alter_acls,
+    c.AlterQuota: quotas.alter,
+    c.RevokeCertificates: _revoke,
+    c.NoteAudit: _note_audit,
+    c.SetPassword: security.set_password,
+    c.AlterCredentials: security.alter_credentials,
+    c.RemoveUser: security.remove_user,
+    c.AddJoinToken: join_tokens.add,
+    c.UseJoinToken: join_tokens.use,
+    c.ChangeSchemas: _change_schemas,
+    c.ReplaceBroker: replacing.begin,
+    c.CancelReplace: replacing.cancel,
+    c.CreateTopic: topics.create,
+    c.AlterTopic: links.alter_topic,
+    c.DeleteTopic: topics.delete,
+    c.SetBackup: backup.set_backup,
+    c.AddBackupWriter: backup.add_writer,
+    c.Restore: backup.restore,
+    c.SetLink: links.set_link,
+    c.CopyTopic: links.copy_topic,
+    c.ChangeCopy: links.change_copy,
+    c.CutCopy: links.cut_copy,
+}

@@ -1,0 +1,114 @@
+"""Protocols between `Node` and the components that depend on it. Used for type checking only."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable
+
+    from streambus_broker.config.broker import BrokerConfig
+    from streambus_broker.controller.brokers import BrokerRecord
+    from streambus_broker.controller.state import ClusterState
+    from streambus_broker.log.durability import DurabilityQueue
+    from streambus_broker.log.store import LogStore
+    from streambus_broker.network.calls import Call
+    from streambus_broker.partitions.follower import Action
+    from streambus_broker.partitions.rate import Rate
+    from streambus_broker.partitions.replica import Replica
+    from streambus_broker.partitions.throttle import Throttle
+    from streambus_protocol import ReplicaFetchRequest, ReplicaFetchResponse, ReplicaProgressRequest
+
+
+class LeaderSide(Protocol):
+    """The leader's side of replication; implemented by `FetchSessions`."""
+
+    throttle: Throttle
+    sent_bytes: int
+    rates: dict[tuple[int, int], Rate]
+
+    def __len__(self) -> int:
+        """Return the number of fetch sessions."""
+
+    @property
+    def waiting_count(self) -> int:
+        """The number of pending long polls."""
+
+    def fetch(self, call: Call, request: ReplicaFetchRequest) -> ReplicaFetchResponse | None:
+        """Handle REPLICA_FETCH."""
+
+    def progress(self, call: Call, request: ReplicaProgressRequest) -> None:
+        """Handle REPLICA_PROGRESS."""
+
+    def grown(self, partition_id: int) -> None:
+        """Send a partition's new records to its followers."""
+
+    def watermark_moved(self, partition_id: int) -> None:
+        """Note that a partition's high watermark advanced."""
+
+    def shortened(self, partition_id: int) -> None:
+        """Note that a partition's log start offset advanced."""
+
+    def read_from(self, broker_id: int) -> None:
+        """Note that consumers read from a follower."""
+
+    def ended(self, partition_id: int) -> None:
+        """Note that this broker no longer leads a partition."""
+
+    def brokers_changed(self, brokers: Iterable[BrokerRecord]) -> None:
+        """End the sessions of stale broker registrations."""
+
+    def sweep(self) -> None:
+        """Remove the sessions of closed connections."""
+
+    def close(self) -> None:
+        """End all sessions."""
+
+
+class RecordRescue(Protocol):
+    """Saves records before they are truncated; implemented by `Rescues`."""
+
+    def begin(self, replica: Replica, action: Action) -> bool:
+        """Start to save the lost records that an action would delete; False if there are none."""
+
+
+class FollowerSide(Protocol):
+    """The follower's side of replication; implemented by `Fetchers`."""
+
+    @property
+    def rescues(self) -> RecordRescue:
+        """Saves records before they are truncated."""
+
+    @property
+    def fetched_bytes(self) -> int:
+        """Bytes fetched from all leaders."""
+
+    def in_step(self, replica: Replica) -> bool:
+        """Return whether a replica has recently heard from its leader."""
+
+    def follow(self, replica: Replica) -> None:
+        """Fetch a replica from its current leader, or stop fetching it."""
+
+    def brokers_changed(self, brokers: tuple[BrokerRecord, ...]) -> None:
+        """Apply changed broker registrations."""
+
+    async def stop(self) -> None:
+        """Stop all fetchers."""
+
+
+class StampHost(Protocol):
+    """The members of `Node` that `Stamps` uses."""
+
+    config: BrokerConfig
+    state: ClusterState
+    store: LogStore
+    durability: DurabilityQueue
+    replicas: dict[int, Replica]
+    fetchers: FollowerSide
+    clock_ms: Callable[[], int]
+    propose: Callable[[Any], Awaitable[Any]]
+    stir: Callable[[], None]
+
+    @property
+    def me(self) -> BrokerRecord | None:
+        """This broker's record while it is registered."""
