@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from streambus_broker.controller.truncations import Truncations
-    from streambus_broker.coordinators.entries import ClaimValue, Entry, Key
+    from streambus_broker.coordinators.entries import ClaimValue, Entry, Kept, Key
     from streambus_broker.coordinators.group.membership import Catalogue
     from streambus_broker.coordinators.group.offsets import NewOffset
     from streambus_broker.coordinators.replay import Playback
@@ -209,7 +209,7 @@ class Coordinator:
             connection: Where it came from.
             version: The request's version.
             correlation_id: The id of its answer.
-            fields: The heartbeat's fields; `requests.heartbeat_lane` has checked some types.
+            fields: The heartbeat's fields; `requests.fast_path` has checked some types.
         """
         name, kind, member_id, sequence = fields[:4]
         line, group = self._lines.find(name, member_id), self.shard.groups.get(name)
@@ -284,7 +284,7 @@ class Coordinator:
         if not dry_run:
             self._write(self.overwriting(name, entries, None))
 
-    def keep(self, name: str, offsets: Sequence[claims.Kept]) -> None:
+    def keep(self, name: str, offsets: Sequence[Kept]) -> None:
         """Store offsets that a Kafka client commits or deletes outside a transaction.
 
         Raises:

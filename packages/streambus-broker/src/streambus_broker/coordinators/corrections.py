@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.coordinators.entries import Entry, Key, Kind, encode_entry
-from streambus_broker.coordinators.group.offsets import Kept, keep_round
+from streambus_broker.coordinators.entries import Entry, Kept, Key, Kind, encode_entry
+from streambus_broker.coordinators.group.offsets import keep_round
 from streambus_broker.coordinators.recovery import set_back
 from streambus_broker.coordinators.txn.transactional_ids import fence_all
 from streambus_protocol import encode_batch

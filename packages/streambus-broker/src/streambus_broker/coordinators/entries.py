@@ -234,11 +234,22 @@ class ProducerValue(NamedTuple):
         )
 
 
+class Kept(NamedTuple):
+    """An offset committed by Kafka clients, which assign partitions among themselves."""
+
+    partition_id: int
+    topic: str
+    partition: int
+    offset: int
+    leader_epoch: int
+    metadata: str
+
+
 class PendingValue(NamedTuple):
     """Offsets of a group that count once a transaction of a Kafka client is committed.
 
     Attributes:
-        offsets: Each with the fields of `claims.Kept`.
+        offsets: Each with the fields of `Kept`.
         epoch: The producer's epoch in this transaction.
         written: For each offset, the end of the coordination log when it was written; this orders
             the writes of different transactions. Empty in entries of earlier releases.

@@ -42,9 +42,8 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from streambus_broker.coordinators.coordinator import Coordinator
-    from streambus_broker.coordinators.entries import Entry
-    from streambus_broker.coordinators.group.offsets import Kept
+    from streambus_broker.coordinators.entries import Entry, Kept
+    from streambus_broker.coordinators.runtime import CoordinatorRuntime
     from streambus_broker.coordinators.txn.markers import Markers
     from streambus_broker.partitions.node import Node
     from streambus_protocol import EndTransactionRequest, OpenTransaction, TransactionMarker
@@ -64,7 +63,7 @@ class Transactor:
         markers: Brings outcomes to partitions, and counts them.
     """
 
-    def __init__(self, node: Node, coordinator: Coordinator, markers: Markers) -> None:
+    def __init__(self, node: Node, coordinator: CoordinatorRuntime, markers: Markers) -> None:
         self._node = node
         self._coordinator = coordinator
         self._markers = markers

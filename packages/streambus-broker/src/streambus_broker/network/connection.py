@@ -40,7 +40,7 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Set
 
-    from streambus_broker.network.server import DataServer
+    from streambus_broker.network.context import ServerContext
     from streambus_broker.security.principal import Principal
     from streambus_protocol.sasl import ScramKeys
 
@@ -159,7 +159,7 @@ class Connection(asyncio.Protocol):
         "transport",
     )
 
-    def __init__(self, server: DataServer) -> None:
+    def __init__(self, server: ServerContext[Connection, Route]) -> None:
         self.server = server
         self.transport: asyncio.Transport = cast("asyncio.Transport", None)
         self.address = ""  # empty until admitted

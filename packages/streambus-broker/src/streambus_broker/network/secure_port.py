@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.network.admission import Arrival
     from streambus_broker.network.connection import Connection
-    from streambus_broker.network.server import DataServer
+    from streambus_broker.network.context import PortContext
     from streambus_broker.security.credentials import Credentials
 
 _BUFFER_BYTES = 256 * 1024
@@ -91,7 +91,7 @@ class SecurePort(TlsPort):
 
     def __init__(
         self,
-        server: DataServer,
+        server: PortContext,
         listener: socket.socket,
         make: Callable[[], Connection],
         credentials: Credentials,

@@ -21,33 +21,20 @@ from streambus_broker.security.principal import BROKER, principal_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from contextlib import AbstractContextManager
 
     from streambus_broker.config.broker import BrokerConfig
+    from streambus_broker.network.context import Tracer
     from streambus_broker.security.audit import AuditLog
     from streambus_broker.security.credentials import Credentials
     from streambus_broker.security.principal import Principal
     from streambus_broker.telemetry.logs import Logger
-    from streambus_protocol import ProtocolError, TraceContext
+    from streambus_protocol import ProtocolError
 
 TICK_S = 1.0
 _SWEEP_SLICE = 500
 _FLUSH_BYTES = 256 * 1024
 _BACKLOG_MAX = 1024
 _REFUSALS_QUIET_TICKS = 60
-
-
-class Tracer(Protocol):
-    """The tracing interface that the server needs."""
-
-    def request(self, context: TraceContext, api: int) -> AbstractContextManager[Any]:
-        """Open a span around a request that carries a context."""
-
-    def handling(self, api: int) -> AbstractContextManager[Any]:
-        """Open a span around a handler, unless one is open."""
-
-    def close(self) -> None:
-        """Export the buffered spans; may block."""
 
 
 class Port(Protocol):

@@ -12,6 +12,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import msgpack
+
 from streambus_protocol import (
     FetchRequest,
     ProduceRequest,
@@ -22,13 +24,20 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
+    from streambus_broker.coordinators.service import Coordinators
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.network.calls import Call
+    from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.replica import Replica
+    from streambus_broker.requests.pipeline import Serve
 
 _COPY_BYTES_MAX = 4096
 _BIN_8, _BIN_16, _BIN_32 = 0xC4, 0xC5, 0xC6
 _UINT_64 = b"\xcf"
+_HEARTBEAT_BYTES_MAX = 1024
+_HEARTBEAT_TAILS = {0: (), 1: ((),)}
+"""The fields after ``wait_max_ms`` in each version, where the program is at no record for long."""
+_INT_64 = 1 << 63
 
 
 class ProduceLane:
@@ -172,3 +181,40 @@ def remember_fetch(call: Call, request: FetchRequest, log: PartitionLog) -> None
         return
     if found == request._replace(partitions=(other,)):
         call.connection.fetch_lane = FetchLane(head, tail, call, log, request)
+
+
+def heartbeat_lane(coordinators: Coordinators, serve: Serve) -> Serve:
+    """Wrap the GROUP_HEARTBEAT handler in a fast path for members of a stable group.
+
+    Nearly all heartbeats repeat the previous one, apart from the sequence number and busy time. The
+    checks of the first heartbeat stay valid until the access rules, the principal, or the group's
+    members or assignment change.
+    """
+
+    def quick(
+        connection: Connection, version: int, correlation_id: int, body: bytes
+    ) -> bytes | None:
+        try:
+            fields = len(body) <= _HEARTBEAT_BYTES_MAX and msgpack.unpackb(body, use_list=False)
+        except (ValueError, TypeError, msgpack.UnpackException):
+            fields = None
+        if (
+            type(fields) is tuple
+            and len(fields) >= 16
+            and fields[16:] == _HEARTBEAT_TAILS.get(version)
+        ):
+            group, _, member_id, sequence = fields[:4]
+            busy_ms = fields[14]
+            if (
+                type(group) is type(member_id) is str
+                and type(sequence) is type(busy_ms) is int
+                and sequence < _INT_64
+                and busy_ms < _INT_64
+                and connection.ready
+            ):
+                coordinator = coordinators.last_of(group)
+                if coordinator and coordinator.repeat(connection, version, correlation_id, fields):
+                    return None
+        return serve(connection, version, correlation_id, body)
+
+    return quick

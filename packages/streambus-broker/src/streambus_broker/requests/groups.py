@@ -15,7 +15,7 @@ from streambus_broker.coordinators.group.membership import check_name
 from streambus_broker.coordinators.group.offsets import NewOffset
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import Turn
-from streambus_broker.requests.heartbeat_lane import heartbeat_lane
+from streambus_broker.requests.fast_path import heartbeat_lane
 from streambus_protocol import (
     NO_OFFSET,
     AlterGroupRequest,

@@ -1,0 +1,1 @@
+"""Consumer groups: membership, session expiry, partition assignment and committed offsets."""

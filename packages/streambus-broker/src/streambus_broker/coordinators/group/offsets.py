@@ -32,6 +32,7 @@ from streambus_protocol import OFFSET_EXPIRED, ClaimOffset, ClaimResult, ErrorCo
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from streambus_broker.coordinators.entries import Kept
     from streambus_broker.coordinators.shard import Group
 
 FINISHED_RANGES_MAX = 1000
@@ -146,17 +147,6 @@ def reset(group: Group | None, name: str, offsets: Sequence[NewOffset], now_ms: 
         )
         entries.append(Entry(Key(Kind.CLAIM, name, each.partition_id), claim))
     return [Entry(group_key(name), value._replace(epoch=epoch)), *entries]
-
-
-class Kept(NamedTuple):
-    """An offset committed by Kafka clients, which assign partitions among themselves."""
-
-    partition_id: int
-    topic: str
-    partition: int
-    offset: int
-    leader_epoch: int
-    metadata: str
 
 
 def keep(group: Group | None, name: str, offsets: Sequence[Kept], now_ms: int) -> list[Entry]:

@@ -1,0 +1,1 @@
+"""Transactions: state, transactional IDs, markers, limits and hanging transactions."""

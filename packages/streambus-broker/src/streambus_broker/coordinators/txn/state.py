@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import (
     Entry,
+    Kept,
     Key,
     Kind,
     Participant,
@@ -29,7 +30,6 @@ from streambus_broker.coordinators.entries import (
     State,
     TransactionValue,
 )
-from streambus_broker.coordinators.group.offsets import Kept
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, transaction_producer
 

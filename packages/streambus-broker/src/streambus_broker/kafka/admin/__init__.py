@@ -1,0 +1,1 @@
+"""Handlers for Kafka's admin APIs: topics, configs, ACLs, users, replicas and transactions."""

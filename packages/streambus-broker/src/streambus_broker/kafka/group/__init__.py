@@ -1,0 +1,1 @@
+"""Kafka's group APIs: the classic protocol, the consumer protocol (KIP-848) and offsets."""

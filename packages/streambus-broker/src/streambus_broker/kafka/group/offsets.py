@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.authorizer import is_allowed
-from streambus_broker.coordinators.group.offsets import Kept
+from streambus_broker.coordinators.entries import Kept
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic import State
 from streambus_broker.kafka.group.classic_requests import GroupRequest, NamedGroups

@@ -11,7 +11,7 @@ from weakref import WeakKeyDictionary
 
 from streambus_broker.controller.commands import TakeProducerIds
 from streambus_broker.coordinators.group.membership import check_name
-from streambus_broker.coordinators.group.offsets import Kept, keep_round
+from streambus_broker.coordinators.group.offsets import keep_round
 from streambus_broker.coordinators.group.sessions import Patience
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic import ClassicGroup
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from streambus_broker.coordinators.coordinator import Coordinator
+    from streambus_broker.coordinators.entries import Kept
     from streambus_broker.coordinators.group.membership import Catalogue
     from streambus_broker.coordinators.service import Coordinators
     from streambus_broker.partitions.node import Node

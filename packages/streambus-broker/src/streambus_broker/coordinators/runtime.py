@@ -1,0 +1,44 @@
+"""The interface through which transactions use their coordinator's state and log."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from streambus_broker.coordinators.entries import Entry, Key
+    from streambus_broker.coordinators.group.sessions import Attendance
+    from streambus_broker.coordinators.shard import Shard
+    from streambus_broker.partitions.replica import Replica
+
+
+class CoordinatorRuntime(Protocol):
+    """The part of `Coordinator` that `Transactor` uses."""
+
+    shard: Shard
+    replica: Replica
+
+    @property
+    def in_office(self) -> bool:
+        """Whether this broker still leads the partition, in the same epoch."""
+
+    def store(self, entries: Sequence[Entry]) -> None:
+        """Append entries as one batch, and apply them to the state."""
+
+    def overwriting(
+        self, name: str, entries: list[Entry], partition_ids: Sequence[int] | None
+    ) -> list[Entry]:
+        """Extend a write of offsets so that it drops pending transactional offsets."""
+
+    def attendance(self, name: str) -> Attendance:
+        """The sessions of a group's members."""
+
+    def when_committed(self, call: Callable[[str | None], None]) -> None:
+        """Call back with None once the current state is committed, or with an error message."""
+
+    def has_committed(self, key: Key) -> bool:
+        """Whether the latest entry of a key is committed."""
+
+    async def committed(self) -> None:
+        """Wait until the current state is committed."""

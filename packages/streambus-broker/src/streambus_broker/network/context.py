@@ -1,0 +1,122 @@
+"""The interfaces through which connections and ports use the server that owns them.
+
+`DataServer` implements both contexts, and documents their members.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+if TYPE_CHECKING:
+    import asyncio
+    from contextlib import AbstractContextManager
+
+    from streambus_broker.network.admission import Admission, Arrival
+    from streambus_broker.network.busy_poll import Vigil
+    from streambus_broker.network.handshakes import Handshakes
+    from streambus_broker.security.audit import AuditLog
+    from streambus_broker.security.credentials import Credentials
+    from streambus_protocol import ProtocolError, TraceContext
+
+ConnectionT = TypeVar("ConnectionT")
+ConnectionT_contra = TypeVar("ConnectionT_contra", contravariant=True)
+RouteT = TypeVar("RouteT")
+
+
+class Tracer(Protocol):
+    """The tracing interface that the server needs."""
+
+    def request(self, context: TraceContext, api: int) -> AbstractContextManager[Any]:
+        """Open a span around a request that carries a context."""
+
+    def handling(self, api: int) -> AbstractContextManager[Any]:
+        """Open a span around a handler, unless one is open."""
+
+    def close(self) -> None:
+        """Export the buffered spans; may block."""
+
+
+class CoalescingQueue(Protocol[ConnectionT_contra]):
+    """Connections whose requests wait to be served in a batch."""
+
+    def add(self, connection: ConnectionT_contra) -> None:
+        """Serve a connection's waiting requests with the next batch."""
+
+
+class ServerContext(Protocol[ConnectionT, RouteT]):
+    """The routes, limits, counters, memory budget and flush queue that connections share."""
+
+    loop: asyncio.AbstractEventLoop
+    tick: int
+    routes: dict[int, RouteT]
+    lane_generation: int
+    vigil: Vigil
+    tracer: Tracer | None
+    credentials: Credentials | None
+    audit: AuditLog | None
+    due: list[Any]
+    dirty: list[ConnectionT]
+
+    frame_bytes_max: int
+    handshake_bytes_max: int
+    answer_bytes_max: int
+    flush_bytes: int
+
+    bytes_in: int
+    bytes_out: int
+    bad_requests: int
+    reading_paused: int
+    quota_pauses: int
+
+    @property
+    def coalescing(self) -> CoalescingQueue[ConnectionT]:
+        """The queue of delayed heartbeats."""
+
+    def opened(self, connection: ConnectionT) -> None:
+        """Admit or refuse a new connection."""
+
+    def closed(self, connection: ConnectionT) -> None:
+        """Forget a closed connection."""
+
+    def wants_login(self, connection: ConnectionT) -> bool:
+        """Whether a connection must log in first."""
+
+    def garbage(self, connection: ConnectionT, error: ProtocolError) -> None:
+        """Close a connection after a protocol violation."""
+
+    def close_for(self, connection: ConnectionT, reason: str, detail: str) -> None:
+        """Close a connection, and count the reason."""
+
+    def unexpected(self, api: int, error: Exception) -> None:
+        """Log an internal error."""
+
+    def hold(self, connection: ConnectionT, size_bytes: int) -> None:
+        """Charge an incomplete frame to the memory budget."""
+
+    def release(self, connection: ConnectionT) -> None:
+        """Return a connection's share of the memory budget."""
+
+    def is_over_budget(self, connection: ConnectionT) -> bool:
+        """Whether the memory budget has paused a connection."""
+
+    def answer_due(self) -> None:
+        """Complete the delayed fetches that are ready."""
+
+    def flush_soon(self) -> None:
+        """Schedule a write of the buffered responses."""
+
+
+class PortContext(Protocol):
+    """The connection limits and logging that TLS ports share."""
+
+    admission: Admission
+    handshakes: Handshakes
+
+    def admit(self, arrival: Arrival, *, serves_brokers: bool) -> bool:
+        """Check a new connection against the connection limits."""
+
+    def tls_failed(self, address: str, problem: str) -> None:
+        """Count and log a failed TLS handshake."""
+
+    def came_plain(self, address: str) -> None:
+        """Log an accepted plaintext connection."""
