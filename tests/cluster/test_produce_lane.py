@@ -97,7 +97,7 @@ def test_the_lane_answers_as_the_general_path(tmp_path: Path) -> None:
 def again_has_lane(cluster: Cluster, acks: int) -> bool:
     """Whether some connection is prepared for the current request."""
     connections = list(cluster.broker(1).node.server.connections)
-    found = [each.produce_lane for each in connections if each.produce_lane is not None]
+    found = [each.produce_fast_path for each in connections if each.produce_fast_path is not None]
     return any(each.acks == acks and each.replica.topic == "again" for each in found)
 
 

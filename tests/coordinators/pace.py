@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 from unittest import mock
 
-from streambus_broker.coordinators.group.sessions import Patience
+from streambus_broker.coordinators.group.sessions import MemberTimeouts
 from streambus_protocol import COORDINATION_PARTITIONS
 
 if TYPE_CHECKING:
@@ -99,7 +99,9 @@ SHORT = Pace(
     coordinators=2,
     shape={"session_ms": 800, "scrub_interval_ms": -1, "transaction_timeout_ms": 1000},
     constants={
-        "streambus_broker.coordinators.group.sessions.PATIENCE": Patience(1.0, 0.3, 3.0),
+        "streambus_broker.coordinators.group.sessions.DEFAULT_TIMEOUTS": MemberTimeouts(
+            1.0, 0.3, 3.0
+        ),
         "streambus_broker.coordinators.coordinator.SESSION_S": 1.0,
         "streambus_broker.coordinators.coordinator.BROKEN_S": 0.3,
         "streambus_broker.coordinators.coordinator.INTERVAL_S": 0.3,

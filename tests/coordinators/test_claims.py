@@ -176,7 +176,7 @@ def test_a_named_member_comes_back_to_what_it_had() -> None:
     coordinator = group_of(4)
     mine = joined(coordinator, "one", "left")
     joined(coordinator, "other", "right")
-    coordinator.attendance.present["one"].broken_s = 1.0
+    coordinator.sessions.present["one"].broken_s = 1.0
     again = joined(coordinator, "two", "left")
     assert len(mine) == 4
     assert len(again) == 2  # the other half is for the other one, who waited for it

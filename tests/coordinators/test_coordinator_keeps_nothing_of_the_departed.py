@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def test_an_expelled_member_leaves_no_line(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sessions, "PATIENCE", sessions.Patience(session_s=0.1))
+    monkeypatch.setattr(sessions, "DEFAULT_TIMEOUTS", sessions.MemberTimeouts(session_s=0.1))
     joining = beat("m")._replace(wait_max_ms=0)
     with EmbeddedBroker() as embedded, RawClient(embedded.address) as client:
         with Admin(embedded.address) as admin:
@@ -35,7 +35,7 @@ def test_an_expelled_member_leaves_no_line(monkeypatch: pytest.MonkeyPatch) -> N
         assert embedded.broker is not None
         coordinator = embedded.broker.coordinators.last_of(joining.group)
         assert coordinator is not None
-        wait_until(lambda: not coordinator._lines.find(joining.group, "m"), "its line's end")
+        wait_until(lambda: not coordinator._heartbeats.find(joining.group, "m"), "its line's end")
 
 
 def test_an_abort_that_its_producer_asked_for_is_forgotten_soon(

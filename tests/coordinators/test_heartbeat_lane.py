@@ -22,7 +22,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 NO_LANE = Mutant(
-    "no-lane", "coordinators.lines", "Line.is_judged", "self.steady_at == moves", "False", ""
+    "no-lane",
+    "coordinators.group.pending_heartbeats",
+    "PendingHeartbeat.is_judged",
+    "self.steady_at == moves",
+    "False",
+    "",
 )
 INTERVAL_MS = 20
 

@@ -11,7 +11,7 @@ import pytest
 
 from streambus_broker.coordinators.entries import Entry, GroupValue, encode_entry, group_key
 from streambus_broker.coordinators.group.sessions import RETURN_S
-from streambus_broker.coordinators.replay import Playback
+from streambus_broker.coordinators.replay import Replay
 from streambus_broker.coordinators.shard import Shard
 from streambus_broker.errors import RefusedError
 from streambus_broker.testing import SimulatedCluster
@@ -74,7 +74,7 @@ def test_a_late_answer_to_an_earlier_membership_changes_nothing() -> None:
 def test_a_named_member_that_came_back_is_known_to_the_next_coordinator() -> None:
     coordinator = group_of(2)
     before = joined(coordinator, "one", "left")
-    coordinator.attendance.present["one"].broken_s = 1.0
+    coordinator.sessions.present["one"].broken_s = 1.0
     now = joined(coordinator, "two", "left")
     coordinator.replaced(2.0)
     assert commit(coordinator, "two", at(now[0], 5)) == [ErrorCode.NONE]
@@ -91,7 +91,7 @@ def test_reading_the_log_ends_at_a_large_batch_and_in_a_gap(replica: ReplicaLog)
     test_playback.follow(replica, "last")
     replica.follow(stamp_batch(encode_batch([None], [keys[0]], base_timestamp_ms=1), 2_000, 1))
     replica.log.advance_high_watermark(1_500)
-    playback = Playback(replica.store, replica.log)
+    playback = Replay(replica.store, replica.log)
     assert test_playback.played(playback) == [*names, "last"]
     replica.log.advance_high_watermark(2_001)
     assert test_playback.played(playback) == [*names[1:], "last"]

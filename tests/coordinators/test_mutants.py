@@ -19,7 +19,7 @@ LIVES_MAX = 5
 MUTANTS = [
     Mutant(
         "assigned-before-given-back",
-        "coordinators.groups",
+        "coordinators.group.membership",
         "_keep_or_ask",
         "if until is None or until > now_s:",
         "if until is None:",
@@ -27,7 +27,7 @@ MUTANTS = [
     ),
     Mutant(
         "epoch-of-owner-not-raised",
-        "coordinators.groups",
+        "coordinators.group.membership",
         "place",
         "claim._replace(owner=taker, epoch=epoch)",
         "claim._replace(owner=taker)",
@@ -35,7 +35,7 @@ MUTANTS = [
     ),
     Mutant(
         "silent-member-stays",
-        "coordinators.groups",
+        "coordinators.group.membership",
         "dead",
         "dies_at(named=member.name is not None) <= now_s",
         "dies_at(named=member.name is not None) <= 0",
@@ -43,7 +43,7 @@ MUTANTS = [
     ),
     Mutant(
         "late-heartbeat-revives",
-        "coordinators.groups",
+        "coordinators.group.membership",
         "heartbeat",
         "known is None and (not beat.joining)",
         "False",
@@ -59,7 +59,7 @@ MUTANTS = [
     ),
     Mutant(
         "offsets-outlive-topic",
-        "coordinators.groups",
+        "coordinators.group.membership",
         "deleted_partitions",
         "if not known and partition_id < catalogue.next_partition_id:",
         "if False:",
@@ -111,7 +111,7 @@ OF_RECORDS = [
 OF_CLAIMS = [
     Mutant(
         "one-loss-refuses-all",
-        "coordinators.claims",
+        "coordinators.group.offsets",
         "commit",
         "results.append(ClaimResult(ErrorCode.CLAIM_LOST, lost))",
         "raise unknown_member(group.name, member_id)",
@@ -119,7 +119,7 @@ OF_CLAIMS = [
     ),
     Mutant(
         "expires-with-members",
-        "coordinators.claims",
+        "coordinators.group.offsets",
         "expire",
         "group.members or group.classic or (value.emptied_ms == LIVING)",
         "group.classic",

@@ -8,7 +8,7 @@ import pytest
 
 from streambus_broker.config.topics import TopicSettings
 from streambus_broker.coordinators.entries import Entry, GroupValue, encode_entry, group_key
-from streambus_broker.coordinators.replay import Playback
+from streambus_broker.coordinators.replay import Replay
 from streambus_broker.log.partition import PartitionLog
 from streambus_broker.log.store import LogStore
 from streambus_broker.partitions.replica_log import ReplicaLog
@@ -37,7 +37,7 @@ def follow(replica: ReplicaLog, name: str, *, exists: bool = True) -> None:
     replica.follow(stamp_batch(batch, replica.log.next_offset, 1))
 
 
-def played(playback: Playback) -> list[str]:
+def played(playback: Replay) -> list[str]:
     while playback.follow():
         continue
     return sorted(playback.shard.groups)
@@ -45,7 +45,7 @@ def played(playback: Playback) -> list[str]:
 
 def test_only_what_is_committed_is_played(replica: ReplicaLog) -> None:
     log = replica.log
-    playback = Playback(replica.store, log)
+    playback = Replay(replica.store, log)
     for name in ("a", "b", "c"):
         follow(replica, name)
     log.advance_high_watermark(2)
@@ -59,7 +59,7 @@ def test_only_what_is_committed_is_played(replica: ReplicaLog) -> None:
 
 def test_what_was_taken_back_is_played_anew(replica: ReplicaLog) -> None:
     log = replica.log
-    playback = Playback(replica.store, log)
+    playback = Replay(replica.store, log)
     follow(replica, "a")
     follow(replica, "b")
     log.advance_high_watermark(2)
@@ -68,12 +68,12 @@ def test_what_was_taken_back_is_played_anew(replica: ReplicaLog) -> None:
     follow(replica, "c")
     log.advance_high_watermark(2)
     assert playback.is_of is None
-    assert played(Playback(replica.store, log)) == ["a", "c"]
+    assert played(Replay(replica.store, log)) == ["a", "c"]
 
 
 def test_who_missed_a_deletion_begins_anew(replica: ReplicaLog) -> None:
     log = replica.log
-    playback = Playback(replica.store, log)
+    playback = Replay(replica.store, log)
     follow(replica, "a")
     log.advance_high_watermark(1)
     assert played(playback) == ["a"]
@@ -82,14 +82,14 @@ def test_who_missed_a_deletion_begins_anew(replica: ReplicaLog) -> None:
     log.advance_high_watermark(3)
     replica.store.cut_head(log, 2)
     assert playback.is_of is None
-    assert played(Playback(replica.store, log)) == ["b"]
+    assert played(Replay(replica.store, log)) == ["b"]
 
 
 def test_playing_what_is_not_committed_would_be_seen(replica: ReplicaLog) -> None:
     mutant = Mutant(
         "plays-uncommitted",
-        "coordinators.playback",
-        "Playback.follow",
+        "coordinators.replay",
+        "Replay.follow",
         "self._log.high_watermark",
         "self._log.next_offset",
         "a follower keeps what was truncated",

@@ -16,7 +16,7 @@ from tests.support.seeded_bugs import Mutant
 MUTANTS = [
     Mutant(
         "answers-before-commit",
-        "coordinators.answers",
+        "coordinators.deferred_responses",
         "Answers.give",
         "if self.is_committed(end):",
         "if True:",
@@ -24,9 +24,9 @@ MUTANTS = [
     ),
     Mutant(
         "serves-after-leadership",
-        "coordinators.office",
+        "coordinators.service",
         "Coordinators._begun",
-        "if known is not None and known.in_office:",
+        "if known is not None and known.is_leader:",
         "if known is not None:",
         "a deposed coordinator answers from memory",
     ),

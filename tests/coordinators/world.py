@@ -14,7 +14,7 @@ from streambus_broker.coordinators.group import membership as groups
 from streambus_broker.coordinators.group import offsets
 from streambus_broker.coordinators.group.assignor import Placed
 from streambus_broker.coordinators.group.membership import Catalogue
-from streambus_broker.coordinators.group.sessions import SESSION_S, Attendance
+from streambus_broker.coordinators.group.sessions import SESSION_S, GroupSessions
 from streambus_broker.coordinators.shard import Group, Shard
 from streambus_broker.errors import RefusedError
 from streambus_client._consumer.membership import Claim, Membership, Stage, claim_offset
@@ -41,7 +41,7 @@ class Coordinator:
         self.log: list[tuple[bytes, bytes | None]] = []
         self.first_offset = 0
         self.shard = Shard()
-        self.attendance = Attendance()
+        self.sessions = GroupSessions()
 
     @property
     def group(self) -> Group:
@@ -58,36 +58,36 @@ class Coordinator:
 
     def settle(self, now: float) -> None:
         """Do a leader's work after each request, and when time has passed."""
-        self.attendance.meet(self.group, now)
-        silent = groups.dead(self.group, self.attendance, now)
+        self.sessions.meet(self.group, now)
+        silent = groups.dead(self.group, self.sessions, now)
         if silent:
             self.write(groups.leave(self.group, silent))
         self.write(groups.emptied(self.group, int(now * 1000)))
-        placed = groups.place(self.group, self.attendance, self.catalogue, now)
+        placed = groups.place(self.group, self.sessions, self.catalogue, now)
         self.write(placed.entries)
-        self.attendance.follow(placed.asked_back, self.group, now)
+        self.sessions.follow(placed.asked_back, self.group, now)
 
     def heartbeat(
         self, request: GroupHeartbeatRequest, now: float
     ) -> GroupHeartbeatResponse | ErrorCode:
         """Serve a heartbeat; long polls are the shell's."""
         try:
-            beat = groups.heartbeat(self.group, self.attendance, request, "host")
+            beat = groups.heartbeat(self.group, self.sessions, request, "host")
         except RefusedError as error:
             return error.code
         self.write(beat)
         if not request.leaving:
-            self.attendance.heard(request, now)
+            self.sessions.heard(request, now)
         self.settle(now)
         told = groups.news(
-            self.group, self.attendance, request.member_id, request.held, request.returning
+            self.group, self.sessions, request.member_id, request.held, request.returning
         )
         return GroupHeartbeatResponse(0, None, 3000, int(SESSION_S * 1000), *told, ())
 
     def replaced(self, now: float) -> None:
         """Another broker takes over: it has the log, and no more."""
         self.shard = self.played()
-        self.attendance = Attendance()
+        self.sessions = GroupSessions()
         self.settle(now)
 
     def refresh(self, count: int) -> None:
@@ -215,7 +215,7 @@ class World:
         """The connection ends: messages in flight are lost."""
         self.sent[number] = None
         self.members[number].lost_touch("broken", self.now)
-        presence = self.coordinator.attendance.present.get(self.members[number].member_id)
+        presence = self.coordinator.sessions.present.get(self.members[number].member_id)
         if presence is not None:
             presence.broken_s = self.now
 
@@ -345,9 +345,9 @@ class World:
         coordinator, now = self.coordinator, self.now
         presences = [
             (name, now - each.heard_s, each.broken_s and now - each.broken_s)
-            for name, each in coordinator.attendance.present.items()
+            for name, each in coordinator.sessions.present.items()
         ]
-        asked = [(epoch, at - now) for epoch, at in coordinator.attendance.asked_back.items()]
+        asked = [(epoch, at - now) for epoch, at in coordinator.sessions.asked_back.items()]
         members = [
             (each.member_id, each.joined, each.changes > 0, now - each._reads_until, each._returned,
              [(claim.epoch, claim.stage) for claim in each.claims.values()])

@@ -9,7 +9,7 @@ import pytest
 
 from streambus_broker.config.topics import MOVED_TO
 from streambus_broker.controller.state import ClusterState
-from streambus_broker.coordinators.group.offsets import Kept
+from streambus_broker.coordinators.entries import Kept
 from streambus_broker.coordinators.txn.state import hold
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from streambus_client.errors import BrokerError, RequestTimedOutError

@@ -48,7 +48,7 @@ WITHOUT_OUTCOME = Mutant(
 )
 UNKNOWN = Mutant(
     "unknown-is-empty",
-    "coordinators.transactions",
+    "coordinators.txn.state",
     "end",
     "if commit and (wrote or transaction_id < latest):",
     "if commit and transaction_id < latest:",
@@ -56,7 +56,7 @@ UNKNOWN = Mutant(
 )
 LATE_ABORT = Mutant(
     "aborts-what-is-committed",
-    "coordinators.transactions",
+    "coordinators.txn.state",
     "end",
     "if value.state is State.OPEN:",
     "if value.state is State.OPEN or not commit:",

@@ -28,7 +28,7 @@ MUTANTS = [
     ),
     Mutant(
         "outcome-forgotten",
-        "coordinators.transactions",
+        "coordinators.txn.state",
         "end",
         "if value.state is State.OPEN:",
         "if True:",
@@ -36,7 +36,7 @@ MUTANTS = [
     ),
     Mutant(
         "marker-forgotten",
-        "coordinators.transactions",
+        "coordinators.txn.state",
         "told",
         "if each.partition_id not in partition_ids",
         "if False",

@@ -8,6 +8,7 @@ import pytest
 
 from streambus_broker.coordinators.entries import (
     Entry,
+    Kept,
     Key,
     Kind,
     Participant,
@@ -15,7 +16,6 @@ from streambus_broker.coordinators.entries import (
     State,
     encode_entry,
 )
-from streambus_broker.coordinators.group.offsets import Kept
 from streambus_broker.coordinators.shard import Shard
 from streambus_broker.coordinators.txn import state, transactional_ids
 from streambus_broker.errors import RefusedError

@@ -19,7 +19,7 @@ from tests.transactions.world import Message, World
 MUTANTS = [
     Mutant(
         "reserved-is-latest",
-        "coordinators.transactions",
+        "coordinators.txn.state",
         "Transactions._apply",
         "self._reserved if value.reserved else self._latest",
         "self._latest",
@@ -27,7 +27,7 @@ MUTANTS = [
     ),
     Mutant(
         "withdraws-what-is-used",
-        "coordinators.reserving",
+        "coordinators.txn.reservation",
         "Reservations.enlisted",
         "self.unused.pop(transaction_id, None)",
         "self.unused.get(transaction_id)",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.kafka.group.member_assignment import Holding
+from streambus_broker.kafka.group.member_assignment import MemberAssignment
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
@@ -16,7 +16,7 @@ from tests.broker.kafka.test_kafka_groups import connect
 
 def holdings() -> int:
     gc.collect()
-    return sum(type(each) is Holding for each in gc.get_objects())
+    return sum(type(each) is MemberAssignment for each in gc.get_objects())
 
 
 def test_memory_does_not_grow_with_those_who_are_no_members() -> None:

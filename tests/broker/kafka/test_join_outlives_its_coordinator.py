@@ -25,7 +25,7 @@ def test_the_member_is_sent_to_the_next_coordinator() -> None:
         def lapse() -> None:
             coordinator, until_s = coordinators.of("g"), node.leads_until_s
             node.leads_until_s = 0.0
-            assert not coordinator.in_office
+            assert not coordinator.is_leader
             node.leads_until_s = until_s
             assert coordinators.of("g") is not coordinator
 

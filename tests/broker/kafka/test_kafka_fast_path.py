@@ -57,7 +57,7 @@ class Place:
             if isinstance(each, KafkaConnection)
             and each.transport.get_extra_info("peername") == mine
         )
-        return [lane for lane in list(found.lanes.values()) if lane is not None]
+        return [lane for lane in list(found.fast_paths.values()) if lane is not None]
 
     def producing(self, records: bytes, topic: str = "t", acks: int = 1) -> ProduceRequest:
         data = (PartitionProduceData(0, records),)

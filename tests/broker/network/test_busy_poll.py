@@ -1,10 +1,10 @@
-"""A vigil ends in time, goes on while requests come, and rests after one in vain."""
+"""A busy_poll ends in time, goes on while requests come, and rests after one in vain."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.network.busy_poll import REST_REQUESTS, Vigil
+from streambus_broker.network.busy_poll import REST_REQUESTS, BusyPoll
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -18,10 +18,10 @@ class Turns:
         self.ready: list[Callable[[], object]] = []
         self.turns = 0
 
-    def serve(self, vigil: Vigil) -> None:
-        vigil.last_ns = self.now_ns
-        if vigil.may_begin:
-            vigil.begin()
+    def serve(self, busy_poll: BusyPoll) -> None:
+        busy_poll.last_ns = self.now_ns
+        if busy_poll.may_begin:
+            busy_poll.begin()
 
     def turn(self) -> None:
         self.now_ns += 10
@@ -36,42 +36,42 @@ class Turns:
             self.turn()
         return self.turns - before
 
-    def vigil(self, awake_ns: int = 50) -> Vigil:
-        return Vigil(lambda call: self.ready.append(call), lambda: self.now_ns, awake_ns)
+    def busy_poll(self, awake_ns: int = 50) -> BusyPoll:
+        return BusyPoll(lambda call: self.ready.append(call), lambda: self.now_ns, awake_ns)
 
 
 def test_a_vigil_ends_in_time() -> None:
     loop = Turns()
-    loop.serve(loop.vigil())
+    loop.serve(loop.busy_poll())
     assert loop.until_asleep() == 5
 
 
 def test_requests_prolong_it_and_then_it_was_not_in_vain() -> None:
     loop = Turns()
-    vigil = loop.vigil()
-    loop.serve(vigil)
+    busy_poll = loop.busy_poll()
+    loop.serve(busy_poll)
     for _ in range(10):
         loop.turn()
-        loop.serve(vigil)
+        loop.serve(busy_poll)
         assert len(loop.ready) == 1, "one look is under way, however many requests"
     assert loop.until_asleep() == 5
-    loop.serve(vigil)
+    loop.serve(busy_poll)
     assert loop.ready
 
 
 def test_after_one_in_vain_it_rests_for_some_requests() -> None:
     loop = Turns()
-    vigil = loop.vigil()
-    loop.serve(vigil)
+    busy_poll = loop.busy_poll()
+    loop.serve(busy_poll)
     loop.until_asleep()
     for _ in range(REST_REQUESTS):
-        loop.serve(vigil)
+        loop.serve(busy_poll)
         assert not loop.ready
-    loop.serve(vigil)
+    loop.serve(busy_poll)
     assert loop.ready
 
 
 def test_none_is_held_where_it_is_switched_off() -> None:
     loop = Turns()
-    loop.serve(loop.vigil(0))
+    loop.serve(loop.busy_poll(0))
     assert not loop.ready

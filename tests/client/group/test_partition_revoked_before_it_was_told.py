@@ -37,7 +37,7 @@ def test_between_two_heartbeats() -> None:
         wait_until(lambda: len(coordinator.shard.groups["g"].owned["stays"]) == 4)
         comes = Member(client, "comes", **PATIENT)
         others = [Member(client, name, **PATIENT) for name in "ab"]
-        wait_until(lambda: len(coordinator.attendance("g").asked_back) == 3)
+        wait_until(lambda: len(coordinator.sessions("g").asked_back) == 3)
         share(stays, comes, *others)
 
 
@@ -52,7 +52,7 @@ def test_across_a_change_of_coordinator() -> None:
             assert broker.broker is not None
             coordinator = broker.broker.coordinators.last_of("g")
             assert coordinator is not None
-            wait_until(lambda: coordinator.attendance("g").asked_back)
+            wait_until(lambda: coordinator.sessions("g").asked_back)
             owned = (TopicPartitions(first.topic_id, (0, 1, 2, 3)),)
             full = first.first._replace(member_epoch=first.epoch, topic_partitions=owned)
             for _ in range(2):

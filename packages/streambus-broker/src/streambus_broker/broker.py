@@ -21,7 +21,7 @@ from streambus_broker.config.addresses import OFF, split_address
 from streambus_broker.config.advertised import check_advertised
 from streambus_broker.controller.commands import DeleteTopic
 from streambus_broker.controller.state import ClusterState
-from streambus_broker.coordinators.add_partitions import Enlisting
+from streambus_broker.coordinators.add_partitions import AddPartitionsManager
 from streambus_broker.coordinators.end_offsets import ASK_S, Ends
 from streambus_broker.coordinators.service import EXPIRE_S, Coordinators
 from streambus_broker.coordinators.service import LOOK_S as COORDINATE_S
@@ -334,7 +334,7 @@ class Broker(BrokerAliases):
         quorum.transport.awake = self.registration.send_if_due
         self.handlers = make_handlers(node)
         self.coordinators = Coordinators(node, Markers(node, quorum.transport))
-        enlisting = Enlisting(node, self.coordinators, quorum.transport)
+        enlisting = AddPartitionsManager(node, self.coordinators, quorum.transport)
         node.enlist, node.release_offsets = enlisting.enlist, self.coordinators.release
         self.ends = Ends(node, self.coordinators, quorum.transport)
         self.logins = Logins(node, self.logger("network"))

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 _TIMEOUT_S = 5.0
 
 
-class Enlisting:
+class AddPartitionsManager:
     """Adds partitions to transactions, at local and remote coordinators.
 
     Args:

@@ -18,13 +18,17 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.coordinators import recovery
-from streambus_broker.coordinators.deferred_responses import Answers
+from streambus_broker.coordinators.deferred_responses import DeferredResponses
 from streambus_broker.coordinators.entries import Kind, encode_entry
 from streambus_broker.coordinators.group import membership
 from streambus_broker.coordinators.group import offsets as claims
 from streambus_broker.coordinators.group.membership import NO_NEWS
-from streambus_broker.coordinators.group.pending_heartbeats import Line, Lines, shared_end
-from streambus_broker.coordinators.group.sessions import BROKEN_S, SESSION_S, Attendance
+from streambus_broker.coordinators.group.pending_heartbeats import (
+    PendingHeartbeat,
+    PendingHeartbeats,
+    shared_end,
+)
+from streambus_broker.coordinators.group.sessions import BROKEN_S, SESSION_S, GroupSessions
 from streambus_broker.coordinators.shard import Group
 from streambus_broker.coordinators.transactor import Transactor
 from streambus_broker.coordinators.txn.state import overwrite
@@ -50,7 +54,7 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.entries import ClaimValue, Entry, Kept, Key
     from streambus_broker.coordinators.group.membership import Catalogue
     from streambus_broker.coordinators.group.offsets import NewOffset
-    from streambus_broker.coordinators.replay import Playback
+    from streambus_broker.coordinators.replay import Replay
     from streambus_broker.coordinators.txn.markers import Markers
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
@@ -71,7 +75,7 @@ class Coordinator:
     Args:
         node: This broker.
         replica: The partition, which it leads.
-        playback: The replay of the partition's log so far.
+        replay: The replay of the partition's log so far.
         catalogue: Gives the topics as they are now.
         markers: Brings the outcome of transactions to partitions.
 
@@ -87,32 +91,32 @@ class Coordinator:
         self,
         node: Node,
         replica: Replica,
-        playback: Playback,
+        replay: Replay,
         catalogue: Callable[[], Catalogue],
         markers: Markers,
     ) -> None:
-        self.shard = playback.shard
+        self.shard = replay.shard
         self.loaded = False
         self.foreign: set[str] = set()
         self.transactor = Transactor(node, self, markers)
         self._node = node
         self.replica = replica
         self._leading = replica.leading
-        self._playback = playback
+        self._replay = replay
         self._catalogue = catalogue
         self._seen = catalogue()
         self._truncations: Truncations = {}
-        self._attendance: dict[str, Attendance] = {}
+        self._sessions: dict[str, GroupSessions] = {}
         self._nothing_new = GroupHeartbeatResponse(
             0, None, int(INTERVAL_S * 1000), int(SESSION_S * 1000), *NO_NEWS, ()
         )
-        self._answers = Answers(node, replica)
-        self._lines = Lines(node.loop, self._over, self._ready_answer)
+        self._responses = DeferredResponses(node, replica)
+        self._heartbeats = PendingHeartbeats(node.loop, self._over, self._ready_answer)
         self._wakes: dict[str, tuple[float, asyncio.TimerHandle]] = {}
         self._looked_s = node.loop.time()
 
     @property
-    def in_office(self) -> bool:
+    def is_leader(self) -> bool:
         """Whether this broker still leads the partition, in the same epoch.
 
         A no is final, also where the lease comes back. Work that saw it has stopped, such as the
@@ -129,11 +133,11 @@ class Coordinator:
             StorageError: The log cannot be read.
             ValueError: The log holds a record that is not an entry.
         """
-        if self._playback.play(self.replica.stored.log.next_offset):
+        if self._replay.play(self.replica.stored.log.next_offset):
             return False
         now_s = self._node.loop.time()
         for name, group in self.shard.groups.items():
-            self._attendance_of(name).meet(group, now_s)
+            self._sessions_of(name).meet(group, now_s)
         self._looked_s = now_s
         self.loaded = True
         return True
@@ -159,7 +163,7 @@ class Coordinator:
         for _, timer in self._wakes.values():
             timer.cancel()
         self._wakes.clear()
-        self._lines.refuse_all(code, detail)
+        self._heartbeats.refuse_all(code, detail)
 
     # --- requests ------------------------------------------------------------------------------
 
@@ -172,33 +176,33 @@ class Coordinator:
         self._refuse_mixing(request.group)
         now_s = self._node.loop.time()
         group = self._group(request.group)
-        name, attendance = group.name, self._attendance_of(group.name)
+        name, sessions = group.name, self._sessions_of(group.name)
         call.body = b""  # the call is kept for seconds
-        if attendance.is_overtaken(request):
+        if sessions.is_overtaken(request):
             self._answer(Later(call), self._told(request.topics, NO_NEWS))  # nobody waits for it
             return
-        entries = membership.heartbeat(group, attendance, request, call.connection.address)
+        entries = membership.heartbeat(group, sessions, request, call.connection.address)
         if entries:
             self._decide(name, entries)
-        line = self._lines.heard(name, request, call.connection)
+        pending = self._heartbeats.heard(name, request, call.connection)
         if request.leaving:
-            self._lines.forget(line)
+            self._heartbeats.forget(pending)
         else:
-            attendance.heard(request, now_s)
-            line.topics = self._group(name).members[request.member_id].topics  # kept only once
-        if not attendance.settled:
-            if attendance.rests_until_s <= now_s:
+            sessions.heard(request, now_s)
+            pending.topics = self._group(name).members[request.member_id].topics  # kept only once
+        if not sessions.settled:
+            if sessions.rests_until_s <= now_s:
                 self._settle(name, now_s)
             else:
-                self._wake(name, attendance.rests_until_s)
+                self._wake(name, sessions.rests_until_s)
         wait_s = min(request.wait_max_ms / 1000, INTERVAL_S)
-        news = NO_NEWS if request.leaving else self._news(line)
+        news = NO_NEWS if request.leaving else self._news(pending)
         if request.leaving or any(news) or wait_s <= 0:
             self._answer(Later(call), self._told(request.topics, news))
         else:
-            self._lines.hold(line, Later(call), now_s, wait_s)
+            self._heartbeats.hold(pending, Later(call), now_s, wait_s)
             if not (entries or request.returning):
-                line.judged(call, group.moves)
+                pending.judged(call, group.moves)
 
     def repeat(
         self, connection: Connection, version: int, correlation_id: int, fields: tuple[Any, ...]
@@ -212,28 +216,32 @@ class Coordinator:
             fields: The heartbeat's fields; `requests.fast_path` has checked some types.
         """
         name, kind, member_id, sequence = fields[:4]
-        line, group = self._lines.find(name, member_id), self.shard.groups.get(name)
-        if line is None or group is None or not line.is_judged(connection, version, group.moves):
+        pending, group = self._heartbeats.find(name, member_id), self.shard.groups.get(name)
+        if (
+            pending is None
+            or group is None
+            or not pending.is_judged(connection, version, group.moves)
+        ):
             return False
         member = group.members.get(member_id)
         if member is None:  # the group was deleted and made again, and its count of moves with it
             return False
-        attendance = self._attendance[name]
-        presence = attendance.present[member_id]
+        sessions = self._sessions[name]
+        session = sessions.present[member_id]
         same = (
-            False, False, member.name, member.client_id, member.rack, member.topics, line.held,
-            (), (), presence.takes_more, fields[14], self._nothing_new.interval_ms,
+            False, False, member.name, member.client_id, member.rack, member.topics, pending.held,
+            (), (), session.takes_more, fields[14], self._nothing_new.interval_ms,
         )  # fmt: skip
-        if fields[4:16] != same or kind != membership.KINDS[0] or sequence < presence.sequence:
+        if fields[4:16] != same or kind != membership.KINDS[0] or sequence < session.sequence:
             return False
-        if attendance.asked_back or not attendance.settled or name in self.foreign:
+        if sessions.asked_back or not sessions.settled or name in self.foreign:
             return False
-        if not self.in_office:
+        if not self.is_leader:
             return False
         now_s = self._node.loop.time()
-        presence.heard(sequence, fields[14], (), now_s)
+        session.heard(sequence, fields[14], (), now_s)
         connection.pending += 1
-        self._lines.hold(line, correlation_id, now_s, INTERVAL_S)
+        self._heartbeats.hold(pending, correlation_id, now_s, INTERVAL_S)
         return True
 
     def commit(self, call: Call, request: CommitOffsetsRequest) -> None:
@@ -300,7 +308,7 @@ class Coordinator:
         dropped = overwrite(self.shard.transactions, name, partition_ids)
         group = self.shard.groups.get(name)
         if dropped and group is not None and group.members:
-            self._attendance_of(name).settled = False  # assignments may have waited for them
+            self._sessions_of(name).settled = False  # assignments may have waited for them
         return entries + dropped
 
     def store(self, entries: Sequence[Entry]) -> None:
@@ -318,9 +326,9 @@ class Coordinator:
                 f"group {name!r} has members that are clients of Kafka: stop them first",
             )
 
-    def attendance(self, name: str) -> Attendance:
+    def sessions(self, name: str) -> GroupSessions:
         """The liveness of a group's members."""
-        return self._attendance_of(name)
+        return self._sessions_of(name)
 
     def current_claims(self, group: Group) -> list[ClaimValue]:
         """A group's claims, without those of deleted topics that `look` has not dropped yet."""
@@ -344,29 +352,29 @@ class Coordinator:
         self.handle_truncations()
         catalogue = self._catalogue()
         topics_changed, self._seen = catalogue is not self._seen, catalogue
-        for name in self._attendance.keys() - self.shard.groups.keys():
-            del self._attendance[name]
+        for name in self._sessions.keys() - self.shard.groups.keys():
+            del self._sessions[name]
         if topics_changed:
-            for attendance in self._attendance.values():
-                attendance.settled = False
-        for name in [name for name, each in self._attendance.items() if not each.settled]:
-            if self._attendance[name].rests_until_s <= now_s:
+            for sessions in self._sessions.values():
+                sessions.settled = False
+        for name in [name for name, each in self._sessions.items() if not each.settled]:
+            if self._sessions[name].rests_until_s <= now_s:
                 self._settle(name, now_s)
 
     def closed(self, connection: Connection) -> None:
         """Shorten the timeout of the members whose connection has closed."""
         now_s = self._node.loop.time()
-        for line in self._lines.closed(connection):
-            presence = self.attendance(line.group).present.get(line.member_id)
-            if presence is not None:
-                presence.broken_s = now_s
-                self._wake(line.group, now_s + BROKEN_S)
+        for pending in self._heartbeats.closed(connection):
+            session = self.sessions(pending.group).present.get(pending.member_id)
+            if session is not None:
+                session.broken_s = now_s
+                self._wake(pending.group, now_s + BROKEN_S)
 
     def _notice_sleep(self, now_s: float) -> None:
         """Extend members' sessions if this process was paused."""
         if now_s - self._looked_s > SLEPT_S:
-            for attendance in self._attendance.values():
-                attendance.forgive(now_s - self._looked_s)
+            for sessions in self._sessions.values():
+                sessions.forgive(now_s - self._looked_s)
             self._looked_s = now_s
 
     def _wake(self, name: str, at_s: float) -> None:
@@ -382,11 +390,11 @@ class Coordinator:
     def _see_to(self, name: str) -> None:
         """Handle a group's timer: rebalance if a deadline has passed."""
         del self._wakes[name]
-        now_s, attendance = self._node.loop.time(), self._attendance.get(name)
-        if attendance is None or not self.in_office:
+        now_s, sessions = self._node.loop.time(), self._sessions.get(name)
+        if sessions is None or not self.is_leader:
             return
         self._notice_sleep(now_s)
-        due_s = attendance.next_due(self._group(name))
+        due_s = sessions.next_due(self._group(name))
         if due_s > now_s:
             self._wake(name, due_s)
             return
@@ -408,7 +416,7 @@ class Coordinator:
 
     def _cut(self, first_needed: int, problem: str | None) -> None:
         """Delete the log before ``first_needed``, now that the rewritten entries are committed."""
-        if problem is None and self.in_office:
+        if problem is None and self.is_leader:
             try:
                 self._node.store.cut_head(self.replica.stored.log, first_needed)
             except StorageError as error:
@@ -419,53 +427,61 @@ class Coordinator:
     def _group(self, name: str) -> Group:
         return self.shard.groups.get(name) or Group(name)
 
-    def _attendance_of(self, name: str) -> Attendance:
-        attendance = self._attendance.get(name)
-        if attendance is None:
-            attendance = self._attendance[name] = Attendance()
-        return attendance
+    def _sessions_of(self, name: str) -> GroupSessions:
+        sessions = self._sessions.get(name)
+        if sessions is None:
+            sessions = self._sessions[name] = GroupSessions()
+        return sessions
 
     def _decide(self, name: str, entries: Sequence[Entry]) -> None:
         """Store a decision about a group's members or assignment."""
         self._write(entries)
         if any(entry.key.kind != Kind.GROUP for entry in entries):
-            self._attendance_of(name).settled = False
+            self._sessions_of(name).settled = False
 
     def _settle(self, name: str, now_s: float) -> None:
         """Rebalance: expire silent members, assign free partitions, answer held heartbeats."""
         self._notice_sleep(now_s)
-        group, attendance = self._group(name), self._attendance_of(name)
-        attendance.meet(group, now_s)
-        attendance.settled = False  # until all of it is stored
-        silent = membership.dead(group, attendance, now_s)
+        group, sessions = self._group(name), self._sessions_of(name)
+        sessions.meet(group, now_s)
+        sessions.settled = False  # until all of it is stored
+        silent = membership.dead(group, sessions, now_s)
         if silent:
             self._decide(name, membership.leave(group, silent))
-            for line in filter(None, (self._lines.find(name, each) for each in silent)):
-                self._lines.forget(line)
+            for pending in filter(None, (self._heartbeats.find(name, each) for each in silent)):
+                self._heartbeats.forget(pending)
             self._node.cluster_logger.info(
                 "group", "members were silent for too long", group=name, members=silent
             )
         self._write(membership.emptied(group, self._node.own_time_ms()))
         unstable = self.shard.transactions.unstable(name)
-        placed = membership.place(group, attendance, self._catalogue(), now_s, unstable)
+        placed = membership.place(group, sessions, self._catalogue(), now_s, unstable)
         self._write(placed.entries)
-        attendance.follow(placed.asked_back, self._group(name), now_s)
+        sessions.follow(placed.asked_back, self._group(name), now_s)
         self._tell(name, placed.concerned)
-        self._wake(name, attendance.next_due(group))
+        self._wake(name, sessions.next_due(group))
 
     def _tell(self, name: str, members: Iterable[str]) -> None:
         """Answer the held heartbeats of those ``members`` whose assignment has changed."""
         for member_id in members:
-            line = self._lines.find(name, member_id)
-            if line is not None and line.waiting is not None and any(news := self._news(line)):
-                later = self._lines.take(line)
+            pending = self._heartbeats.find(name, member_id)
+            if (
+                pending is not None
+                and pending.waiting is not None
+                and any(news := self._news(pending))
+            ):
+                later = self._heartbeats.take(pending)
                 assert later is not None
-                self._answer(later, self._told(line.topics, news))
+                self._answer(later, self._told(pending.topics, news))
 
-    def _news(self, line: Line) -> membership.News:
-        name = line.group
+    def _news(self, pending: PendingHeartbeat) -> membership.News:
+        name = pending.group
         return membership.news(
-            self._group(name), self._attendance_of(name), line.member_id, line.held, line.returning
+            self._group(name),
+            self._sessions_of(name),
+            pending.member_id,
+            pending.held,
+            pending.returning,
         )
 
     def _told(self, topics: Iterable[str], news: membership.News) -> GroupHeartbeatResponse:
@@ -474,13 +490,13 @@ class Coordinator:
             return self._nothing_new
         return GroupHeartbeatResponse(*self._nothing_new[:4], *news, unmatched)
 
-    def _over(self, line: Line, later: Later) -> None:
+    def _over(self, pending: PendingHeartbeat, later: Later) -> None:
         """Answer a held heartbeat that has timed out. With news, `_tell` would have ended it."""
-        self._answer(later, self._told(line.topics, NO_NEWS))
+        self._answer(later, self._told(pending.topics, NO_NEWS))
 
     def _ready_answer(self, topics: tuple[str, ...]) -> GroupHeartbeatResponse | None:
         """The answer of `_over` for a subscription; None while it has to wait for a commit."""
-        is_ready = self._answers.is_committed(self.shard.next_offset)
+        is_ready = self._responses.is_committed(self.shard.next_offset)
         return self._told(topics, NO_NEWS) if is_ready else None
 
     # --- the log -------------------------------------------------------------------------------
@@ -507,7 +523,7 @@ class Coordinator:
 
     def _answer(self, later: Later, message: Any) -> None:
         """Answer once the current state is committed."""
-        self._answers.give(self.shard.next_offset, later, message)
+        self._responses.give(self.shard.next_offset, later, message)
 
     def when_committed(self, call: Callable[[str | None], None]) -> None:
         """Call back with None once the present state is committed, or with why that is unknown."""

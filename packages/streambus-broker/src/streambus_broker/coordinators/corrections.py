@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import Entry, Kept, Key, Kind, encode_entry
-from streambus_broker.coordinators.group.offsets import keep_round
+from streambus_broker.coordinators.group.offsets import keep_generation
 from streambus_broker.coordinators.recovery import set_back
 from streambus_broker.coordinators.txn.transactional_ids import fence_all
 from streambus_protocol import encode_batch
@@ -38,7 +38,7 @@ def corrections(shard: Shard, ends: Mapping[int, int], now_ms: int) -> list[Entr
     # Members of classic groups have to join again, and then read the corrected offsets.
     for name, group in shard.groups.items():
         if group.classic and group.value:
-            entries += keep_round(group, name, group.value.kind, None, now_ms)
+            entries += keep_generation(group, name, group.value.kind, None, now_ms)
     for (name, transaction_id), value in shard.transactions.pending.items():
         offsets = tuple(_held_within(Kept(*each), ends) for each in value.offsets)
         if offsets != value.offsets:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica import Replica
 
 
-class Answers:
+class DeferredResponses:
     """The answers that wait for one partition of the coordination log.
 
     Args:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 _READ_BYTES = 64 * 1024
 
 
-class Playback:
+class Replay:
     """The state built from one replica's log, as far as it has been replayed.
 
     Args:

@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from streambus_broker.coordinators.entries import Entry, Key
-    from streambus_broker.coordinators.group.sessions import Attendance
+    from streambus_broker.coordinators.group.sessions import GroupSessions
     from streambus_broker.coordinators.shard import Shard
     from streambus_broker.partitions.replica import Replica
 
@@ -20,7 +20,7 @@ class CoordinatorRuntime(Protocol):
     replica: Replica
 
     @property
-    def in_office(self) -> bool:
+    def is_leader(self) -> bool:
         """Whether this broker still leads the partition, in the same epoch."""
 
     def store(self, entries: Sequence[Entry]) -> None:
@@ -31,7 +31,7 @@ class CoordinatorRuntime(Protocol):
     ) -> list[Entry]:
         """Extend a write of offsets so that it drops pending transactional offsets."""
 
-    def attendance(self, name: str) -> Attendance:
+    def sessions(self, name: str) -> GroupSessions:
         """The sessions of a group's members."""
 
     def when_committed(self, call: Callable[[str | None], None]) -> None:

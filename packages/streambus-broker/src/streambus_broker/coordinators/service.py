@@ -11,7 +11,7 @@ from streambus_broker.coordinators.entries import State
 from streambus_broker.coordinators.group.assignor import Placed
 from streambus_broker.coordinators.group.membership import Catalogue
 from streambus_broker.coordinators.pausing import Commits
-from streambus_broker.coordinators.replay import Playback
+from streambus_broker.coordinators.replay import Replay
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode, coordination_partition
 from streambus_storage import StorageError
@@ -56,7 +56,7 @@ class Coordinators:
         self.commits = Commits(node, self._all_loaded)
         self._by_partition: dict[int, Coordinator] = {}
         self._loading: dict[int, asyncio.Task[None]] = {}
-        self._played: dict[int, Playback] = {}  # replays of the partitions that this broker follows
+        self._played: dict[int, Replay] = {}  # replays of the partitions that this broker follows
         self._topics: dict[str, TopicRecord] = {}
         self._known = Catalogue({}, 0)
         self._index = -1
@@ -134,18 +134,18 @@ class Coordinators:
         return [await self.loaded(number) for number in self._led()]
 
     def _serving(self) -> list[Coordinator]:
-        return [each for each in self._by_partition.values() if each.loaded and each.in_office]
+        return [each for each in self._by_partition.values() if each.loaded and each.is_leader]
 
     def groups(self) -> Iterator[Group]:
         """The groups of every coordinator here that has read its log."""
         for coordinator in list(self._by_partition.values()):
-            if coordinator.loaded and coordinator.in_office:
+            if coordinator.loaded and coordinator.is_leader:
                 yield from coordinator.shard.groups.values()
 
     def transactions(self) -> Iterator[TransactionValue]:
         """Open transactions, and ended transactions with markers outstanding."""
         for coordinator in list(self._by_partition.values()):
-            if coordinator.loaded and coordinator.in_office:
+            if coordinator.loaded and coordinator.is_leader:
                 by_id = coordinator.shard.transactions.by_id
                 yield from [by_id[each] for each in coordinator.transactor.unsettled()]
 
@@ -170,7 +170,7 @@ class Coordinators:
     def _begun(self, number: int) -> Coordinator | None:
         """The coordinator of a partition that is led here; a new one for each epoch."""
         known = self._by_partition.get(number)
-        if known is not None and known.in_office:
+        if known is not None and known.is_leader:
             return known
         if known is not None:
             del self._by_partition[number]
@@ -181,20 +181,20 @@ class Coordinators:
             return None
         if replica.stored.log.settings.importing:
             return None  # a restore is filling the log: the state is incomplete
-        playback = self._playback(number, replica.stored.log)
+        replay = self._replay(number, replica.stored.log)
         del self._played[number]  # the coordinator's appends may never be committed
-        coordinator = Coordinator(self._node, replica, playback, self.catalogue, self.markers)
+        coordinator = Coordinator(self._node, replica, replay, self.catalogue, self.markers)
         self._by_partition[number] = coordinator
         if not self._load(number, coordinator):
             self._loading[number] = self._node.loop.create_task(self._load_on(number, coordinator))
         return coordinator
 
-    def _playback(self, number: int, log: PartitionLog) -> Playback:
+    def _replay(self, number: int, log: PartitionLog) -> Replay:
         """The replay of a log so far; a new one if the old one is no longer valid."""
-        playback = self._played.get(number)
-        if playback is None or playback.is_of is not log:
-            playback = self._played[number] = Playback(self._node.store, log)
-        return playback
+        replay = self._played.get(number)
+        if replay is None or replay.is_of is not log:
+            replay = self._played[number] = Replay(self._node.store, log)
+        return replay
 
     def _load(self, number: int, coordinator: Coordinator) -> bool:
         """Replay a slice of a coordinator's log; return whether the replay finished or failed."""
@@ -212,7 +212,7 @@ class Coordinators:
         """Replay the rest of a coordinator's log, yielding to the event loop between slices."""
         while True:
             await asyncio.sleep(0)
-            if not coordinator.in_office or self._load(number, coordinator):
+            if not coordinator.is_leader or self._load(number, coordinator):
                 break
         if self._loading.get(number) is asyncio.current_task():
             del self._loading[number]
@@ -228,11 +228,11 @@ class Coordinators:
         for (topic, number), log in list(self._node.logs.items()):
             if topic != COORDINATION_TOPIC or log.leads:
                 continue
-            playback = self._playback(number, log)
+            replay = self._replay(number, log)
             try:
-                while playback.follow():
+                while replay.follow():
                     await asyncio.sleep(0)
-                    if self._played.get(number) is not playback:
+                    if self._played.get(number) is not replay:
                         break  # this broker leads by now
             except (StorageError, ValueError) as error:
                 del self._played[number]

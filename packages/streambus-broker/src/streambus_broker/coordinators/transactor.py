@@ -277,7 +277,7 @@ class Transactor:
         await self._coordinator.committed()
         ends_s = self._node.loop.time() + _TELL_S
         while ending in known.unsettled and known.by_id[ending].state is not State.OPEN:
-            if self._node.loop.time() > ends_s or not self._coordinator.in_office:
+            if self._node.loop.time() > ends_s or not self._coordinator.is_leader:
                 detail = "the end of the transaction is on its way to partitions; ask again"
                 raise RefusedError(ErrorCode.TOO_BUSY, detail)
             await asyncio.sleep(_TURN_S)
@@ -305,7 +305,7 @@ class Transactor:
         in_time = leading.announced.answered(transaction_id, number, epoch, accepted=accepted)
         if not accepted:
             raise RefusedError(ErrorCode(answer.error), answer.detail or "")
-        if not in_time or not self._coordinator.in_office:
+        if not in_time or not self._coordinator.is_leader:
             raise RefusedError(ErrorCode.TOO_BUSY, "a marker or an election came first; ask again")
 
     def hold(self, group: str, transaction_id: int, epoch: int, offsets: Sequence[Kept]) -> None:
@@ -329,7 +329,7 @@ class Transactor:
         for name, offsets in held.items():
             group = self._coordinator.shard.groups.get(name)
             if group and group.members and not all(group.is_read(each[0]) for each in offsets):
-                self._coordinator.attendance(name).settled = False  # `place` has waited for this
+                self._coordinator.sessions(name).settled = False  # `place` has waited for this
             if marker.commit and offsets:
                 kept = claims.keep(group, name, offsets, now_ms)
                 entries += claims.in_transaction(group, name, kept)
@@ -459,7 +459,7 @@ class Transactor:
             self._telling.add(transaction_id)
             self._markers.send(
                 transaction_id, value, self._coordinator.replica.record.leader_epoch, missing,
-                partial(self._has_told, transaction_id), lambda: self._coordinator.in_office,
+                partial(self._has_told, transaction_id), lambda: self._coordinator.is_leader,
             )  # fmt: skip
 
     def _has_told(self, transaction_id: int, partition_id: int) -> None:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.authorization import Refused, refuse_repeated_parts, split
-from streambus_broker.kafka.fast_path import ID_FROM, ID_TO, make_lane
+from streambus_broker.kafka.fast_path import ID_FROM, ID_TO, make_fast_path
 from streambus_broker.kafka.group.classic_requests import GroupRequest
 from streambus_broker.kafka.offsets_topic import may_name_it, renamed
 from streambus_broker.kafka.produce import has_failed
@@ -40,7 +40,7 @@ from streambus_protocol.kafka.messages.sasl_authenticate import SaslAuthenticate
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from streambus_broker.kafka.fast_path import Lane
+    from streambus_broker.kafka.fast_path import FastPath
     from streambus_broker.kafka.group.service import KafkaGroups
     from streambus_broker.kafka.table import Served
     from streambus_broker.kafka.translation import Translation
@@ -135,19 +135,19 @@ class KafkaCall(Call):
         return b""
 
 
-class LaneCall(KafkaCall):
+class FastPathCall(KafkaCall):
     """A request that a lane has translated."""
 
-    __slots__ = ("_lane",)
+    __slots__ = ("_fast_path",)
 
-    def __init__(self, connection: Connection, lane: Lane, frame: bytes) -> None:
-        super().__init__(connection, lane.header, lane.translation, len(frame))
+    def __init__(self, connection: Connection, fast_path: FastPath, frame: bytes) -> None:
+        super().__init__(connection, fast_path.header, fast_path.translation, len(frame))
         self.correlation_id = int.from_bytes(frame[ID_FROM:ID_TO], signed=True)
-        self._lane = lane
+        self._fast_path = fast_path
 
     def answered(self, found: Any) -> bytes:
         """Build the answer."""
-        usual = None if self.throttle_ms else self._lane.answer(found, self.correlation_id)
+        usual = None if self.throttle_ms else self._fast_path.answer(found, self.correlation_id)
         return usual or super().answered(found)
 
 
@@ -182,7 +182,7 @@ class KafkaConnection(Connection):
         "_node",
         "_order",
         "_pipeline",
-        "lanes",
+        "fast_paths",
         "speaks_tokens",
     )
     offers_binding = False
@@ -197,7 +197,7 @@ class KafkaConnection(Connection):
         self._decoder = kafka.FrameDecoder(node.server.handshake_bytes_max)
         self._entries_max = max(_ENTRIES_MAX, _ENTRIES_PER_PARTITION * node.config.partitions_max)
         self._order: deque[KafkaCall | _Ready] = deque()
-        self.lanes: dict[bytes, Lane | None] = {}  # by the bytes of API and version
+        self.fast_paths: dict[bytes, FastPath | None] = {}  # by the bytes of API and version
         self._crowded = False
         self._mechanism = ""  # as SaslHandshake has chosen it
         self.speaks_tokens = False  # the login's messages come without headers
@@ -208,10 +208,10 @@ class KafkaConnection(Connection):
         if not self.is_greeted and data[4:8] in _PRODUCE_HEADS:
             self.greet()  # some clients ask one broker for versions, and then produce to all
         self.take(data)
-        vigil = self.server.vigil
-        vigil.last_ns = perf_counter_ns()
-        if vigil.may_begin:
-            vigil.begin()
+        busy_poll = self.server.busy_poll
+        busy_poll.last_ns = perf_counter_ns()
+        if busy_poll.may_begin:
+            busy_poll.begin()
 
     @property
     def is_backed_up(self) -> bool:
@@ -237,7 +237,7 @@ class KafkaConnection(Connection):
     def _serve(self, frame: Any) -> bytes | None:
         """Serve one request; its answer leaves through `flush`."""
         started_ns = perf_counter_ns()
-        stats = self._take_lane(frame) or self._take_general_way(frame)
+        stats = self._take_fast_path(frame) or self._take_general_way(frame)
         if stats is None:
             return None
         if not self.ready:
@@ -255,24 +255,24 @@ class KafkaConnection(Connection):
         stats.buckets[took_ns.bit_length()] += 1
         return None
 
-    def _take_lane(self, frame: bytes) -> ApiStats | None:
+    def _take_fast_path(self, frame: bytes) -> ApiStats | None:
         """Serve a request that repeats the last one; None where it does not."""
-        lane = self.lanes.get(frame[:ID_FROM])
-        if lane is None:
+        fast_path = self.fast_paths.get(frame[:ID_FROM])
+        if fast_path is None:
             return None
-        native = lane.native(frame) if self.ready else None
+        native = fast_path.native(frame) if self.ready else None
         if native is None:
-            del self.lanes[frame[:ID_FROM]]  # it may hold a deleted partition
+            del self.fast_paths[frame[:ID_FROM]]  # it may hold a deleted partition
             return None
-        call = LaneCall(self, lane, frame)
+        call = FastPathCall(self, fast_path, frame)
         self._order.append(call)
         try:
             call.frame = self._pipeline.pass_on(call, native)
         except Exception as error:  # noqa: BLE001 - one bad request costs nobody else anything
-            self._refuse(call, error, lane.stats)
+            self._refuse(call, error, fast_path.stats)
         if len(self.server.due) == 1:  # one waiting consumer delays the acknowledgement little
             self.server.answer_due()
-        return lane.stats
+        return fast_path.stats
 
     def _take_general_way(self, frame: bytes) -> ApiStats | None:
         """Serve any request; None where it has ended the connection."""
@@ -302,7 +302,7 @@ class KafkaConnection(Connection):
         """
         if header.api_version not in (0, 1):
             raise ProtocolError(f"SaslHandshake is not served in version {header.api_version}")
-        self.lanes.clear()
+        self.fast_paths.clear()
         self._mechanism = kafka.decode_request(frame, header).mechanism
         response = choose(self, self._mechanism)
         self.speaks_tokens = header.api_version == 0 and not response.error_code
@@ -369,7 +369,9 @@ class KafkaConnection(Connection):
                 self._pipeline.count_time(self, began_s)
                 call.frame = self._pipeline.pass_on(call, translation.native, translation.named)
                 if call.api in _RECORD_APIS and not (refused or is_renamed or call.meter):
-                    self.lanes[frame[:ID_FROM]] = make_lane(translation, header, frame, stats)
+                    self.fast_paths[frame[:ID_FROM]] = make_fast_path(
+                        translation, header, frame, stats
+                    )
                 if call.frame is None:
                     translation.release()
         except Exception as error:  # noqa: BLE001 - one bad request costs nobody else anything

@@ -6,7 +6,7 @@ and a stencil of its usual answer. The native request still passes the pipeline.
 
 Rules:
 
-- A lane ends with its partition, and when a rule changes (`DataServer.lane_generation`).
+- A lane ends with its partition, and when a rule changes (`DataServer.fast_path_generation`).
 - Every unusual request is left to the general way, and every unusual answer to the translation.
 - A test holds lanes and translations to the same answers.
 """
@@ -54,7 +54,7 @@ _VERSION_MIN = 5
 _new_tuple = tuple.__new__
 
 
-class Lane:
+class FastPath:
     """What a connection keeps of its last request of one partition.
 
     Attributes:
@@ -76,7 +76,7 @@ class Lane:
         self._log = log
         self._node = translation.node
         self._key = (log.topic, log.partition)
-        self._generation = self._node.server.lane_generation
+        self._generation = self._node.server.fast_path_generation
         self._is_flexible = kafka.APIS[header.api_key].is_flexible(header.api_version)
         self._tags = _LAST_TAGS if self._is_flexible else b""
 
@@ -91,7 +91,7 @@ class Lane:
     def _is_open(self) -> bool:
         node = self._node
         return (
-            self._generation == node.server.lane_generation
+            self._generation == node.server.fast_path_generation
             and node.logs.get(self._key) is self._log
         )
 
@@ -106,7 +106,7 @@ class Lane:
         return before, behind
 
 
-class ProduceLane(Lane):
+class ProduceFastPath(FastPath):
     """A produce request of one batch, apart from that batch."""
 
     _before = b""
@@ -168,7 +168,7 @@ class ProduceLane(Lane):
         return memoryview(frame)[start:stop]
 
 
-class FetchLane(Lane):
+class FetchFastPath(FastPath):
     """A fetch of one partition, apart from its offset."""
 
     _before = _behind = b""
@@ -225,29 +225,29 @@ class FetchLane(Lane):
         return before, behind.removesuffix(self._length(0) + self._tags)
 
 
-def make_lane(
+def make_fast_path(
     translation: Translation, header: kafka.RequestHeader, frame: bytes, stats: ApiStats
-) -> Lane | None:
+) -> FastPath | None:
     """Make the lane for a request that has passed the pipeline; None where it can have none."""
     request, node = translation.request, translation.node
-    kind: type[ProduceLane | FetchLane]
+    kind: type[ProduceFastPath | FetchFastPath]
     if isinstance(translation, ProduceTranslation):
-        kind = ProduceLane
+        kind = ProduceFastPath
         named = [(t.name, p.partition_index) for t in request.topic_data for p in t.partition_data]
         is_single = len(request.topic_data) == len(named) == 1
     elif isinstance(translation, FetchTranslation):
-        kind = FetchLane
+        kind = FetchFastPath
         named = [(t.topic, p.partition) for t in request.topics for p in t.partitions]
         is_single = len(request.topics) == len(named) == 1
     else:
         return None
-    if not is_single or header.api_version < _VERSION_MIN or node.server.lane_generation < 0:
+    if not is_single or header.api_version < _VERSION_MIN or node.server.fast_path_generation < 0:
         return None
     log = node.logs.get(named[0])
     if log is None or log.topic == COORDINATION_TOPIC or len(frame) > _FRAME_BYTES_MAX:
         return None
-    lane = kind(translation, header, log, stats)
-    return lane if lane.learn(frame) else None
+    fast_path = kind(translation, header, log, stats)
+    return fast_path if fast_path.learn(frame) else None
 
 
 def _frame(correlation_id: int, *pieces: bytes) -> bytes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.backup import is_restoring
-from streambus_broker.kafka.leader_hints import Successors
+from streambus_broker.kafka.leader_hints import LeaderHints
 from streambus_broker.kafka.offsets_topic import FETCH_BYTES_MAX, OffsetRecords
 from streambus_broker.kafka.translation import READ_COMMITTED, Translation, kafka_code
 from streambus_protocol import (
@@ -79,7 +79,7 @@ class FetchTranslation(Translation):
         # Aborted batches are already filtered out. Null means that they were not searched for.
         aborted = () if self.native.committed else None
         topics, room_bytes = [], TRANSLATED_BYTES_MAX
-        successors = Successors(self.node)
+        successors = LeaderHints(self.node)
         for topic in self.request.topics:
             answers = []
             offsets = OffsetRecords(self.node.state) if topic.topic == COORDINATION_TOPIC else None

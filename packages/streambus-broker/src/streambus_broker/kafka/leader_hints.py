@@ -22,7 +22,7 @@ class Endpoint(NamedTuple):
     rack: str | None
 
 
-class Successors:
+class LeaderHints:
     """The leaders that one answer names.
 
     Args:

@@ -9,7 +9,7 @@ from weakref import WeakKeyDictionary
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.first_batches import FirstBatches, Stream
-from streambus_broker.kafka.leader_hints import Successors
+from streambus_broker.kafka.leader_hints import LeaderHints
 from streambus_broker.kafka.translation import Translation, kafka_code
 from streambus_broker.network.calls import TURN_S
 from streambus_protocol import (
@@ -147,7 +147,7 @@ class ProduceTranslation(Translation):
         """Put the outcomes into the request's order."""
         outcomes = iter(found)
         topics = []
-        successors = Successors(self.node)
+        successors = LeaderHints(self.node)
         for place, topic in enumerate(self.request.topic_data):
             answers = []
             for number, data in enumerate(topic.partition_data):

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 REST_REQUESTS = 30
 
 
-class Vigil:
+class BusyPoll:
     """Keeps the event loop from sleeping for a moment after a request.
 
     Args:

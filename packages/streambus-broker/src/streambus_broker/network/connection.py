@@ -141,7 +141,7 @@ class Connection(asyncio.Protocol):
         "end_point",
         "ends_tick",
         "exceeds",
-        "fetch_lane",
+        "fetch_fast_path",
         "frame_began_tick",
         "heard_tick",
         "is_dismissed",
@@ -153,7 +153,7 @@ class Connection(asyncio.Protocol):
         "opened_tick",
         "pending",
         "principal",
-        "produce_lane",
+        "produce_fast_path",
         "ready",
         "server",
         "transport",
@@ -178,8 +178,8 @@ class Connection(asyncio.Protocol):
         self.pending = 0  # requests whose answers come later
         self.opened_tick = self.heard_tick = server.tick
         self.frame_began_tick = -1
-        self.produce_lane: Any = None  # see `requests.lanes`
-        self.fetch_lane: Any = None
+        self.produce_fast_path: Any = None  # see `requests.fast_paths`
+        self.fetch_fast_path: Any = None
         self._decoder: Any = FrameDecoder(server.handshake_bytes_max)
         self._partial = False  # the decoder holds a part of a frame
         self._coalesced = b""  # whole requests that wait: see `network.coalescing`
@@ -309,7 +309,7 @@ class Connection(asyncio.Protocol):
     def end_session(self) -> None:
         """Serve nothing more until the client has logged in again, for which it has a moment."""
         self.ready = False
-        self.produce_lane = self.fetch_lane = None
+        self.produce_fast_path = self.fetch_fast_path = None
         self.opened_tick = self.server.tick
 
     # --- pauses --------------------------------------------------------------------------------
@@ -442,10 +442,10 @@ class Connection(asyncio.Protocol):
         stats = route.stats
         stats.ns_total += took_ns
         stats.buckets[took_ns.bit_length()] += 1
-        vigil = server.vigil
-        vigil.last_ns = now_ns
-        if vigil.may_begin and route.is_urgent:
-            vigil.begin()
+        busy_poll = server.busy_poll
+        busy_poll.last_ns = now_ns
+        if busy_poll.may_begin and route.is_urgent:
+            busy_poll.begin()
 
     def _serve_all(self, frames: list[Frame]) -> None:
         out, look_ns, stop_ns = self._out, perf_counter_ns() + _LOOK_NS, 0

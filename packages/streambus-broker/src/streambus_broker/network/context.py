@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from streambus_broker.network.admission import Admission, Arrival
-    from streambus_broker.network.busy_poll import Vigil
+    from streambus_broker.network.busy_poll import BusyPoll
     from streambus_broker.network.handshakes import Handshakes
     from streambus_broker.security.audit import AuditLog
     from streambus_broker.security.credentials import Credentials
@@ -49,8 +49,8 @@ class ServerContext(Protocol[ConnectionT, RouteT]):
     loop: asyncio.AbstractEventLoop
     tick: int
     routes: dict[int, RouteT]
-    lane_generation: int
-    vigil: Vigil
+    fast_path_generation: int
+    busy_poll: BusyPoll
     tracer: Tracer | None
     credentials: Credentials | None
     audit: AuditLog | None

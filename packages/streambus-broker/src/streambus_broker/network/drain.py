@@ -27,13 +27,13 @@ def end_after_requests(connection: Connection) -> None:
             pieces.append(piece)
     if pieces or connection.has_backlog:
         connection.hold_requests()
-        connection.transport = Remainder(connection, b"".join(pieces))
+        connection.transport = DrainTransport(connection, b"".join(pieces))
         connection.server.loop.call_soon(connection.release_requests)
     else:
         connection.connection_lost(None)
 
 
-class Remainder(asyncio.Transport):
+class DrainTransport(asyncio.Transport):
     """Replaces a closed transport, and delivers its last bytes. It begins paused.
 
     Args:

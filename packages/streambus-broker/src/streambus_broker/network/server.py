@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from streambus_broker.config.addresses import join_address, split_address
 from streambus_broker.errors import AddressInUseError
 from streambus_broker.network.admission import Admission, Arrival
-from streambus_broker.network.busy_poll import Vigil, core_count
+from streambus_broker.network.busy_poll import BusyPoll, core_count
 from streambus_broker.network.coalescing import Coalescing
 from streambus_broker.network.connection import Connection, Route
 from streambus_broker.network.descriptors import descriptors_for_connections
@@ -58,10 +58,10 @@ class DataServer:
         handshakes: Limits concurrent TLS handshakes, over all ports.
         turn_queue: Long requests wait here for their next turn: see `calls.Turn`.
         audit: The audit log; None if callers are not authenticated.
-        vigil: Keeps the loop awake for a moment after a request.
+        busy_poll: Keeps the loop awake for a moment after a request.
         coalescing: Serves heartbeats in batches while there are many.
         when_closed: Called with each connection that has ended.
-        lane_generation: A fast lane (`requests.lanes`) is valid only while this equals the
+        fast_path_generation: A fast lane (`requests.fast_paths`) is valid only while this equals the
             generation in which it was made; -1 turns all lanes off.
     """
 
@@ -76,7 +76,7 @@ class DataServer:
         self.handshakes = Handshakes()
         self.turn_queue = asyncio.Lock()
         self.audit: AuditLog | None = None
-        self.lane_generation = 0
+        self.fast_path_generation = 0
         self.answer_waits: Callable[[list[Any]], None] = list.clear
         self.when_closed: Callable[[Connection], None] = lambda _: None
         self.frame_bytes_max = config.request_bytes_max
@@ -100,7 +100,7 @@ class DataServer:
         self._config = config
         self._logger = logger
         self.loop = self._loop = asyncio.get_running_loop()
-        self.vigil = Vigil(self.loop.call_soon, perf_counter_ns, 0)
+        self.busy_poll = BusyPoll(self.loop.call_soon, perf_counter_ns, 0)
         self.coalescing = Coalescing(self.loop)
         self._backlog = min(_BACKLOG_MAX, max(1, descriptors // 4))  # as many are accepted at once
         self._flush_asked = False
@@ -113,7 +113,7 @@ class DataServer:
     def stay_awake(self) -> None:
         """Busy-poll after requests from now on, if configured and there are several cores."""
         awake_us = self._config.busy_poll_us if core_count() > 1 else 0
-        self.vigil = Vigil(self.loop.call_soon, perf_counter_ns, awake_us * 1000)
+        self.busy_poll = BusyPoll(self.loop.call_soon, perf_counter_ns, awake_us * 1000)
 
     # --- life ----------------------------------------------------------------------------------
 

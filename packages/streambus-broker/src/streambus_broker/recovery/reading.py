@@ -9,7 +9,7 @@ from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.topics import TopicSettings
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.coordinators.entries import encode_entry
-from streambus_broker.coordinators.replay import Playback
+from streambus_broker.coordinators.replay import Replay
 from streambus_broker.data_directory import DataDirectory
 from streambus_broker.errors import DataDirectoryError
 from streambus_broker.log.keys import ALL_PARTITIONS, STAMP_KEY
@@ -132,7 +132,7 @@ def open_log(store: LogStore, partition_id: int) -> ReplicaLog:
 
 def read_shard(replica: ReplicaLog) -> Shard:
     """Replay a whole partition of the coordination log."""
-    playback = Playback(replica.store, replica.log)
+    playback = Replay(replica.store, replica.log)
     while playback.play(replica.log.next_offset):
         pass
     return playback.shard

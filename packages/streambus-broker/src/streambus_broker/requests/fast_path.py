@@ -2,7 +2,7 @@
 
 A client that produces or fetches one record at a time sends the same bytes again and again. Only
 the batch or the offset differs. Once such a request has passed the pipeline, the connection
-remembers the verdict: that is a lane. A changed rule changes `DataServer.lane_generation`, which
+remembers the verdict: that is a lane. A changed rule changes `DataServer.fast_path_generation`, which
 ends every lane. So the new rule holds for the next request.
 
 A test holds lanes and pipeline to the same answers.
@@ -40,7 +40,7 @@ _HEARTBEAT_TAILS = {0: (), 1: ((),)}
 _INT_64 = 1 << 63
 
 
-class ProduceLane:
+class ProduceFastPath:
     """The prefix of a connection's last produce request for one partition.
 
     Attributes:
@@ -69,7 +69,7 @@ class ProduceLane:
         self.prefix = prefix
         self.size = len(prefix)
         self.version = call.version
-        self.generation = call.connection.server.lane_generation
+        self.generation = call.connection.server.fast_path_generation
         self.answer = plain_produced(call.version).frame
         self.replica = replica
         self.acks = request.acks
@@ -78,7 +78,7 @@ class ProduceLane:
 
 def remember_produce(call: Call, request: ProduceRequest, replica: Replica) -> None:
     """Remember what a request of one batch begins with, if it ends with the batch."""
-    if not call.body or call.connection.server.lane_generation < 0 or call.meter is not None:
+    if not call.body or call.connection.server.fast_path_generation < 0 or call.meter is not None:
         return
     batch = request.partitions[0].batch
     size = len(batch)
@@ -87,7 +87,7 @@ def remember_produce(call: Call, request: ProduceRequest, replica: Replica) -> N
     last = batch_behind(call.body, len(prefix))
     # Not `last == batch`: a memoryview compares byte by byte, for milliseconds.
     if last is not None and len(last) == size and call.body.endswith(batch):
-        call.connection.produce_lane = ProduceLane(prefix, call, replica, request)
+        call.connection.produce_fast_path = ProduceFastPath(prefix, call, replica, request)
 
 
 def batch_behind(body: bytes, start: int) -> bytes | memoryview | None:
@@ -111,7 +111,7 @@ def batch_behind(body: bytes, start: int) -> bytes | memoryview | None:
     return body[begin:] if size <= _COPY_BYTES_MAX else memoryview(body)[begin:]
 
 
-class FetchLane:
+class FetchFastPath:
     """A connection's last fetch of one partition, apart from the offset.
 
     It is followed only where an answer would hold records, and only for consumers that would not be
@@ -154,7 +154,7 @@ class FetchLane:
         self.at = len(head)
         self.size = len(head) + 8 + len(tail)
         self.version = call.version
-        self.generation = call.connection.server.lane_generation
+        self.generation = call.connection.server.fast_path_generation
         self.answer = plain_fetched(call.version)
         self.log = log
         self.leader_epoch = wanted.leader_epoch
@@ -165,7 +165,7 @@ class FetchLane:
 
 def remember_fetch(call: Call, request: FetchRequest, log: PartitionLog) -> None:
     """Remember a request of one partition, if the place of its offset is beyond doubt."""
-    if not call.body or call.connection.server.lane_generation < 0 or call.meter is not None:
+    if not call.body or call.connection.server.fast_path_generation < 0 or call.meter is not None:
         return
     [wanted] = request.partitions
     body = call.body
@@ -180,10 +180,10 @@ def remember_fetch(call: Call, request: FetchRequest, log: PartitionLog) -> None
     except ProtocolError:
         return
     if found == request._replace(partitions=(other,)):
-        call.connection.fetch_lane = FetchLane(head, tail, call, log, request)
+        call.connection.fetch_fast_path = FetchFastPath(head, tail, call, log, request)
 
 
-def heartbeat_lane(coordinators: Coordinators, serve: Serve) -> Serve:
+def heartbeat_fast_path(coordinators: Coordinators, serve: Serve) -> Serve:
     """Wrap the GROUP_HEARTBEAT handler in a fast path for members of a stable group.
 
     Nearly all heartbeats repeat the previous one, apart from the sequence number and busy time. The

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.leader import LeaderReplication
     from streambus_broker.partitions.node import Node
-    from streambus_broker.requests.fast_path import FetchLane
+    from streambus_broker.requests.fast_path import FetchFastPath
     from streambus_protocol import FetchPartition
 
 _ROOM_BYTES = 256 * 1024  # reserved in a frame for everything but records
@@ -78,7 +78,7 @@ class FetchApi:
             RefusedError: It repeats its partitions.
         """
         refuse_repeated_partitions(request.partitions, self._node.logs)
-        call.connection.fetch_lane = None
+        call.connection.fetch_fast_path = None
         if len(request.partitions) == 1 and request.rack in (None, self._node.config.rack):
             [wanted] = request.partitions
             log = self._node.logs.get((wanted.topic, wanted.partition))
@@ -91,23 +91,23 @@ class FetchApi:
         self._wait(Later(call), request, size_bytes)
         return None
 
-    def lane(self, serve: Callable[..., bytes | None]) -> Callable[..., bytes | None]:
+    def fast_path(self, serve: Callable[..., bytes | None]) -> Callable[..., bytes | None]:
         """Put the fast lane before the pipeline's way of serving this API."""
         server = self._node.server
 
         def quick(
             connection: Connection, version: int, correlation_id: int, body: bytes
         ) -> bytes | None:
-            lane: FetchLane | None = connection.fetch_lane
+            fast_path: FetchFastPath | None = connection.fetch_fast_path
             if (
-                lane is not None
-                and len(body) == lane.size
-                and body.startswith(lane.head)
-                and body.endswith(lane.tail)
-                and version == lane.version
-                and lane.generation == server.lane_generation
+                fast_path is not None
+                and len(body) == fast_path.size
+                and body.startswith(fast_path.head)
+                and body.endswith(fast_path.tail)
+                and version == fast_path.version
+                and fast_path.generation == server.fast_path_generation
             ):
-                answer = self._answer_again(lane, correlation_id, body)
+                answer = self._answer_again(fast_path, correlation_id, body)
                 if answer is not None:
                     return answer
             return serve(connection, version, correlation_id, body)
@@ -130,32 +130,36 @@ class FetchApi:
             self.record_bytes += size_bytes
             later.answer(results)
 
-    def _answer_again(self, lane: FetchLane, correlation_id: int, body: bytes) -> bytes | None:
+    def _answer_again(
+        self, fast_path: FetchFastPath, correlation_id: int, body: bytes
+    ) -> bytes | None:
         """Answer a request that differs from the last one in its offset; None if not this way."""
-        log, at = lane.log, lane.at
+        log, at = fast_path.log, fast_path.at
         offset = int.from_bytes(body[at : at + 8], "big")
         watermark = log.high_watermark
         if (
             not log.log_start_offset <= offset < watermark
-            or (lane.leader_epoch != log.leader_epoch and lane.leader_epoch >= 0)
-            or not self._serves(log, lane.rack)
+            or (fast_path.leader_epoch != log.leader_epoch and fast_path.leader_epoch >= 0)
+            or not self._serves(log, fast_path.rack)
             or log.transactions.matters
             or log.deleted_to > log.log_start_offset
         ):
             return None
-        bytes_max = lane.bytes_max if lane.bytes_max < self._bytes_max else self._bytes_max
+        bytes_max = (
+            fast_path.bytes_max if fast_path.bytes_max < self._bytes_max else self._bytes_max
+        )
         try:
             batches = self._node.store.read(log, offset, bytes_max)
         except StorageError:
             return None
         size_bytes = len(batches)
-        if size_bytes < lane.bytes_min:
+        if size_bytes < fast_path.bytes_min:
             return None
         self.record_bytes += size_bytes
         if not log.leads:
             self.follower_reads += 1
             self.follower_read_bytes += size_bytes
-        return lane.answer.frame(correlation_id, watermark, log.log_start_offset, batches)
+        return fast_path.answer.frame(correlation_id, watermark, log.log_start_offset, batches)
 
     def _wait(self, later: Later, request: FetchRequest, size_bytes: int) -> None:
         node = self._node

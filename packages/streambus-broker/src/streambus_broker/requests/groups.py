@@ -15,7 +15,7 @@ from streambus_broker.coordinators.group.membership import check_name
 from streambus_broker.coordinators.group.offsets import NewOffset
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import Turn
-from streambus_broker.requests.fast_path import heartbeat_lane
+from streambus_broker.requests.fast_path import heartbeat_fast_path
 from streambus_protocol import (
     NO_OFFSET,
     AlterGroupRequest,
@@ -64,9 +64,9 @@ class GroupsApi:
         check_name(request.group)
         self._coordinators.of(request.group).heartbeat(call, request)
 
-    def lane(self, serve: Serve) -> Serve:
+    def fast_path(self, serve: Serve) -> Serve:
         """Put the fast lane before the pipeline's way of serving GROUP_HEARTBEAT."""
-        return heartbeat_lane(self._coordinators, serve)
+        return heartbeat_fast_path(self._coordinators, serve)
 
     def commit(self, call: Call, request: CommitOffsetsRequest) -> None:
         """COMMIT_OFFSETS: store a member's offsets."""
@@ -176,15 +176,15 @@ def _described(
 
 
 def _members(coordinator: Coordinator, group: Group) -> tuple[GroupMember, ...]:
-    present, now_s = coordinator.attendance(group.name).present, coordinator.now_s()
+    present, now_s = coordinator.sessions(group.name).present, coordinator.now_s()
     found = []
     for member_id, member in sorted(group.members.items()):
-        presence = present.get(member_id)
-        busy_ms = 0 if presence is None else presence.busy_ms
-        silent_ms = 0 if presence is None else int((now_s - presence.heard_s) * 1000)
+        session = present.get(member_id)
+        busy_ms = 0 if session is None else session.busy_ms
+        silent_ms = 0 if session is None else int((now_s - session.heard_s) * 1000)
         if busy_ms:  # add the time since it was reported
             busy_ms += silent_ms
-        busy_at = () if presence is None else presence.busy_at
+        busy_at = () if session is None else session.busy_at
         found.append(GroupMember(member_id, *member, busy_ms, silent_ms, busy_at))
     for one in classic_members(group):
         topics = tuple(sorted({topic for topic, _ in assigned_partitions(one.assignment)}))
@@ -197,7 +197,7 @@ def _members(coordinator: Coordinator, group: Group) -> tuple[GroupMember, ...]:
 def _partitions(
     state: ClusterState, coordinator: Coordinator, group: Group
 ) -> tuple[GroupPartition, ...]:
-    asked_back = coordinator.attendance(group.name).asked_back
+    asked_back = coordinator.sessions(group.name).asked_back
     claims = coordinator.current_claims(group)
     owners = {
         where: member.member_id

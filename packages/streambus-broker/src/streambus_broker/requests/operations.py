@@ -197,7 +197,7 @@ class OperationsApi:
         """Propose a move of replicas; return the error code, 0 for none, and the detail."""
         try:
             keepers = sorted(self._keepers(command))
-            answers = await asyncio.gather(*map(self._answers, keepers))
+            answers = await asyncio.gather(*map(self._responses, keepers))
             if not all(answers):
                 silent = keepers[answers.index(False)]
                 detail = f"broker {silent} would keep a replica, and does not answer; try again"
@@ -224,7 +224,7 @@ class OperationsApi:
                     keepers.update(after.in_sync)
         return (keepers & state.living) - {self._node.config.node_id}
 
-    async def _answers(self, broker_id: int) -> bool:
+    async def _responses(self, broker_id: int) -> bool:
         """Whether another broker answers now."""
         link = self._quorum.transport.link(broker_id)
         if link is None:

@@ -67,10 +67,10 @@ class Row(NamedTuple):
         resources: Lists the resources that a request names.
         encode: Builds the answer's frame.
         shown: Filters an answer down to the resources that the caller may see.
-        lane: Puts a fast lane before the pipeline.
+        fast_path: Puts a fast lane before the pipeline.
         changes: Describes a request's change for the audit log (`requests.changed`).
         is_urgent: Whether a client's latency depends on it. Such a request is followed by a
-            `network.vigil`; any other may wait for a batch (`network.coalescing`).
+            `network.busy_poll`; any other may wait for a batch (`network.coalescing`).
         narrow: Returns the part of ``operation`` that a request needs, where ACLs distinguish it.
     """
 
@@ -80,7 +80,7 @@ class Row(NamedTuple):
     operation: Operation
     resources: Callable[[Any], Iterable[Resource]]
     encode: Callable[[Any, Call], bytes] = encode_plainly
-    lane: Callable[[Serve], Serve] | None = None
+    fast_path: Callable[[Serve], Serve] | None = None
     shown: Callable[[Any, Callable[[Resource], bool]], Any] | None = None
     changes: Callable[[Any], Mapping[str, Any] | None] | None = None
     is_urgent: bool = True
@@ -122,8 +122,8 @@ class Pipeline:
         for row in self.rows:
             stats = self.stats[row.api.name.lower()] = ApiStats()
             serve = self._stages(row)
-            if row.lane is not None:
-                serve = row.lane(serve)
+            if row.fast_path is not None:
+                serve = row.fast_path(serve)
             for version in range(APIS[row.api].version_min, APIS[row.api].version_max + 1):
                 route = Route(row.api, version, serve, stats, is_urgent=row.is_urgent)
                 server.routes[row.api << 8 | version] = route
@@ -150,7 +150,7 @@ class Pipeline:
         """Make every connection pass all stages again before it may use a fast lane."""
         self._generation += 1
         traced = self._server.tracer is not None
-        self._server.lane_generation = -1 if traced else self._generation
+        self._server.fast_path_generation = -1 if traced else self._generation
 
     def trace(self) -> None:
         """Close the fast lanes once the server has a tracer, so that every request has a span."""

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.leader import LeaderReplication
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica, Waiting
-    from streambus_broker.requests.fast_path import ProduceLane
+    from streambus_broker.requests.fast_path import ProduceFastPath
     from streambus_protocol import PartitionAnswer
 
 _Result = tuple[int, str | None, int, int, int]
@@ -197,28 +197,28 @@ class ProduceApi:
             remember_produce(call, request, pending.ends[0].replica)
         return self._acknowledge(pending)
 
-    def lane(self, serve: Callable[..., bytes | None]) -> Callable[..., bytes | None]:
+    def fast_path(self, serve: Callable[..., bytes | None]) -> Callable[..., bytes | None]:
         """Put the fast lane before the pipeline's way of serving this API."""
         node, server = self._node, self._node.server
 
         def quick(
             connection: Connection, version: int, correlation_id: int, body: bytes
         ) -> bytes | None:
-            lane: ProduceLane | None = connection.produce_lane
+            fast_path: ProduceFastPath | None = connection.produce_fast_path
             if (
-                lane is None
-                or not body.startswith(lane.prefix)
-                or version != lane.version
-                or lane.generation != server.lane_generation
+                fast_path is None
+                or not body.startswith(fast_path.prefix)
+                or version != fast_path.version
+                or fast_path.generation != server.fast_path_generation
             ):
                 return serve(connection, version, correlation_id, body)
-            batch = batch_behind(body, lane.size)
-            replica = lane.replica
+            batch = batch_behind(body, fast_path.size)
+            replica = fast_path.replica
             log = replica.stored.log
             if batch is None or log.rewrite is not None:
                 return serve(connection, version, correlation_id, body)
             try:
-                offset, end, _, count, size_bytes = append(node, replica, batch, lane.acks)
+                offset, end, _, count, size_bytes = append(node, replica, batch, fast_path.acks)
             except (ProtocolError, StorageError, RefusedError):
                 # Nothing was appended. The pipeline meets the same error, and knows what to do.
                 return serve(connection, version, correlation_id, body)
@@ -226,13 +226,15 @@ class ProduceApi:
                 self.batches += 1
                 self.records += count
                 self.record_bytes += size_bytes
-            if lane.acks == ACKS_LEADER or (lane.acks == ACKS_ALL and _is_committed(replica, end)):
-                return lane.answer(correlation_id, offset, log.log_start_offset)
-            if lane.acks == ACKS_ALL:
+            if fast_path.acks == ACKS_LEADER or (
+                fast_path.acks == ACKS_ALL and _is_committed(replica, end)
+            ):
+                return fast_path.answer(correlation_id, offset, log.log_start_offset)
+            if fast_path.acks == ACKS_ALL:
                 call = Call(connection, _PRODUCE, version, correlation_id, b"", encode_produced)
                 results: list[_Result] = [(0, None, offset, -1, log.log_start_offset)]
                 ends = [_End(0, replica, replica.leading, end)]
-                _Commit(node, Later(call), lane.timeout_ms, results, ends)
+                _Commit(node, Later(call), fast_path.timeout_ms, results, ends)
             return None
 
         return quick

@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from streambus_broker.backup.coordinator import BackupCoordinator
-    from streambus_broker.coordinators.add_partitions import Enlisting
+    from streambus_broker.coordinators.add_partitions import AddPartitionsManager
     from streambus_broker.coordinators.service import Coordinators
     from streambus_broker.liveness.control import Control
     from streambus_broker.partitions.node import Node
@@ -84,7 +84,7 @@ def make_table(
     quorum: MetadataQuorum,
     control: Control,
     coordinators: Coordinators,
-    enlisting: Enlisting,
+    add_partitions: AddPartitionsManager,
     logins: Logins,
     schemas: Registry,
     conductor: BackupCoordinator,
@@ -98,7 +98,7 @@ def make_table(
         quorum: The metadata quorum.
         control: The broker's role as controller.
         coordinators: Those of this broker.
-        enlisting: Announces transactions to their coordinators.
+        add_partitions: Announces transactions to their coordinators.
         logins: Judges logins.
         schemas: The schema registry.
         conductor: The broker's role in backups.
@@ -113,7 +113,7 @@ def make_table(
     operations = OperationsApi(node, quorum)
     certificates = CertificatesApi(node, quorum)
     groups = GroupsApi(node, coordinators)
-    transactions = TransactionsApi(node, coordinators, enlisting)
+    transactions = TransactionsApi(node, coordinators, add_partitions)
     users = UsersApi(node, quorum, logins)
     joining = JoiningApi(node, quorum, logins)
     backup, saving = BackupApi(node, quorum, conductor), conductor.saving
@@ -126,8 +126,16 @@ def make_table(
         Row(key.HEALTH, health, anybody, describe, _nothing, shown=_health_shown),
         Row(key.BROKER_STATUS, report, client, describe, _cluster, shown=_status_shown),
         Row(key.METADATA, metadata.metadata, client, describe, _names, shown=_topics_shown),
-        Row(key.PRODUCE, produce.handle, client, write, _partitions, encode_produced, produce.lane),
-        Row(key.FETCH, fetch.handle, client, read, _partitions, encode_fetched, fetch.lane),
+        Row(
+            key.PRODUCE,
+            produce.handle,
+            client,
+            write,
+            _partitions,
+            encode_produced,
+            produce.fast_path,
+        ),
+        Row(key.FETCH, fetch.handle, client, read, _partitions, encode_fetched, fetch.fast_path),
         Row(key.LIST_OFFSETS, offsets.find, client, describe, _partitions),
         Row(key.OFFSET_FOR_LEADER_EPOCH, offsets.epoch_ends, client, describe, _partitions),
         Row(key.COUNT_MARKERS, markers, client, describe, _partitions),
@@ -136,7 +144,14 @@ def make_table(
         Row(key.ALTER_TOPICS, topics.alter, client, manage, _topics),
         Row(key.DELETE_TOPICS, topics.delete, client, manage, _names),
         Row(key.DESCRIBE_TOPICS, topics.describe, client, describe, _names),
-        _lazy(key.GROUP_HEARTBEAT, groups.heartbeat, client, read, _subscription, lane=groups.lane),
+        _lazy(
+            key.GROUP_HEARTBEAT,
+            groups.heartbeat,
+            client,
+            read,
+            _subscription,
+            fast_path=groups.fast_path,
+        ),
         Row(key.COMMIT_OFFSETS, groups.commit, client, read, _group),
         Row(key.DESCRIBE_GROUPS, groups.describe, client, describe, _groups, shown=_groups_shown),
         Row(key.ALTER_GROUP, groups.alter, client, manage, _group),

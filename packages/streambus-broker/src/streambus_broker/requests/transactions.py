@@ -33,7 +33,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from streambus_broker.coordinators.add_partitions import Enlisting
+    from streambus_broker.coordinators.add_partitions import AddPartitionsManager
     from streambus_broker.coordinators.service import Coordinators
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
@@ -45,13 +45,15 @@ class TransactionsApi:
     Args:
         node: This broker.
         coordinators: Those of this broker.
-        enlisting: Announces transactions to them.
+        add_partitions: Announces transactions to them.
     """
 
-    def __init__(self, node: Node, coordinators: Coordinators, enlisting: Enlisting) -> None:
+    def __init__(
+        self, node: Node, coordinators: Coordinators, add_partitions: AddPartitionsManager
+    ) -> None:
         self._node = node
         self._coordinators = coordinators
-        self._enlisting = enlisting
+        self._add_partitions = add_partitions
 
     async def end(self, call: Call, request: EndTransactionRequest) -> EndTransactionResponse:
         """A producer commits its transaction, or aborts it."""
@@ -105,7 +107,9 @@ class TransactionsApi:
         if len(numbers) > 1:
             detail = "the transactions have different coordinators"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-        answers = await self._enlisting.decide(numbers.pop(), request.partitions, request.broker_id)
+        answers = await self._add_partitions.decide(
+            numbers.pop(), request.partitions, request.broker_id
+        )
         return EnlistResponse(tuple(answers))
 
     async def check(

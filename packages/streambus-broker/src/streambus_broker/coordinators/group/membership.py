@@ -44,7 +44,7 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Mapping, Sequence
 
-    from streambus_broker.coordinators.group.sessions import Attendance
+    from streambus_broker.coordinators.group.sessions import GroupSessions
     from streambus_broker.coordinators.shard import Group
 
 KINDS = ("consumer",)
@@ -57,7 +57,7 @@ NAME_CHARACTERS_MAX = 249
 
 
 def heartbeat(
-    group: Group, attendance: Attendance, beat: GroupHeartbeatRequest, host: str
+    group: Group, sessions: GroupSessions, beat: GroupHeartbeatRequest, host: str
 ) -> list[Entry]:
     """Handle a heartbeat: a member joins, changes its topics, returns partitions, or leaves.
 
@@ -67,7 +67,7 @@ def heartbeat(
     """
     known = group.members.get(beat.member_id)
     if known is None and not beat.joining:
-        _refuse_twin(group, attendance, beat)
+        _refuse_twin(group, sessions, beat)
         raise unknown_member(group.name, beat.member_id)
     if beat.leaving:
         return [] if known is None else leave(group, [beat.member_id])
@@ -76,7 +76,7 @@ def heartbeat(
     value = group.value or GroupValue(beat.kind, 0, LIVING)
     epoch = value.epoch
     if known is None:
-        twin = _refuse_twin(group, attendance, beat)
+        twin = _refuse_twin(group, sessions, beat)
         if twin is not None:  # a named member is back: it regains its partitions at once
             entries.append(Entry(Key(Kind.MEMBER, group.name, twin), None))
             for partition_id in group.owned.get(twin, ()):
@@ -114,27 +114,27 @@ def emptied(group: Group, now_ms: int) -> list[Entry]:
     return [Entry(group_key(group.name), group.value._replace(emptied_ms=now_ms))]
 
 
-def dead(group: Group, attendance: Attendance, now_s: float) -> list[str]:
+def dead(group: Group, sessions: GroupSessions, now_s: float) -> list[str]:
     """The members that were silent for too long."""
     return [
         member_id
         for member_id, member in group.members.items()
-        if member_id in attendance.present
-        and attendance.present[member_id].dies_at(named=member.name is not None) <= now_s
+        if member_id in sessions.present
+        and sessions.present[member_id].dies_at(named=member.name is not None) <= now_s
     ]
 
 
-def _refuse_twin(group: Group, attendance: Attendance, beat: GroupHeartbeatRequest) -> str | None:
+def _refuse_twin(group: Group, sessions: GroupSessions, beat: GroupHeartbeatRequest) -> str | None:
     """Find another member of the same name; refuse if it lives."""
     if beat.member_name is None:
         return None
     for member_id, member in group.members.items():
         if member.name != beat.member_name or member_id == beat.member_id:
             continue
-        presence = attendance.present.get(member_id)
-        if beat.joining and presence is not None and presence.broken_s is not None:
+        session = sessions.present.get(member_id)
+        if beat.joining and session is not None and session.broken_s is not None:
             return member_id
-        if presence is None or not presence.greeted:
+        if session is None or not session.greeted:
             raise RefusedError(
                 ErrorCode.OFFSET_NOT_AVAILABLE,
                 f"whether member {beat.member_name!r} of group {group.name!r} lives is not known"
@@ -232,7 +232,7 @@ class Placement(NamedTuple):
 
     Attributes:
         entries: The changes, to be stored.
-        asked_back: The revocation deadlines, for `Attendance.follow` once the entries are stored.
+        asked_back: The revocation deadlines, for `GroupSessions.follow` once the entries are stored.
         concerned: The members whose assignment has changed.
     """
 
@@ -243,7 +243,7 @@ class Placement(NamedTuple):
 
 def place(
     group: Group,
-    attendance: Attendance,
+    sessions: GroupSessions,
     catalogue: Catalogue,
     now_s: float,
     unstable: Container[int] = (),
@@ -256,7 +256,7 @@ def place(
     An ``unstable`` partition gets no new owner: a Kafka client's open transaction holds an offset
     for it, and the owner would read those records again (KIP-447).
     """
-    readers = _readers(group, attendance, catalogue)
+    readers = _readers(group, sessions, catalogue)
     topics = {topic for reader in readers.values() for topic in reader.topics}
     partitions = [each for topic in sorted(topics) for each in catalogue.topics[topic]]
     owners = {
@@ -264,7 +264,7 @@ def place(
         for partition_id, claim in group.claims.items()
         if claim.owner in readers
     }
-    if attendance.by_range:
+    if sessions.by_range:
         target = assign_ranges(readers, partitions)
     else:
         target = assign(readers, partitions, owners)
@@ -272,7 +272,7 @@ def place(
     entries = [Entry(Key(Kind.CLAIM, group.name, part), None) for part in gone]
     value = group.value or GroupValue(KINDS[0], 0, LIVING)
     new_from = value.new_from or catalogue.next_partition_id
-    kept, asked = _keep_or_ask(group, attendance, owners, target, now_s)
+    kept, asked = _keep_or_ask(group, sessions, owners, target, now_s)
     target = {part: taker for part, taker in target.items() if part not in unstable}
     epoch = value.epoch
     for placed in partitions:
@@ -291,7 +291,7 @@ def place(
         if part not in kept and part not in target and part not in gone:  # nobody wants it
             free = group.claims[part]._replace(owner=NOBODY)
             entries.append(Entry(Key(Kind.CLAIM, group.name, part), free))
-    asked_now = asked.keys() - attendance.asked_back.keys()
+    asked_now = asked.keys() - sessions.asked_back.keys()
     concerned = {group.claims[group.by_epoch[epoch]].owner for epoch in asked_now}
     for entry in entries:
         if isinstance(entry.key.part, int):
@@ -306,7 +306,7 @@ def place(
 
 def _keep_or_ask(
     group: Group,
-    attendance: Attendance,
+    sessions: GroupSessions,
     owners: Mapping[int, str],
     target: Mapping[int, str],
     now_s: float,
@@ -316,9 +316,9 @@ def _keep_or_ask(
     asked: dict[int, float] = {}
     for part, owner in owners.items():
         epoch = group.claims[part].epoch
-        until = attendance.asked_back.get(epoch)
+        until = sessions.asked_back.get(epoch)
         if until is None and target.get(part) != owner:
-            until = now_s + attendance.present[owner].patience.return_s
+            until = now_s + sessions.present[owner].timeouts.return_s
         if until is None or until > now_s:
             kept.add(part)
             if until is not None:
@@ -326,7 +326,7 @@ def _keep_or_ask(
     return kept, asked
 
 
-def _readers(group: Group, attendance: Attendance, catalogue: Catalogue) -> dict[str, Reader]:
+def _readers(group: Group, sessions: GroupSessions, catalogue: Catalogue) -> dict[str, Reader]:
     matches: dict[tuple[str, ...], frozenset[str]] = {}
     readers = {}
     for member_id, member in group.members.items():
@@ -334,8 +334,8 @@ def _readers(group: Group, attendance: Attendance, catalogue: Catalogue) -> dict
         if topics is None:
             named = [topic for wanted in member.topics for topic in catalogue.matching(wanted)]
             topics = matches[member.topics] = frozenset(named)
-        presence = attendance.present.get(member_id)
-        readers[member_id] = Reader(topics, member.rack, presence is None or presence.takes_more)
+        session = sessions.present.get(member_id)
+        readers[member_id] = Reader(topics, member.rack, session is None or session.takes_more)
     return readers
 
 
@@ -366,7 +366,7 @@ NO_NEWS = News()
 
 def news(
     group: Group,
-    attendance: Attendance,
+    sessions: GroupSessions,
     member_id: str,
     held: Iterable[int],
     returning: Iterable[int],
@@ -382,7 +382,7 @@ def news(
             others.discard(claim.epoch)
         if claim.epoch in gives:
             continue
-        if claim.epoch in attendance.asked_back:
+        if claim.epoch in sessions.asked_back:
             asked_back.append(claim.epoch)
         elif claim.epoch not in reads:
             gained.append(_told(claim))

@@ -190,7 +190,7 @@ def in_transaction(group: Group | None, name: str, entries: Sequence[Entry]) -> 
     return [*entries, Entry(key, value._replace(transactional=True))]
 
 
-def keep_round(
+def keep_generation(
     group: Group | None, name: str, kind: str, last: ClassicValue | None, now_ms: int
 ) -> list[Entry]:
     """Store the generation of a classic group (client-side assignment); None if it is empty.

@@ -35,7 +35,7 @@ def shared_end(now_s: float, at_s: float) -> float:
     return at_s // step_s * step_s
 
 
-class Line:
+class PendingHeartbeat:
     """One member's connection, and the heartbeat that waits on it.
 
     Attributes:
@@ -87,9 +87,9 @@ class Line:
     def judged(self, call: Call, moves: int) -> None:
         """Remember that the rules have let a heartbeat pass, and that it has changed nothing."""
         connection = call.connection
-        if call.meter is None and connection.server.lane_generation >= 0:
+        if call.meter is None and connection.server.fast_path_generation >= 0:
             self.steady_at, self.principal = moves, connection.principal
-            self.generation, self.version = connection.server.lane_generation, call.version
+            self.generation, self.version = connection.server.fast_path_generation, call.version
 
     def is_judged(self, connection: Connection, version: int, moves: int) -> bool:
         """Whether that verdict still holds, and the member has its last answer."""
@@ -98,7 +98,7 @@ class Line:
             and self.connection is connection
             and self.version == version
             and self.waiting is None
-            and self.generation == connection.server.lane_generation
+            and self.generation == connection.server.fast_path_generation
             and self.principal is connection.principal
         )
 
@@ -111,7 +111,7 @@ class Line:
         return Later(Call(self.connection, _HEARTBEAT, self.version, waiting, b"", encode_plainly))
 
 
-class Lines:
+class PendingHeartbeats:
     """The lines of one coordinator's members.
 
     Args:
@@ -124,82 +124,89 @@ class Lines:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        over: Callable[[Line, Later], None],
+        over: Callable[[PendingHeartbeat, Later], None],
         ready_answer: Callable[[tuple[str, ...]], GroupHeartbeatResponse | None],
     ) -> None:
         self._loop = loop
         self._over = over
         self._ready_answer = ready_answer
-        self._by_group: dict[str, dict[str, Line]] = {}
-        self._by_connection: dict[Connection, dict[Line, None]] = {}
-        self._ending: dict[float, tuple[dict[Line, None], asyncio.TimerHandle]] = {}
+        self._by_group: dict[str, dict[str, PendingHeartbeat]] = {}
+        self._by_connection: dict[Connection, dict[PendingHeartbeat, None]] = {}
+        self._ending: dict[float, tuple[dict[PendingHeartbeat, None], asyncio.TimerHandle]] = {}
 
-    def find(self, group: str, member_id: str) -> Line | None:
+    def find(self, group: str, member_id: str) -> PendingHeartbeat | None:
         """A member's line; None while it has no connection."""
         lines = self._by_group.get(group)
         return None if lines is None else lines.get(member_id)
 
-    def heard(self, group: str, beat: GroupHeartbeatRequest, connection: Connection) -> Line:
+    def heard(
+        self, group: str, beat: GroupHeartbeatRequest, connection: Connection
+    ) -> PendingHeartbeat:
         """Note a heartbeat, and drop the member's earlier heartbeat if that still waits."""
-        line = self.find(group, beat.member_id)
-        if line is not None and line.connection is connection:
-            self._drop(line)
+        pending = self.find(group, beat.member_id)
+        if pending is not None and pending.connection is connection:
+            self._drop(pending)
         else:
-            if line is not None:
-                self.forget(line)
-            line = Line(group, beat.member_id, connection)
-            self._by_group.setdefault(group, {})[beat.member_id] = line
-            self._by_connection.setdefault(connection, {})[line] = None
-        line.held, line.returning, line.topics = beat.held, beat.returning, beat.topics
-        line.steady_at = -1
-        return line
+            if pending is not None:
+                self.forget(pending)
+            pending = PendingHeartbeat(group, beat.member_id, connection)
+            self._by_group.setdefault(group, {})[beat.member_id] = pending
+            self._by_connection.setdefault(connection, {})[pending] = None
+        pending.held, pending.returning, pending.topics = beat.held, beat.returning, beat.topics
+        pending.steady_at = -1
+        return pending
 
-    def hold(self, line: Line, waiting: Later | int, now_s: float, wait_s: float) -> None:
+    def hold(
+        self, pending: PendingHeartbeat, waiting: Later | int, now_s: float, wait_s: float
+    ) -> None:
         """Let a heartbeat wait, until `take` or for ``wait_s`` at most."""
         ends_s = shared_end(now_s, now_s + wait_s)
         ending = self._ending.get(ends_s)
         if ending is None:
             ending = self._ending[ends_s] = {}, self._loop.call_at(ends_s, self._end, ends_s)
-        ending[0][line] = None
-        line.waiting, line.ends_s = waiting, ends_s
+        ending[0][pending] = None
+        pending.waiting, pending.ends_s = waiting, ends_s
 
-    def take(self, line: Line) -> Later | None:
+    def take(self, pending: PendingHeartbeat) -> Later | None:
         """End a heartbeat's wait, and give its answer to the caller; None if none waits."""
-        later = line.take()
+        later = pending.take()
         if later is not None:
-            lines, timer = self._ending[line.ends_s]
-            del lines[line]
+            lines, timer = self._ending[pending.ends_s]
+            del lines[pending]
             if not lines:
                 timer.cancel()
-                del self._ending[line.ends_s]
+                del self._ending[pending.ends_s]
         return later
 
-    def forget(self, line: Line) -> None:
+    def forget(self, pending: PendingHeartbeat) -> None:
         """A member has left, or has another connection."""
-        self._drop(line)
-        of_group, of_connection = self._by_group[line.group], self._by_connection[line.connection]
-        del of_group[line.member_id], of_connection[line]
+        self._drop(pending)
+        of_group, of_connection = (
+            self._by_group[pending.group],
+            self._by_connection[pending.connection],
+        )
+        del of_group[pending.member_id], of_connection[pending]
         if not of_group:
-            del self._by_group[line.group]
+            del self._by_group[pending.group]
         if not of_connection:
-            del self._by_connection[line.connection]
+            del self._by_connection[pending.connection]
 
-    def closed(self, connection: Connection) -> list[Line]:
+    def closed(self, connection: Connection) -> list[PendingHeartbeat]:
         """Forget the lines of a connection that has ended, and return them."""
         lines = list(self._by_connection.get(connection, ()))
-        for line in lines:
-            self.forget(line)
+        for pending in lines:
+            self.forget(pending)
         return lines
 
     def refuse_all(self, code: ErrorCode, detail: str) -> None:
         """Refuse every waiting heartbeat."""
-        for line in [line for lines, _ in self._ending.values() for line in lines]:
-            later = self.take(line)
+        for pending in [pending for lines, _ in self._ending.values() for pending in lines]:
+            later = self.take(pending)
             if later is not None:
                 later.refuse(code, detail)
 
-    def _drop(self, line: Line) -> None:
-        later = self.take(line)
+    def _drop(self, pending: PendingHeartbeat) -> None:
+        later = self.take(pending)
         if later is not None:
             later.drop()
 
@@ -209,11 +216,11 @@ class Lines:
         for (version, topics), alike in groupby(lines, _ANSWERED_BY):
             answer = self._ready_answer(topics)
             body = None if answer is None else encode_message(answer, version)
-            for line in alike:
-                waiting, connection = line.waiting, line.connection
+            for pending in alike:
+                waiting, connection = pending.waiting, pending.connection
                 if body is not None and isinstance(waiting, int):
-                    line.waiting = None
+                    pending.waiting = None
                     connection.answer_later(response_frame(_HEARTBEAT, version, waiting, body))
-                elif (later := line.take()) is not None:
-                    self._over(line, later)
+                elif (later := pending.take()) is not None:
+                    self._over(pending, later)
             connection.server.flush_soon()

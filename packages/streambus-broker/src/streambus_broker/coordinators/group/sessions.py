@@ -28,7 +28,7 @@ _BUSY_RANGES_MAX = 256
 """How many entries of a heartbeat's ``busy_at`` are kept."""
 
 
-class Patience(NamedTuple):
+class MemberTimeouts(NamedTuple):
     """A member's timeouts.
 
     Attributes:
@@ -42,11 +42,11 @@ class Patience(NamedTuple):
     return_s: float = RETURN_S
 
 
-PATIENCE = Patience()
+DEFAULT_TIMEOUTS = MemberTimeouts()
 """The timeouts of every member that names none."""
 
 
-class Presence:
+class MemberSession:
     """A coordinator's in-memory state of one member.
 
     Attributes:
@@ -57,7 +57,7 @@ class Presence:
         takes_more: Whether it may be given partitions.
         busy_ms: How long its program has been at one record.
         busy_at: The records that its program is working on.
-        patience: Its timeouts.
+        timeouts: Its timeouts.
     """
 
     __slots__ = (
@@ -66,9 +66,9 @@ class Presence:
         "busy_ms",
         "greeted",
         "heard_s",
-        "patience",
         "sequence",
         "takes_more",
+        "timeouts",
     )
 
     def __init__(self, now_s: float) -> None:
@@ -79,7 +79,7 @@ class Presence:
         self.takes_more = True
         self.busy_ms = 0
         self.busy_at: tuple[BusyRange, ...] = ()
-        self.patience = PATIENCE
+        self.timeouts = DEFAULT_TIMEOUTS
 
     def heard(
         self, sequence: int, busy_ms: int, busy_at: tuple[BusyRange, ...], now_s: float
@@ -90,13 +90,13 @@ class Presence:
 
     def dies_at(self, *, named: bool) -> float:
         """When the member expires if it stays silent. A named member gets its full session."""
-        dies_s = self.heard_s + self.patience.session_s
+        dies_s = self.heard_s + self.timeouts.session_s
         if self.broken_s is None or named:
             return dies_s
-        return min(dies_s, self.broken_s + self.patience.broken_s)
+        return min(dies_s, self.broken_s + self.timeouts.broken_s)
 
 
-class Attendance:
+class GroupSessions:
     """A coordinator's in-memory state of one group.
 
     Attributes:
@@ -110,7 +110,7 @@ class Attendance:
     __slots__ = ("asked_back", "by_range", "present", "rests_until_s", "settled")
 
     def __init__(self) -> None:
-        self.present: dict[str, Presence] = {}
+        self.present: dict[str, MemberSession] = {}
         self.asked_back: dict[int, float] = {}
         self.settled = False
         self.rests_until_s = -math.inf
@@ -120,31 +120,31 @@ class Attendance:
         """Start the session of each member known only from the log; drop members that left."""
         for member_id in group.members:
             if member_id not in self.present:
-                self.present[member_id] = Presence(now_s)
+                self.present[member_id] = MemberSession(now_s)
         for member_id in [each for each in self.present if each not in group.members]:
             del self.present[member_id]
 
     def is_overtaken(self, beat: GroupHeartbeatRequest) -> bool:
         """Whether a later heartbeat of this member was here first."""
-        presence = self.present.get(beat.member_id)
-        return presence is not None and beat.sequence < presence.sequence
+        session = self.present.get(beat.member_id)
+        return session is not None and beat.sequence < session.sequence
 
     def heard(self, beat: GroupHeartbeatRequest, now_s: float) -> None:
         """Record an accepted heartbeat."""
-        presence = self.present.get(beat.member_id)
-        if presence is None:
-            presence = self.present[beat.member_id] = Presence(now_s)
-        presence.heard(beat.sequence, beat.busy_ms, beat.busy_at[:_BUSY_RANGES_MAX], now_s)
-        if presence.takes_more != beat.takes_more:
-            presence.takes_more = beat.takes_more
+        session = self.present.get(beat.member_id)
+        if session is None:
+            session = self.present[beat.member_id] = MemberSession(now_s)
+        session.heard(beat.sequence, beat.busy_ms, beat.busy_at[:_BUSY_RANGES_MAX], now_s)
+        if session.takes_more != beat.takes_more:
+            session.takes_more = beat.takes_more
             self.settled = False
 
     def forgive(self, seconds: float) -> None:
         """Extend all sessions by the time for which this broker was paused."""
-        for presence in self.present.values():
-            presence.heard_s += seconds
-            if presence.broken_s is not None:
-                presence.broken_s += seconds
+        for session in self.present.values():
+            session.heard_s += seconds
+            if session.broken_s is not None:
+                session.broken_s += seconds
 
     def follow(self, asked_back: dict[int, float], group: Group, now_s: float) -> None:
         """Record that the decision of `place` has been stored."""
@@ -155,8 +155,8 @@ class Attendance:
     def next_due(self, group: Group) -> float:
         """The next deadline: a member expires, a revocation times out, or `place` is due."""
         times = [
-            presence.dies_at(named=group.members[member_id].name is not None)
-            for member_id, presence in self.present.items()
+            session.dies_at(named=group.members[member_id].name is not None)
+            for member_id, session in self.present.items()
             if member_id in group.members
         ]
         if not self.settled:

@@ -1,7 +1,7 @@
 """Groups whose coordinator assigns the partitions (KIP-848): `group.protocol=consumer`.
 
 StreamBus's own groups work like this. So members of KIP-848 are ordinary members of them, beside
-clients of the other kind. Only the messages differ: see `holdings`.
+clients of the other kind. Only the messages differ: see `assignments`.
 
 While a group has members of the older protocol, the newer ones are told to wait. So a rolling
 restart changes a group over: the last of the old members hands it to the new ones.
@@ -30,7 +30,7 @@ from streambus_protocol.kafka.messages import consumer_group_describe, consumer_
 
 if TYPE_CHECKING:
     from streambus_broker.coordinators.shard import Group
-    from streambus_broker.kafka.group.member_assignment import Holding, Partition
+    from streambus_broker.kafka.group.member_assignment import MemberAssignment, Partition
     from streambus_broker.kafka.group.service import KafkaGroup
     from streambus_broker.partitions.node import Node
 
@@ -79,17 +79,17 @@ class ConsumerHeartbeat(GroupRequest):
             return consumer_group_heartbeat.ConsumerGroupHeartbeatResponse(
                 member_id=member_id, member_epoch=epoch
             )
-        holding = self.groups.holding(group, member_id)
-        was_partial, holding.is_partial = holding.is_partial, False
+        assignment = self.groups.assignment(group, member_id)
+        was_partial, assignment.is_partial = assignment.is_partial, False
         if was_partial and epoch > _JOINS and request.rebalance_timeout_ms < 0:
             # Clients omit unchanged fields, and send all of them again after this error.
-            self.groups.give_time(group, member_id, holding.rebalance_s)
+            self.groups.give_time(group, member_id, assignment.rebalance_s)
             return self.failed(KafkaErrorCode.NOT_COORDINATOR)
         if epoch == _JOINS:
-            holding.begin()
-        self._note(holding)
+            assignment.begin()
+        self._note(assignment)
         try:
-            topics = self._wanted(holding, call)
+            topics = self._wanted(assignment, call)
         except PatternError as error:
             code = KafkaErrorCode.INVALID_REGULAR_EXPRESSION
             return self.failed(code)._replace(error_message=str(error))
@@ -105,42 +105,42 @@ class ConsumerHeartbeat(GroupRequest):
             call,
             GroupHeartbeatRequest(
                 request.group_id, "consumer", member_id, int(self.groups.now_s * 1e6),
-                epoch == _JOINS, epoch == _LEAVES, holding.name, call.client_id, holding.rack,
-                topics, *holding.epochs(owned), takes_more=True, busy_ms=0, wait_max_ms=0,
+                epoch == _JOINS, epoch == _LEAVES, assignment.name, call.client_id, assignment.rack,
+                topics, *assignment.epochs(owned), takes_more=True, busy_ms=0, wait_max_ms=0,
             ),
         )  # fmt: skip
-        self.groups.give_time(group, member_id, holding.rebalance_s)
+        self.groups.give_time(group, member_id, assignment.rebalance_s)
         return None
 
-    def _note(self, holding: Holding) -> None:
+    def _note(self, assignment: MemberAssignment) -> None:
         """Store the request's fields; None means that a field has not changed."""
         request = self.request
         if request.rebalance_timeout_ms >= 0:
-            holding.rebalance_s = request.rebalance_timeout_ms / 1000
+            assignment.rebalance_s = request.rebalance_timeout_ms / 1000
         if request.instance_id is not None:
-            holding.name = request.instance_id
+            assignment.name = request.instance_id
         if request.rack_id is not None:
-            holding.rack = request.rack_id or None
+            assignment.rack = request.rack_id or None
         if request.subscribed_topic_names is not None:
-            holding.topics = request.subscribed_topic_names
+            assignment.topics = request.subscribed_topic_names
         if request.subscribed_topic_regex is not None:
-            holding.pattern = request.subscribed_topic_regex
+            assignment.pattern = request.subscribed_topic_regex
 
-    def _wanted(self, holding: Holding, call: Any) -> tuple[str, ...]:
+    def _wanted(self, assignment: MemberAssignment, call: Any) -> tuple[str, ...]:
         """The names of the topics that a member reads now.
 
         Raises:
             PatternError: Its regular expression is invalid.
         """
-        if not holding.pattern:
-            return holding.topics or (_NOTHING,)
+        if not assignment.pattern:
+            return assignment.topics or (_NOTHING,)
         state, caller = self.node.state, call.connection.principal
         matching = (
             name
-            for name in self.groups.matching(holding.pattern)
+            for name in self.groups.matching(assignment.pattern)
             if is_allowed(state, caller, "read", "topic", name)
         )
-        return tuple(dict.fromkeys((*holding.topics, *matching))) or (_NOTHING,)
+        return tuple(dict.fromkeys((*assignment.topics, *matching))) or (_NOTHING,)
 
     def answer(self, found: Any, throttle_ms: int) -> Any:
         """Say which partitions the member may read."""
@@ -159,8 +159,8 @@ class ConsumerHeartbeat(GroupRequest):
         wants_all = epoch == _JOINS or (
             request.topic_partitions is not None and request.rebalance_timeout_ms >= 0
         )
-        holding = self.groups.holding(group, self._member_id)
-        partitions = holding.learn(found, wants_all=wants_all)
+        assignment = self.groups.assignment(group, self._member_id)
+        partitions = assignment.learn(found, wants_all=wants_all)
         return response._replace(
             member_epoch=epoch_of(known),
             heartbeat_interval_ms=INTERVAL_MS,
@@ -225,10 +225,10 @@ class DescribeConsumerGroups(GroupRequest):
             detail = f"group {name!r} reads a topic that you may not see"
             return kind(KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED, detail, name)
         epoch = epoch_of(known)
-        attendance = group.coordinator.attendance(name)
-        state = "Reconciling" if attendance.asked_back else State.STABLE
+        sessions = group.coordinator.sessions(name)
+        state = "Reconciling" if sessions.asked_back else State.STABLE
         return kind(
-            0, None, name, state, epoch, epoch, _RANGE if attendance.by_range else _UNIFORM,
+            0, None, name, state, epoch, epoch, _RANGE if sessions.by_range else _UNIFORM,
             tuple(self._member(known, member_id, epoch) for member_id in known.members),
         )  # fmt: skip
 

@@ -31,7 +31,7 @@ class Epochs(NamedTuple):
     returned: tuple[int, ...]
 
 
-class Holding:
+class MemberAssignment:
     """One member.
 
     Attributes:

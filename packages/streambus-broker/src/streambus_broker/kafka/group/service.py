@@ -11,11 +11,11 @@ from weakref import WeakKeyDictionary
 
 from streambus_broker.controller.commands import TakeProducerIds
 from streambus_broker.coordinators.group.membership import check_name
-from streambus_broker.coordinators.group.offsets import keep_round
-from streambus_broker.coordinators.group.sessions import Patience
+from streambus_broker.coordinators.group.offsets import keep_generation
+from streambus_broker.coordinators.group.sessions import MemberTimeouts
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic import ClassicGroup
-from streambus_broker.kafka.group.member_assignment import Holding
+from streambus_broker.kafka.group.member_assignment import MemberAssignment
 from streambus_broker.kafka.offsets_topic import other_name
 from streambus_broker.kafka.patterns import Pattern
 from streambus_broker.requests.producer_ids import ProducerIds
@@ -83,10 +83,10 @@ class KafkaGroups:
         self._node = node
         self._known: WeakKeyDictionary[Coordinator, dict[str, ClassicGroup]] = WeakKeyDictionary()
         self._timers: dict[tuple[Coordinator, str], asyncio.TimerHandle] = {}
-        self._answers: list[Callable[[str | None], None]] = []
-        self._holdings: WeakKeyDictionary[Coordinator, dict[tuple[str, str], Holding]] = (
-            WeakKeyDictionary()
-        )
+        self._responses: list[Callable[[str | None], None]] = []
+        self._assignments: WeakKeyDictionary[
+            Coordinator, dict[tuple[str, str], MemberAssignment]
+        ] = WeakKeyDictionary()
         self._kept: WeakKeyDictionary[Coordinator, int] = WeakKeyDictionary()  # by the last drop
         self._patterns: dict[str, tuple[Catalogue, list[str]]] = {}
         coordinators.on_read = self._meet
@@ -131,20 +131,20 @@ class KafkaGroups:
     def all(self) -> Iterator[tuple[str, ClassicGroup]]:
         """Every group that has members."""
         for coordinator, groups in list(self._known.items()):
-            if coordinator.in_office:
+            if coordinator.is_leader:
                 yield from list(groups.items())
 
     def answer_later(self, answer: Callable[[str | None], None]) -> None:
         """Call back once the next change is stored: with None, or with why that is unknown."""
-        self._answers.append(answer)
+        self._responses.append(answer)
 
     def changed(self, group: KafkaGroup) -> None:
         """Store a changed group, and keep it as long as it has members."""
         coordinator, name, classic = group
         known = self._known.setdefault(coordinator, {})
-        answers, self._answers = self._answers, []
+        answers, self._responses = self._responses, []
         try:
-            self._store_round(group)
+            self._store_generation(group)
         except RefusedError as error:  # tried again by the next look
             for answer in answers:
                 answer(error.detail)
@@ -167,23 +167,25 @@ class KafkaGroups:
 
     # --- members of KIP-848 --------------------------------------------------------------------
 
-    def holding(self, group: KafkaGroup, member_id: str) -> Holding:
+    def assignment(self, group: KafkaGroup, member_id: str) -> MemberAssignment:
         """A member's claims; after a change of coordinator, those that the log gives it."""
-        known = self._holdings.setdefault(group.coordinator, {})
-        holding = known.get((group.name, member_id))
-        if holding is None:
+        known = self._assignments.setdefault(group.coordinator, {})
+        assignment = known.get((group.name, member_id))
+        if assignment is None:
             self._drop_departed(group.coordinator)
-            holding = known[group.name, member_id] = Holding()
+            assignment = known[group.name, member_id] = MemberAssignment()
             entries = group.coordinator.shard.groups.get(group.name)
             if entries is not None and member_id in entries.members:
-                holding.name, _, _, holding.rack, holding.topics = entries.members[member_id]
+                assignment.name, _, _, assignment.rack, assignment.topics = entries.members[
+                    member_id
+                ]
                 claims = (entries.claims[each] for each in entries.owned.get(member_id, ()))
-                holding.inherit({each.epoch: (each.topic, each.partition) for each in claims})
-        return holding
+                assignment.inherit({each.epoch: (each.topic, each.partition) for each in claims})
+        return assignment
 
     def _drop_departed(self, coordinator: Coordinator) -> None:
         """Forget expelled and refused members, each time the holdings have doubled."""
-        known, groups = self._holdings[coordinator], coordinator.shard.groups
+        known, groups = self._assignments[coordinator], coordinator.shard.groups
         if len(known) > 2 * self._kept.get(coordinator, 0):
             for name, member_id in list(known):
                 if name not in groups or member_id not in groups[name].members:
@@ -192,25 +194,25 @@ class KafkaGroups:
 
     def give_time(self, group: KafkaGroup, member_id: str, rebalance_s: float) -> None:
         """Give a Kafka member the timeouts that its program expects."""
-        presence = group.coordinator.attendance(group.name).present.get(member_id)
-        if presence is not None:
-            presence.patience = Patience(SESSION_S, BROKEN_S, rebalance_s)
+        session = group.coordinator.sessions(group.name).present.get(member_id)
+        if session is not None:
+            session.timeouts = MemberTimeouts(SESSION_S, BROKEN_S, rebalance_s)
 
     def deal_by(self, group: KafkaGroup, *, by_range: bool) -> None:
         """Choose a group's assignor; the last member to ask decides."""
-        attendance = group.coordinator.attendance(group.name)
-        if attendance.by_range is not by_range:
-            attendance.by_range, attendance.settled = by_range, False
+        sessions = group.coordinator.sessions(group.name)
+        if sessions.by_range is not by_range:
+            sessions.by_range, sessions.settled = by_range, False
 
     def forget(self, group: KafkaGroup, member_id: str) -> None:
         """A member has left."""
-        self._holdings.setdefault(group.coordinator, {}).pop((group.name, member_id), None)
+        self._assignments.setdefault(group.coordinator, {}).pop((group.name, member_id), None)
 
     def expect_back(self, group: KafkaGroup, member_id: str) -> None:
         """A member with a fixed name ends, and will come back under another id (KIP-345)."""
-        presence = group.coordinator.attendance(group.name).present.get(member_id)
-        if presence is not None:
-            presence.broken_s = self.now_s
+        session = group.coordinator.sessions(group.name).present.get(member_id)
+        if session is not None:
+            session.broken_s = self.now_s
         self.forget(group, member_id)
 
     def matching(self, pattern: str) -> list[str]:
@@ -233,14 +235,14 @@ class KafkaGroups:
 
     def _look(self, group: KafkaGroup) -> None:
         self._timers.pop((group.coordinator, group.name), None)
-        if not group.coordinator.in_office or self._node.closing:
+        if not group.coordinator.is_leader or self._node.closing:
             group.classic.end()
             self._known.pop(group.coordinator, None)
             return
         group.classic.tick(self.now_s)
         self.changed(group)
 
-    def _store_round(self, group: KafkaGroup) -> None:
+    def _store_generation(self, group: KafkaGroup) -> None:
         """Store the group's current generation, if it has changed.
 
         Raises:
@@ -250,7 +252,7 @@ class KafkaGroups:
         if not classic.has_news:
             return
         known, now_ms = coordinator.shard.groups.get(name), self._node.own_time_ms()
-        coordinator.store(keep_round(known, name, classic.kind, classic.last_round(), now_ms))
+        coordinator.store(keep_generation(known, name, classic.kind, classic.last_round(), now_ms))
         classic.has_news = False
 
     def commit(
