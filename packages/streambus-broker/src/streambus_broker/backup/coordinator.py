@@ -62,7 +62,7 @@ _EXACT_S = 3.0
 _STORE_S = 60.0
 _FULL = 0
 """The token that asks for all partitions."""
-_VERIFY = "`streambus backup verify` names all that is damaged"
+_VERIFY = "`streambus backup verify` lists all damaged objects"
 _SAMPLE = 2
 """How many of the newest objects are read back in each round."""
 
@@ -301,8 +301,8 @@ class BackupCoordinator:
         except DamagedObjectError as error:
             self._forget()
             backup = self._node.state.backup
-            self._problem = f"{error}; `streambus backup start` another one, at another place"
-            raise BackupError(backup.url if backup else "", str(error), "begin another") from error
+            self._problem = f"{error}; run `streambus backup start` with a new URL"
+            raise BackupError(backup.url if backup else "", str(error), "start a new backup") from error
         except OSError as error:
             place = self._place
             self._forget()

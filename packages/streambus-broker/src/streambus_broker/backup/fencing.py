@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 _ID_BYTES = 8
 _CATCH_UP_S = 5.0
-_RESUMES = "the backup resumes by itself"
+_RESUMES = "the backup resumes automatically"
 
 
 class Writer:
@@ -58,9 +58,9 @@ class Writer:
         if not self._knows(ledger.writer):
             problem = (
                 "was continued by another copy of this cluster, as from a copied or older data"
-                " directory; this one saves nothing, and the newest moments there are the other's"
+                " directory; this cluster saves nothing, and the latest restore points are the copy's"
             )
-            remedy = "`streambus backup start` at another place, or `streambus backup stop`"
+            remedy = "run `streambus backup start` with a new URL, or `streambus backup stop`"
             raise BackupError(url, problem, remedy)
 
     def _knows(self, writer: bytes) -> bool:

@@ -113,21 +113,21 @@ def unseal(
         DamagedObjectError: A byte has changed, it is another object, or it needs another key.
     """
     if len(sealed) < HEAD_BYTES or sealed[:4] != _MAGIC:
-        raise DamagedObjectError(name, f"is damaged: {len(sealed)} bytes without the head")
+        raise DamagedObjectError(name, f"is damaged: {len(sealed)} bytes without a valid header")
     body = memoryview(sealed)[HEAD_BYTES:]
     kind, told = sealed[4:8], digest_of(sealed)
     if xxh3_128_digest(body) != told:
-        raise DamagedObjectError(name, "is damaged: its bytes are not those that were written")
+        raise DamagedObjectError(name, "is damaged: checksum mismatch")
     if digest and digest != told:
-        raise DamagedObjectError(name, "is damaged: another object has taken its place")
+        raise DamagedObjectError(name, "is damaged: it was replaced by another object")
     if kind == _PLAIN:
         if key is not None:  # else the store's owner could forge objects, and with them grants
             raise DamagedObjectError(name, "is not encrypted, although a key is given")
         return body
     if kind != _ENCRYPTED:
-        raise DamagedObjectError(name, "is damaged, or of a later release")
+        raise DamagedObjectError(name, "is damaged, or was written by a later release")
     if key is None:
-        raise DamagedObjectError(name, "is encrypted: name its key with --key or backup_key")
+        raise DamagedObjectError(name, "is encrypted: pass its key with --key or backup_key")
     from cryptography.exceptions import InvalidTag
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
@@ -295,7 +295,7 @@ def decode_volume(name: str, body: bytes | memoryview) -> list[tuple[Manifest, b
         rows = msgpack.unpackb(zlib.decompress(body), strict_map_key=False)
         return [(_manifest(name, row), digest) for digest, *row in rows]
     except (TypeError, ValueError, zlib.error, msgpack.UnpackException) as exc:
-        raise DamagedObjectError(name, f"is no volume: {exc}") from exc
+        raise DamagedObjectError(name, f"is not a valid volume: {exc}") from exc
 
 
 def decode_manifest(name: str, body: bytes | memoryview) -> Manifest:
@@ -307,7 +307,7 @@ def decode_manifest(name: str, body: bytes | memoryview) -> Manifest:
     try:
         return _manifest(name, msgpack.unpackb(zlib.decompress(body), strict_map_key=False))
     except (TypeError, ValueError, zlib.error, msgpack.UnpackException) as exc:
-        raise DamagedObjectError(name, f"is no manifest: {exc}") from exc
+        raise DamagedObjectError(name, f"is not a valid manifest: {exc}") from exc
 
 
 def _row(manifest: Manifest) -> list[Any]:
@@ -335,7 +335,7 @@ def _moment(time_ms: int, ends: dict[int, list[int]], state: bytes) -> RestorePo
 def _manifest(name: str, row: list[Any]) -> Manifest:
     version, *fields = row
     if version != FORMAT_VERSION:
-        raise DamagedObjectError(name, f"has format {version}: a later release reads it")
+        raise DamagedObjectError(name, f"has format {version}: reading it needs a later release")
     number, before, anew, objects, moments, standing, *writer = fields
     return Manifest(
         number,

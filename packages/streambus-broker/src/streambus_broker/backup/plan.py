@@ -149,11 +149,11 @@ class Planner:
         """The metadata at the moment."""
         found = self._last_ms >= 0 and (self._passed or self._at_ms in (NEWEST_MS, self._last_ms))
         if not found and self._first_ms < 0:
-            raise NoRestorePointError("it has no whole moment yet", -1, -1)
+            raise NoRestorePointError("no complete restore point yet", -1, -1)
         if not found:
-            where = "before the first" if self._last_ms < 0 else "behind the last"
+            where = "before the first" if self._last_ms < 0 else "after the last"
             raise NoRestorePointError(
-                f"the time lies {where} moment", self._first_ms, self._last_ms
+                f"the time is {where} restore point", self._first_ms, self._last_ms
             )
         state = ClusterState()
         state.load(self._metadata)
@@ -228,4 +228,4 @@ class Planner:
 
 def _missing(part: Part, start: int, stop: int) -> MissingRecordsError:
     where = f"{part.topic}[{part.number}]"
-    return MissingRecordsError(f"the offsets {start} to {stop - 1} of {where} are in no object")
+    return MissingRecordsError(f"the offsets {start} to {stop - 1} of {where} are missing from the backup")

@@ -69,7 +69,7 @@ async def history(place: Repository, volumes_max: int = 0) -> AsyncGenerator[His
             for manifest, its_digest in await reading.pop(0):
                 missing = max(following, horizon)
                 if manifest.number > missing:
-                    raise DamagedObjectError(manifest_name(missing), "is not there")
+                    raise DamagedObjectError(manifest_name(missing), "is missing")
                 if digest and manifest.number == following and manifest.before != digest:
                     name = manifest_name(manifest.number)
                     raise DamagedObjectError(name, "does not follow the manifest before it")
@@ -96,7 +96,7 @@ async def read_planner(place: Repository, at_ms: int, volumes_max: int = 0) -> P
     except DamagedObjectError as error:
         if planner.last_ms < 0:
             raise
-        way_out = f"`restore --at '{moment_text(planner.last_ms)}'` takes the last moment before it"
+        way_out = f"`restore --at '{moment_text(planner.last_ms)}'` uses the last restore point before it"
         raise DamagedObjectError(error.name, f"{error.problem}; {way_out}") from error
     return planner
 
@@ -199,7 +199,7 @@ async def verify(
                 else:
                     left_out = each
         if not has_moment:
-            problems.append(f"{place.url} has no moment that can be restored; see `backup status`")
+            problems.append(f"{place.url} has no restore point; see `backup status`")
         elif not problems:
             problems += _unplannable(planner)
     except (DamagedObjectError, OSError) as error:

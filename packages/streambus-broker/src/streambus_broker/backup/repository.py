@@ -44,13 +44,13 @@ def load_key(path: str) -> bytes | None:
     """
     if not path:
         return None
-    remedy = "`streambus backup key FILE` makes one"
+    remedy = "`streambus backup key FILE` creates one"
     try:
         key = bytes.fromhex(read_text(path).strip())
     except (OSError, ValueError) as exc:
-        raise BackupError(path, f"is no key of a backup: {exc}", remedy) from exc
+        raise BackupError(path, f"is not a backup key: {exc}", remedy) from exc
     if len(key) != KEY_BYTES:
-        raise BackupError(path, f"is no key of a backup: it has {len(key)} bytes", remedy)
+        raise BackupError(path, f"is not a backup key: it has {len(key)} bytes", remedy)
     return key
 
 
@@ -82,11 +82,11 @@ class Repository:
         except FileNotFoundError:
             return None
         except DamagedObjectError as exc:
-            remedy = "use the key that it was begun with, or none if it had none, or another place"
+            remedy = "use the backup's original key (none if unencrypted), or another URL"
             raise BackupError(self.url, f"cannot be read: {exc}", remedy) from exc
         except (ValueError, KeyError, TypeError) as exc:
-            remedy = "choose another place"
-            raise BackupError(self.url, f"holds something else: {exc!r}", remedy) from exc
+            remedy = "choose another URL"
+            raise BackupError(self.url, f"holds data that is not a backup: {exc!r}", remedy) from exc
         except OSError as exc:
             raise self.failed(exc) from exc
 
@@ -108,7 +108,7 @@ class Repository:
         except OSError as exc:
             raise self.failed(exc) from exc
         else:  # two controllers would overwrite each other's manifests
-            problem = "overwrites an object although it is told not to"
+            problem = "overwrites an object despite a create-only write"
             raise BackupError(self.url, problem, "use a store with conditional writes")
         await self.check_owner(cluster_id)
 
@@ -120,10 +120,10 @@ class Repository:
         """
         owner = await self.owner()
         if owner is None:
-            problem = "is empty for this broker, although a backup was begun there"
+            problem = "is empty for this broker, although a backup was started there"
             remedy = (
-                "mount the folder on every broker, or use a bucket; if what was saved is gone for"
-                f" good, begin again: `streambus backup start {self.url}`"
+                "mount the folder on every broker, or use a bucket; if the saved data is permanently"
+                f" lost, start again: `streambus backup start {self.url}`"
             )
             raise BackupError(self.url, problem, remedy)
         if owner != cluster_id:
@@ -132,7 +132,7 @@ class Repository:
 
     def failed(self, error: OSError) -> BackupError:
         """The error for a store that fails."""
-        remedy = "look at its credentials, rights, room and network; a running backup resumes"
+        remedy = "check credentials, permissions, free space and network; a running backup resumes"
         return BackupError(self.url, f"cannot be used: {error}", remedy)
 
     # --- objects -------------------------------------------------------------------------------

@@ -76,7 +76,7 @@ class RestoreTests:
             self.restored_ms, self.problem = int(answer), None
             self._due_s = loop.time() + interval_s
             return
-        self.problem = f"the rehearsal of a restore has failed: {answer}"
+        self.problem = f"the restore test failed: {answer}"
         self._due_s = loop.time() + min(interval_s, _AGAIN_S)
         raise BackupError(self._url, self.problem, "`streambus backup verify` names any damage")
 
@@ -108,4 +108,4 @@ async def _run(task: str) -> str:
         finally:
             late.cancel()
             process.kill()
-    return answer.decode(errors="replace").strip() or "its process has ended without an answer"
+    return answer.decode(errors="replace").strip() or "the process exited without a result"

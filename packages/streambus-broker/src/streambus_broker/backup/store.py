@@ -27,7 +27,7 @@ TIMEOUT_S = 30.0
 _GIVES_UP_S = 25
 """The time at which obstore stops retrying, before its caller times out."""
 _SCHEMES = {
-    "s3": "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, for others than Amazon,"
+    "s3": "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, for S3-compatible stores,"
     " AWS_ENDPOINT",
     "gs": "GOOGLE_SERVICE_ACCOUNT",
     "az": "AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY",
@@ -61,7 +61,7 @@ def check_url(url: str) -> str:
             return url.rstrip("/")
     raise BackupError(
         url,
-        "names no place for a backup",
+        "is not a valid backup URL",
         "use the absolute path of a folder that all brokers share (/mnt/backup/prod),"
         " s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",
     )
@@ -77,7 +77,7 @@ def open_store(url: str) -> ObjectStore:
     scheme = url.partition("://")[0]
     if scheme == "file":
         if not os.path.isdir(url.removeprefix("file://")):
-            raise BackupError(url, "is no folder", "make the folder, on each broker the same")
+            raise BackupError(url, "is not a folder", "create it, and share it among all brokers")
         return _Folder(url)
     try:
         from obstore.exceptions import BaseError
@@ -205,9 +205,9 @@ async def _in_thread(url: str, name: str, request: Callable[[], _AnswerT]) -> _A
         async with asyncio.timeout(TIMEOUT_S):
             return await asyncio.to_thread(request)
     except TimeoutError:
-        raise TimeoutError(f"{url} has not answered for {TIMEOUT_S:g} s about {name}") from None
+        raise TimeoutError(f"{url} timed out after {TIMEOUT_S:g} s on {name}") from None
     except FileNotFoundError:
-        raise FileNotFoundError(f"{url}/{name} is not there") from None
+        raise FileNotFoundError(f"{url}/{name} is missing") from None
 
 
 def _path_of(folder: str, name: str) -> str:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from streambus_broker.backup.repository import Repository
     from streambus_client import AsyncAdmin, AsyncImporter
 
-_TAKEN = "give the restored one another name with --as, or delete this one first"
+_TAKEN = "restore under another name with --as, or delete the existing topic first"
 
 
 def choose(pattern: str, target: str, names: Iterable[str]) -> dict[str, str]:
@@ -52,7 +52,7 @@ def choose(pattern: str, target: str, names: Iterable[str]) -> dict[str, str]:
         if not name.startswith("__") and (found := form.fullmatch(name))
     }
     if not chosen:
-        raise ValueError(f"no topic of this moment matches {pattern!r}")
+        raise ValueError(f"no topic at this restore point matches {pattern!r}")
     if len(set(chosen.values())) < len(chosen):
         raise ValueError(
             f"{len(chosen)} topics match {pattern!r}: put a * into the new name, as in 'restored.*'"
@@ -196,8 +196,8 @@ async def _unfinished(plan: Plan, admin: AsyncAdmin, names: dict[str, str]) -> P
         config = (await admin.describe_topic(name)).config
         known, waits = config.get("imported_from") or "", config.get("importing") == "true"
         if waits and (other := other_moment(known, source)):
-            remedy = f"go on with --at '{other}', or delete this topic first"
-            raise BackupError(f"topic {name!r}", "waits for the records of another moment", remedy)
+            remedy = f"resume with --at '{other}', or delete this topic first"
+            raise BackupError(f"topic {name!r}", "has an unfinished restore from another restore point", remedy)
         if known != source:
             raise BackupError(f"topic {name!r}", "exists", _TAKEN)
         if waits:

@@ -92,7 +92,7 @@ class Uploader:
         """BACKUP_ENDS."""
         node = self._node
         if node.closing or node.lapsed():
-            return BackupEndsResponse(ErrorCode.NOT_LEADER, "others may lead by now", 0, ())
+            return BackupEndsResponse(ErrorCode.NOT_LEADER, "this broker may have lost leadership", 0, ())
         known = self._told if request.token == self._token else {}
         self._token = self._token + 1 if self._token else 1 + node.random.getrandbits(60)
         self._told, changed = {}, []
@@ -118,7 +118,7 @@ class Uploader:
         if not request.duration_ms:
             self._commits.resume()
         elif not await self._commits.pause(request.duration_ms / 1000):
-            return BackupPauseResponse(ErrorCode.TOO_BUSY, "markers are still on their way")
+            return BackupPauseResponse(ErrorCode.TOO_BUSY, "transaction markers are in flight")
         return BackupPauseResponse(0, None)
 
     # --- saving --------------------------------------------------------------------------------
@@ -258,7 +258,7 @@ class Uploader:
                 if replica.stored.log.settings.compacts:
                     break
                 where = f"{replica.topic}[{replica.partition}] from offset {offset} on"
-                raise DamagedObjectError(name, f"has other records than {where}")
+                raise DamagedObjectError(name, f"differs from {where}")
             offset, position = _end_of(found, stop), position + len(found)
             await pace.after_read(len(found))
         return position - piece.position

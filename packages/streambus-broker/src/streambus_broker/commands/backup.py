@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 EXIT_FAILED, EXIT_EXISTS, EXIT_CHECK_FAILED = 1, 6, 8
 _TIMEOUT_S = 40.0
 """Longer than the controller waits for a store, so that its answer names the cause."""
-_INEXACT = "newer moments need `restore --inexact`: a partition is offline or stuck"
+_INEXACT = "newer restore points need `restore --inexact`: a partition is offline or stuck"
 
 
 @dataclass(frozen=True)
@@ -46,7 +46,7 @@ app = typer.Typer(
     no_args_is_help=True, help="Back up the cluster continuously, and verify backups."
 )
 Key = Annotated[
-    str, typer.Option("--key", metavar="FILE", help="Of an encrypted backup, as the brokers have.")
+    str, typer.Option("--key", metavar="FILE", help="Key file of an encrypted backup.")
 ]
 Url = Annotated[str, typer.Argument(metavar="[URL]", help="The backup's URL. [the cluster's own]")]
 
@@ -60,7 +60,7 @@ def start(
         str, typer.Option(metavar="TIME", help="How far back you can restore: 30d. [everything]")
     ] = "",
     throttle: Annotated[
-        str, typer.Option(metavar="BYTES", help="Limit per broker and second: 50MiB. [no limit]")
+        str, typer.Option(metavar="BYTES", help="Upload limit per broker per second: 50MiB. [no limit]")
     ] = "",
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = _TIMEOUT_S,
@@ -76,7 +76,7 @@ def start(
             keep_ms=_quantity("keep_ms", keep, "--keep"),
             throttle_bytes_per_s=_quantity("throttle_bytes_per_s", throttle, "--throttle"),
         )
-    typer.echo(f"saving to {status.url} from now on; `streambus backup status` says how far")
+    typer.echo(f"saving to {status.url} from now on; `streambus backup status` shows the progress")
 
 
 @app.command()
@@ -87,7 +87,7 @@ def stop(
     """Stop the backup; the data saved so far stays."""
     with _admin(brokers, timeout_s) as admin:
         admin.stop_backup()
-    typer.echo("nothing is saved from now on; what was saved stays where it is")
+    typer.echo("backup stopped; existing backup data is kept")
 
 
 @app.command()
@@ -100,7 +100,7 @@ def status(
     with _admin(brokers, timeout_s) as admin:
         found = admin.backup_status()
     if not found.url:
-        _fail("this cluster has no backup; `streambus backup start URL` begins one")
+        _fail("this cluster has no backup; `streambus backup start URL` starts one")
     show_status(found, output)
     if found.problem:
         _fail(found.problem, EXIT_CHECK_FAILED)
@@ -116,7 +116,7 @@ def show_status(found: BackupStatus, output: Output) -> None:
     span = f"{when(found.first_ms)} to {when(found.last_ms)}" if can_restore else "nothing yet"
     typer.echo(f"restore   {span}")
     if found.is_exact is False:
-        exact = "no moment" if found.exact_ms is None else _with_age(found.exact_ms)
+        exact = "no restore point" if found.exact_ms is None else _with_age(found.exact_ms)
         typer.echo(f"exact     {exact}")
         typer.echo(f"warning   {_INEXACT}")
     for label, time_ms in (("verified", found.verified_ms), ("rehearsed", found.restored_ms)):
@@ -150,21 +150,21 @@ def list_moments(
     if output is not Output.table:
         write_json([each._asdict() for each in found], output)
     elif not found and damage is None:
-        typer.echo("streambus backup: it has no whole moment yet", err=True)
+        typer.echo("streambus backup: no complete restore point yet", err=True)
     else:
         for each in found:
             saved = f"{each.saved_bytes / 1024**2:10.1f} MiB saved"
             flaw = "" if each.is_exact else "  inexact: a partition was offline or stuck"
             typer.echo(f"{when(each.first_ms)}  to  {when(each.last_ms)}  {saved}{flaw}")
     if damage is not None:
-        _fail(f"{damage}; no moment behind it can be restored", EXIT_CHECK_FAILED)
+        _fail(f"{damage}; later restore points cannot be restored", EXIT_CHECK_FAILED)
 
 
 @app.command(name="verify")
 def verify_backup(
     url: Url = "",
     sample: Annotated[
-        float, typer.Option(metavar="PERCENT", min=0.01, max=100, help="How much of it to read.")
+        float, typer.Option(metavar="PERCENT", min=0.01, max=100, help="Share of objects to read.")
     ] = 100.0,
     key: Key = "",
     brokers: Brokers = SERVERS,
@@ -184,7 +184,7 @@ def verify_backup(
 @app.command()
 def key(
     file: Annotated[
-        str, typer.Argument(parser=options.optional_path, metavar="FILE", help="A new file.")
+        str, typer.Argument(parser=options.optional_path, metavar="FILE", help="Key file to create.")
     ],
 ) -> None:
     """Make a key for encrypted backups.
@@ -214,7 +214,7 @@ def open_backup(url: str, key_file: str, brokers: str, timeout_s: float) -> Repo
         with _admin(brokers, timeout_s) as admin:
             url = admin.backup_status().url
         if not url:
-            _fail("this cluster has no backup: name the URL of one")
+            _fail("this cluster has no backup: pass a backup URL")
     try:
         return opener(key_file, None)(_expanded(url))
     except BrokerError as error:

@@ -29,7 +29,7 @@ DataDir = Annotated[
     ),
 ]
 Profile = Annotated[
-    str, typer.Option("--profile", metavar="NAME", help="Where clients on this machine find it.")
+    str, typer.Option("--profile", metavar="NAME", help="Name of the local client profile.")
 ]
 Brokers = Annotated[
     str,
@@ -37,7 +37,7 @@ Brokers = Annotated[
         *("--brokers", "-b"),
         envvar="STREAMBUS_BROKERS",
         metavar="HOST:PORT,...",
-        help="Servers to begin with.",
+        help="Bootstrap servers.",
     ),
 ]
 TimeoutS = Annotated[
@@ -46,7 +46,7 @@ TimeoutS = Annotated[
         "--timeout",
         parser=options.seconds(0.1),
         metavar="SECONDS",
-        help="Give a request up after so long.",
+        help="Request timeout.",
     ),
 ]
 TIMEOUT_S = 30.0
@@ -65,10 +65,10 @@ def found_authority(certificate: Path | None, key: Path | None) -> Authority:
     if certificate is None and key is None:
         return Authority.found()
     if certificate is None or key is None:
-        raise AuthorityError("--ca-cert and --ca-key belong together")
+        raise AuthorityError("--ca-cert and --ca-key must be used together")
     authority = read_authority(certificate, key)
     if not authority.has_root:
-        problem = "is an intermediate authority; append the certificates above it, up to the root"
+        problem = "is an intermediate CA; append the certificates above it, up to the root"
         raise AuthorityError(f"{certificate} {problem}")
     return authority
 
@@ -95,10 +95,10 @@ def renew(data_dir: DataDir = DEFAULT_DATA_DIR, profile: Profile = "default") ->
 def rotate(
     data_dir: DataDir = DEFAULT_DATA_DIR,
     drop: Annotated[
-        bool, typer.Option("--drop", help="Trust the old authorities no more.")
+        bool, typer.Option("--drop", help="Stop trusting the old CAs.")
     ] = False,
     force: Annotated[
-        bool, typer.Option("--force", help="Drop them without asking the brokers.")
+        bool, typer.Option("--force", help="With --drop, skip checking the brokers' certificates.")
     ] = False,
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = TIMEOUT_S,
@@ -117,7 +117,7 @@ def rotate(
         if former.has_predecessor and not drop:  # a certificate carries one bridge, not two
             _fail(
                 "nothing was changed: the last rotation is not finished, and another one would cut"
-                " off all who have the old authority's files; `streambus security rotate --drop`"
+                " off all clients that use the old CA's files; run `streambus security rotate --drop`"
                 " first"
             )
         authority = former.alone() if drop else former.succeeded()
@@ -126,12 +126,12 @@ def rotate(
         renew_folder(authority, folder, is_new=True)
     except (BrokerError, ClientError, OSError) as exc:
         _fail(str(exc))
-    what = "counts alone" if drop else "signs from now on; the old one counts, too"
-    typer.echo(f"the new authority {what}")
+    what = "is now the only trusted CA" if drop else "signs from now on; the old CA is still trusted"
+    typer.echo(f"the new CA {what}")
     if drop:
-        typer.echo("keep this broker running: the others learn it here, within half a minute")
+        typer.echo("keep this broker running: the others fetch the change from it within 30 s")
     else:
-        typer.echo("renew all users before `rotate --drop`; brokers get theirs within ten minutes")
+        typer.echo("renew all user certificates before `rotate --drop`; brokers renew within ten minutes")
 
 
 def _check_renewed(authority: Authority, servers: str, timeout_s: float) -> None:
@@ -152,21 +152,21 @@ def _check_renewed(authority: Authority, servers: str, timeout_s: float) -> None
                 late.append(str(each.node_id))
         except OSError as exc:
             _fail(
-                f"nothing was changed: broker {each.node_id} does not answer ({exc}), and may be"
+                f"nothing was changed: broker {each.node_id} does not respond ({exc}), and may be"
                 " cut off; start it, or use --force and `streambus security issue` for it"
             )
     if late:
         _fail(
-            f"nothing was changed: broker {', '.join(late)} still has a certificate of the old"
-            " authority, and would be cut off; it gets another one within ten minutes"
+            f"nothing was changed: broker {', '.join(late)} still has a certificate from the old"
+            " CA, and would be cut off; the broker renews it within ten minutes"
         )
 
 
 def token(
     numbers: Annotated[
-        str, typer.Argument(metavar="ID,...", help="Numbers of the new brokers, such as 2,3.")
+        str, typer.Argument(metavar="ID,...", help="Node IDs of the new brokers, such as 2,3.")
     ],
-    minutes: Annotated[int, typer.Option(min=1, help="For how long it counts.")] = 30,
+    minutes: Annotated[int, typer.Option(min=1, help="Minutes until the token expires.")] = 30,
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = TIMEOUT_S,
 ) -> None:
@@ -178,7 +178,7 @@ def token(
     try:
         chosen = [int(each) for each in numbers.split(",")]
     except ValueError as exc:
-        raise typer.BadParameter(f"{numbers!r} is no list of numbers", param_hint="ID") from exc
+        raise typer.BadParameter(f"{numbers!r} is not a list of node IDs", param_hint="ID") from exc
     try:
         with Admin(
             brokers, security=Security.from_profile(), request_timeout_ms=timeout_s * 1000
@@ -209,7 +209,7 @@ def revoke(
             admin.revoke_certificates(name, "broker" if is_broker else "user")
     except ClientError as exc:
         _fail(str(exc))
-    typer.echo(f"certificates of {owner} that were made before this moment count no more")
+    typer.echo(f"revoked all certificates issued to {owner} so far")
 
 
 def _fail(problem: str) -> NoReturn:

@@ -17,12 +17,12 @@ if TYPE_CHECKING:
 
 _ASK_MS = 1_500
 _WIDE = {
-    "admin": "may do everything, as the user admin",
+    "admin": "may do everything, like the user admin",
     "manage *": "may delete every topic",
     "write *": "may write to every topic",
     "read *": "may read every topic",
     "manage group:*": "may delete every group",
-    "manage user:*": "may take the place of every user but administrators",
+    "manage user:*": "may impersonate every user except administrators",
 }
 
 
@@ -43,7 +43,7 @@ def check_cluster(servers: str, security: Security, timeout_s: float) -> Iterato
         yield from check_backup(Path(backup_url.removeprefix("file://")))
     for broker in brokers:
         address = f"{broker.host}:{broker.port}"
-        problem = "lets everybody do everything: restart it without --security-optional"
+        problem = "allows anonymous clients full access: restart it without --security-optional"
         yield Checked(f"broker {broker.node_id}", "", address, problem if _is_open(address) else "")
     for broker_id, component in components:
         if component.name == "security" and component.reason:
@@ -51,7 +51,7 @@ def check_cluster(servers: str, security: Security, timeout_s: float) -> Iterato
     for holder, held in sorted(grants.items()):
         for grant in held:
             if grant in _WIDE:
-                cure = f"`streambus grant {holder} {grant!r} --remove`, if it need not"
+                cure = f"`streambus grant {holder} {grant!r} --remove`, unless the grant is needed"
                 yield Checked(holder, "", f"grant {grant}", f"{_WIDE[grant]}: {cure}")
 
 

@@ -18,7 +18,7 @@ class Output(StrEnum):
 
 
 OutputOption = Annotated[
-    Output, typer.Option("--output", "-o", metavar="table|json|jsonl", help="How to write it.")
+    Output, typer.Option("--output", "-o", metavar="table|json|jsonl", help="Output format.")
 ]
 
 

@@ -34,12 +34,12 @@ def recover(
         typer.Option(metavar="FILE", help="Only write a survey file for the other machines."),
     ] = None,
     dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only say what may be lost; change nothing.")
+        bool, typer.Option("--dry-run", help="Only show what may be lost; change nothing.")
     ] = False,
     force: Annotated[
         bool, typer.Option("--force", help="Recover even if a majority of the voters survives.")
     ] = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Skip the confirmation.")] = False,
     output: OutputOption = Output.table,
 ) -> None:
     """Make a new cluster of the survivors, after a majority of the voters is lost for good.
@@ -61,7 +61,7 @@ def recover(
         plan = make_plan(_with_interrupted(surveys, survivors))
         if plan.has_majority and not force and not any(each.interrupted for each in survivors):
             problem = f"these brokers are a majority of the voters of {plan.newest.cluster_id}"
-            raise RecoveryError(problem, "start them instead, or give --force")
+            raise RecoveryError(problem, "start them instead, or pass --force")
         if not survivors and not dry_run:
             raise RecoveryError("only survey files were given", "add this machine's directory")
         _carry_out(plan, survivors, output, dry_run=dry_run, yes=yes)

@@ -69,7 +69,7 @@ def rehearse(place: Repository, folder: Path, bytes_max: int, volumes_max: int) 
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(mode=0o700)
     if shutil.disk_usage(folder).free < _ROOM_FACTOR * plan.size_bytes + _ROOM_BYTES:
-        raise BackupError(str(folder), "has no room", "lower `backup_rehearsal_bytes`")
+        raise BackupError(str(folder), "has too little free space", "lower `backup_rehearsal_bytes`")
     security = _secure(folder)
     with EmbeddedBroker(data_dir=str(folder)) as broker:
         asyncio.run(_restore(place, plan, broker.address, security))
@@ -110,4 +110,4 @@ async def _restore(place: Repository, plan: Plan, address: str, security: Securi
                     check_batch(batch)
             if (await importer.position(where)).next_offset < end:
                 problem = f"restores {topic}[{number}] without its records up to offset {end}"
-                raise BackupError(place.url, problem, "begin another backup")
+                raise BackupError(place.url, problem, "start a new backup")

@@ -41,24 +41,24 @@ _STEPPED_BACK = "note     the last seconds are inexact, and left out; --inexact 
 def restore(
     url: Annotated[str, typer.Argument(metavar="URL", help="The backup's URL.")],
     at: Annotated[
-        str, typer.Option(metavar="TIME", help="'2026-12-17 14:03:20', or -5m. [the newest moment]")
+        str, typer.Option(metavar="TIME", help="'2026-12-17 14:03:20', or -5m. [the latest restore point]")
     ] = "",
     topic: Annotated[
         str, typer.Option("--topic", metavar="PATTERN", help="Only these topics: 'orders.*'.")
     ] = "",
     target: Annotated[
-        str, typer.Option("--as", metavar="NAME", help="Under this name: 'restored.*'.")
+        str, typer.Option("--as", metavar="NAME", help="New topic name: 'restored.*'.")
     ] = "",
     no_retention: Annotated[
         bool, typer.Option("--no-retention", help="Turn the restored topics' retention off.")
     ] = False,
     inexact: Annotated[
-        bool, typer.Option("--inexact", help="Accept a moment that may split a transaction.")
+        bool, typer.Option("--inexact", help="Accept a restore point that may split a transaction.")
     ] = False,
     dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only say what would be restored.")
+        bool, typer.Option("--dry-run", help="Only show what would be restored.")
     ] = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Skip the confirmation.")] = False,
     key: Key = "",
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = _TIMEOUT_S,
@@ -112,10 +112,10 @@ async def _review_access(place: Repository, plan: Plan, *, keep_revocations: boo
     """Print the access that has changed since the moment; return the plan to carry out."""
     if keep_revocations:
         plan, lines = await with_revocations(place, plan)
-        heading = "note     access has changed since this moment:"
+        heading = "note     access has changed since this restore point:"
     else:
         lines = await revoked_later(place, plan)
-        heading = "warning  access that was revoked later returns, unless --keep-revocations:"
+        heading = "warning  access that was revoked later is restored, unless you pass --keep-revocations:"
     if lines:
         typer.echo("\n  ".join([heading, *lines]))
     return plan
@@ -123,14 +123,14 @@ async def _review_access(place: Repository, plan: Plan, *, keep_revocations: boo
 
 def _no_exact_moment(place: Repository, plan: Plan) -> BackupError:
     """Name the choice between whole transactions and the newest records, and its price."""
-    remedy = "no earlier moment is exact: give --inexact to restore this one"
+    remedy = "no earlier restore point is exact: pass --inexact to restore this one"
     if plan.exact_ms >= 0:
         lost = dt.timedelta(seconds=round((plan.time_ms - plan.exact_ms) / 1000))
         remedy = (
-            f"give --inexact to restore it all the same, or --at '{when(plan.exact_ms)}' for the"
-            f" last exact moment, which lacks the records of the last {lost}"
+            f"pass --inexact to restore it anyway, or --at '{when(plan.exact_ms)}' for the"
+            f" last exact restore point, which lacks the records of the last {lost}"
         )
-    return BackupError(place.url, f"is inexact at this moment: {_FLAW}", remedy)
+    return BackupError(place.url, f"is inexact at this restore point: {_FLAW}", remedy)
 
 
 def _time_of(text: str) -> int:
@@ -169,10 +169,10 @@ async def _plan(
         if error.first_ms >= 0:
             to = f"to {when(error.last_ms)}" if error.last_ms >= 0 else "on"
             remedy = f"choose one from {when(error.first_ms)} {to}"
-        raise BackupError(place.url, f"cannot be restored to that: {error}", remedy) from error
+        raise BackupError(place.url, f"cannot be restored to that time: {error}", remedy) from error
     except ValueError as error:
         remedy = "`--dry-run` without --topic counts the saved topics"
-        raise BackupError(place.url, f"cannot be restored so: {error}", remedy) from error
+        raise BackupError(place.url, f"cannot be restored as requested: {error}", remedy) from error
 
 
 async def _restore(

@@ -48,7 +48,7 @@ DataDir = Annotated[
     ),
 ]
 Profile = Annotated[
-    str, typer.Option("--profile", metavar="NAME", help="Where clients on this machine find it.")
+    str, typer.Option("--profile", metavar="NAME", help="Name of the local client profile.")
 ]
 DEFAULT_DATA_DIR = Path("streambus-data")
 
@@ -59,18 +59,18 @@ def init(
     brokers: Annotated[
         str,
         typer.Option(
-            metavar="ID@HOST:PORT,...", help="The first brokers; this machine's comes first."
+            metavar="ID@HOST:PORT,...", help="The initial brokers; this machine's comes first."
         ),
     ] = "",
     profile: Profile = "default",
     ca_cert: Annotated[
         Path | None,
         typer.Option(
-            parser=options.path, metavar="FILE", help="Your company's authority. [a new one]"
+            parser=options.path, metavar="FILE", help="Certificate of an existing CA. [a new CA]"
         ),
     ] = None,
     ca_key: Annotated[
-        Path | None, typer.Option(parser=options.path, metavar="FILE", help="The key to it.")
+        Path | None, typer.Option(parser=options.path, metavar="FILE", help="Private key of that CA.")
     ] = None,
 ) -> None:
     """Make everything that an encrypted cluster needs: once, on the first machine.
@@ -122,7 +122,7 @@ def init(
             f"broker {node_id}: move {folder}/broker-{node_id} to its machine, and name it"
             " there with --security"
         )
-    typer.echo(f"broker {first}: `streambus serve --data-dir {data_dir}` speaks TLS from now on")
+    typer.echo(f"broker {first}: `streambus serve --data-dir {data_dir}` uses TLS from now on")
     typer.echo(f"client profile {profile!r}: {home}; `streambus` uses it")
     typer.echo(f"keep {folder}/ca.key safe: it can sign any certificate")
 
@@ -132,14 +132,14 @@ def issue(
     name: Annotated[
         str,
         typer.Argument(
-            metavar="USER|ID@HOST", help="A user, or a broker and its hosts, with commas."
+            metavar="USER|ID@HOST", help="A user, or a broker and its comma-separated hosts."
         ),
     ],
     data_dir: DataDir = DEFAULT_DATA_DIR,
     to: Annotated[
         Path | None,
         typer.Option(
-            parser=options.path, metavar="FOLDER", help="Where it is written. [its own folder]"
+            parser=options.path, metavar="FOLDER", help="Output folder. [a new subfolder]"
         ),
     ] = None,
 ) -> None:
@@ -189,14 +189,14 @@ def check(
         each for each in (data_dir / "security", Security.folder_of(profile)) if each.exists()
     ]
     if not folders:
-        _fail(f"{data_dir} has no certificates; `streambus security init` makes them", EXIT_FAILED)
+        _fail(f"{data_dir} has no certificates; `streambus security init` creates them", EXIT_FAILED)
     now = dt.datetime.now(dt.UTC)
     found = [each for folder in folders for each in check_folder(folder, now)]
     found += [*check_data(data_dir), *check_password(Security.folder_of(profile))]
     try:
         found += check_cluster(brokers, Security.from_profile(profile), timeout_s)
     except ClientError as error:
-        typer.echo(f"streambus security: the cluster was not looked at: {error}", err=True)
+        typer.echo(f"streambus security: the cluster was not checked: {error}", err=True)
     if output is not Output.table:
         write_json([each._asdict() for each in found], output)
     else:

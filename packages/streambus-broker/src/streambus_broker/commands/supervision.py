@@ -30,7 +30,7 @@ def notify(state: str) -> None:
         try:
             sender.sendto(state.encode(), address)
         except OSError as error:  # nobody listens any more: that ends no broker
-            logging.getLogger(__name__).warning("systemd could not be told %s: %s", state, error)
+            logging.getLogger(__name__).warning("cannot send %s to systemd: %s", state, error)
 
 
 def begin_anew() -> None:

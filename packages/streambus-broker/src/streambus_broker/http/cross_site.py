@@ -84,7 +84,7 @@ class OwnNames:
         app, host = self._app, host_of(scope)
         if scope["path"] not in FREE and not is_address(host) and host not in self._names:
             detail = (
-                f"any site may have given this broker the name {host!a:.300}: use localhost or"
+                f"untrusted host name {host!a:.300} (possible DNS rebinding): use localhost or"
                 " 127.0.0.1, also as the Host that a proxy sends, or name it in `advertise`\n"
             )
             app = PlainTextResponse(detail, status_code=421)

@@ -166,7 +166,7 @@ class BoundedProtocol(HttpToolsProtocol):
         """Check the head, and start to serve the request."""
         version = self.parser.get_http_version()
         if version not in ("1.0", "1.1") or self.parser.get_method() == b"CONNECT":
-            raise _HeadError("this port speaks HTTP/1.1, and is no proxy")
+            raise _HeadError("this port speaks HTTP/1.1, and is not a proxy")
         if self.parser.should_upgrade():
             return
         self._body_left_bytes = _check_headers(self.headers, version)
@@ -204,7 +204,7 @@ def _check_headers(headers: Sequence[tuple[bytes, bytes]], version: str) -> int:
         elif name == b"content-length":
             size_bytes = int(value)
         elif name == b"transfer-encoding" and value.strip().lower() != b"chunked":
-            raise _HeadError("the only Transfer-Encoding is chunked")
+            raise _HeadError("the only supported Transfer-Encoding is chunked")
     if hosts > 1 or (not hosts and version == "1.1"):
         raise _HeadError("it needs exactly one Host header")
     return size_bytes

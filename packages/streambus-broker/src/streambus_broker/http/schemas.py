@@ -77,13 +77,13 @@ class SchemaPaths:
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["method"] != "GET" and is_from_page(scope):
-            detail = "a page of another site may have asked for this: schemas are not for browsers"
+            detail = "possible cross-site request: browsers may not change schemas"
             return await _refuse(send, 403, detail)
         body, has_more = bytearray(), True
         while has_more:
             message = await receive()
             if message["type"] == "http.disconnect":
-                return await _refuse(send, 400, "the request was broken off")
+                return await _refuse(send, 400, "the request was interrupted")
             body += message.get("body", b"")
             has_more = message.get("more_body", False)
             if len(body) > BODY_BYTES_MAX:

@@ -86,7 +86,7 @@ async def alter_link(node: Node, request: AlterLinkRequest, schema_problem: str 
     elif action not in ("alter", "cancel"):
         raise _invalid(f"action {action!r:.40} is unknown")
     elif not known.copies:
-        raise _invalid("it is promoted: run `streambus link reverse` on the other cluster")
+        raise _invalid("the link is promoted: run `streambus link reverse` on the other cluster")
     elif action == "cancel":
         record = known._replace(state=FOLLOWING)
     else:
@@ -116,7 +116,7 @@ def _check(request: AlterLinkRequest) -> None:
         raise _invalid("name at least one topic, or '*' for all")
     for pattern in request.topics or ():
         if not _TOPIC_PATTERN.fullmatch(pattern):
-            raise _invalid(f"{pattern!r:.300} is no topic name; only * is a wildcard")
+            raise _invalid(f"{pattern!r:.300} is not a valid topic name; only * is a wildcard")
     check_patterns(*(request.topics or ("*",)), *(request.groups or ("*",)))
 
 
@@ -125,7 +125,7 @@ def _check_still_open(state: ClusterState, name: str) -> None:
     for topic in state.topics.values():
         if topic.copy is not None and topic.copy.link == name and topic.overrides.get("importing"):
             raise _invalid(
-                f"it was promoted before, and topic {topic.name!r} was closed since: reverse the"
+                f"the link was promoted before, and topic {topic.name!r} was closed since: reverse the"
                 f" link, or open it with `streambus topic alter {topic.name} --unset importing`"
             )
 
@@ -135,7 +135,7 @@ def _check_not_rewinding(state: ClusterState, link: Link) -> None:
     for topic, copy in link.copies(state):
         if copy.state == REWINDING and any(cut.shortens for cut in copy.cuts.values()):
             raise _invalid(
-                f"it has just cut topic {topic.name!r}, whose groups would skip new records: let"
+                f"the link has just truncated topic {topic.name!r}, whose groups would skip new records: let"
                 f" the reversal finish, or end it with `streambus link promote {link.name} --now`"
             )
 
@@ -151,7 +151,7 @@ async def _created(node: Node, request: AlterLinkRequest, known: LinkRecord | No
     if known is not None and not (reverses and known.state == PROMOTED):
         if known.copies and known.reverses == reverses and _with(known, request) == known:
             return known
-        raise _invalid("it exists: change it with `streambus link alter`, or delete it first")
+        raise _invalid("the link exists: change it with `streambus link alter`, or delete it first")
     if known is None and len(node.state.links) >= LINKS_MAX:
         raise _invalid(f"a cluster has {LINKS_MAX} links at most: delete one")
     record = _with(_NEW._replace(reverses=reverses), request)
@@ -165,7 +165,7 @@ async def _verified(node: Node, name: str, record: LinkRecord) -> LinkRecord:
     """See that a link can work; give it with the source's identity."""
     answer = await _ask(node, record._replace(brokers=()), LinkTopicsRequest(record.topics))
     if answer.cluster_id == node.state.cluster.cluster_id:
-        raise _invalid(f"{record.source} is this cluster: run the command on the copying one")
+        raise _invalid(f"{record.source} is this cluster: run the command on the destination cluster")
     link, listing = Link(name, record), Listing(answer)
     commands, problems = plan_for(node, link, listing)
     if record.reverses and any(each.forks for each in commands):
@@ -248,7 +248,7 @@ def _not_copied(topic: str, state: str, problem: str | None) -> CopyDescription:
 def _describe_copy(topic: TopicRecord, copy: CopyRecord, survey: Survey) -> CopyDescription:
     found = [survey.partitions.get(each.partition_id) for each in topic.partitions]
     problems = (
-        f"partition {number}: {'its leader here does not answer' if each is None else each.problem}"
+        f"partition {number}: {'its local leader is unreachable' if each is None else each.problem}"
         for number, each in enumerate(found)
         if copy.state != PROMOTED and (each is None or each.problem)
     )

@@ -45,7 +45,7 @@ def why_broken(offset: int, cleaned_to: int | None, data: LinkData) -> str | Non
         last = data.log_start_offset - 1
         return f"the source deleted offsets {offset} to {last} before they were copied"
     if data.forgetting_to > max(offset, cleaned_to or 0):
-        return f"the source removed tombstones behind offset {offset} before they were copied"
+        return f"the source removed tombstones after offset {offset} before they were copied"
     return None
 
 

@@ -194,7 +194,7 @@ class LinkFetcher:
             await node.propose(link.stop(topic, f"partition {number}: {why}"))
             return False
         if data.error:
-            raise RefusedError(ErrorCode.NOT_LEADER, f"the source says: {data.detail}")
+            raise RefusedError(ErrorCode.NOT_LEADER, f"the source reports: {data.detail}")
         begins_at_0 = not (data.high_watermark or data.closed)  # an import may begin anywhere
         if not offset and cleaned_to is None and (data.cleaned_to or begins_at_0):
             await node.propose(link.change(topic, FOLLOWING, cleaned=((number, data.cleaned_to),)))

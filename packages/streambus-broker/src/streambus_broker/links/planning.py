@@ -128,7 +128,7 @@ def plan(
             planned.commands.append(_copy(state, link, source, factor, partitions_max))
         elif copy is not None and copy.link == link.name and copy.source_id != source.topic_id:
             if copy.state != STOPPED:
-                why = "the source has deleted this topic, and created another of its name"
+                why = "the source has deleted this topic, and created another with the same name"
                 planned.commands.append(link.stop(here, why))
         elif conflict := _conflict(state, link, here, source):
             planned.conflicts[source.name] = conflict
@@ -157,7 +157,7 @@ def _conflict(state: ClusterState, link: Link, here: TopicRecord, source: Source
     if not link.record.reverses:
         return "the source holds its promoted copy: follow that with `streambus link reverse`"
     if len(here.partitions) > len(source.leaders):
-        return f"it has {len(here.partitions)} partitions here: give the source as many"
+        return f"it has {len(here.partitions)} partitions here: add partitions to the source to match"
     return ""
 
 

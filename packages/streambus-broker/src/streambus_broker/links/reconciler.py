@@ -77,7 +77,7 @@ def why_not_whole(node: Node, link: Link, listing: Listing) -> str | None:
         elif listing.topics[topic.name].origin_cluster_id:
             problems[topic.name] = "the source's topic is a copy itself: promote its link first"
         elif _is_filled(listing.topics[topic.name]):
-            problems[topic.name] = "a migration or a restore still fills the source's topic"
+            problems[topic.name] = "a migration or a restore is still writing to the source's topic"
     return next(
         (f"topic {name!r}: {why}" for name, why in problems.items()), moved_elsewhere(node, listing)
     )

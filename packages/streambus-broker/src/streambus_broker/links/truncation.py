@@ -55,7 +55,7 @@ class Truncator:
         node, log, epoch = self._node, self._log, self._log.leader_epoch
         self._check_led()
         if log.stable_offset < log.next_offset:
-            detail = "it waits until its last records are committed, and its transactions end"
+            detail = "waiting for the last records to commit and open transactions to end"
             raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, detail)
         topic = node.state.topics[log.topic]
         assert topic.copy is not None

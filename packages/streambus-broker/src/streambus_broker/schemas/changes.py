@@ -89,9 +89,9 @@ def check_writable(schemas: Schemas, subject: str, sent: Sent | None = None) -> 
         raise SchemaError(NOT_PERMITTED, f"Subject {subject} is in read-only mode")
     if sent is not None and bool(sent.schema_id) != (mode == IMPORT):
         detail = (
-            f"Subject {subject} is not in import mode: only there a schema brings its id"
+            f"Subject {subject} is not in import mode: only an import may set a schema id"
             if sent.schema_id
-            else f"Subject {subject} is in import mode: every schema has to bring its id"
+            else f"Subject {subject} is in import mode: every schema must include its id"
         )
         raise SchemaError(NOT_PERMITTED, detail)
 
@@ -133,7 +133,7 @@ def register(
     if record is None or not record.text:
         record = SchemaRecord(schema_id, sent.kind, digest, text, sent.references, sent.more)
     if schemas.size_bytes + record.size_bytes > SIZE_BYTES_MAX:
-        detail = f"all schemas together have {SIZE_BYTES_MAX:,} bytes: delete some for good first"
+        detail = f"the registry is limited to {SIZE_BYTES_MAX:,} bytes: permanently delete some schemas"
         raise SchemaError(42209, detail)
     before = schemas.subjects.get(subject) or SubjectRecord()
     number = sent.version or before.next_version

@@ -68,7 +68,7 @@ def read_sent(body: Mapping[str, Any]) -> Sent:
     if kind not in KINDS:
         raise SchemaError(INVALID_SCHEMA, f"schemaType is {kind!r:.60}: use {', '.join(KINDS)}")
     if not isinstance(text, str) or not text.strip():
-        raise SchemaError(INVALID_SCHEMA, "schema is missing: give it as a text")
+        raise SchemaError(INVALID_SCHEMA, "schema is missing: pass it as a string")
     if len(text.encode("utf-8", "replace")) > TEXT_BYTES_MAX:
         raise SchemaError(42209, f"the schema has more than {TEXT_BYTES_MAX:,} bytes")
     try:
@@ -193,7 +193,7 @@ def fixed(schemas: Schemas, references: tuple[Reference, ...]) -> tuple[Referenc
         except SchemaError as error:
             detail = (
                 f"reference {each.name!r:.200} is to version {each.version} of {each.subject:.200},"
-                " which is not there: register that first"
+                " which does not exist: register it first"
             )
             raise SchemaError(INVALID_SCHEMA, detail) from error
         found.append(each._replace(version=version.number))

@@ -99,7 +99,7 @@ class _Call:
         """
         ask, registry = self._ask, self._registry
         if ask.method not in ("GET", "POST", "PUT", "DELETE"):
-            raise SchemaError(405, f"HTTP 405: {ask.method:.20} is no method of this registry")
+            raise SchemaError(405, f"HTTP 405: {ask.method:.20} is not supported by this registry")
         is_by_id = ask.method == "GET" and ask.path[:2] == ("schemas", "ids")  # ids never change
         lists_subjects = ask.path[3:] in (("subjects",), ("versions",))  # but their subjects do
         is_current = (lists_subjects or not is_by_id) and await registry.refresh()
@@ -109,7 +109,7 @@ class _Call:
             if is_current or not (_is_missing(error) or (is_by_id and error.code == FORBIDDEN)):
                 raise
         if not await registry.refresh(patient=True):
-            detail = "this broker may be behind, and reaches no controller: ask again, or another"
+            detail = "this broker may be behind, and cannot reach the controller: retry, or use another broker"
             raise SchemaError(50301, detail)
         return await self._route()
 
@@ -137,7 +137,7 @@ class _Call:
                 return await self._rules(method, kind, "".join(subject) or None)
             case "POST", ("decode",):
                 return await self._decode()
-        raise SchemaError(404, f"HTTP 404: {ask.method} /{'/'.join(ask.path):.300} is no call")
+        raise SchemaError(404, f"HTTP 404: {ask.method} /{'/'.join(ask.path):.300} is not a known endpoint")
 
     async def _subject(self, method: str, subject: str, rest: tuple[str, ...]) -> Any:
         """Serve the paths below ``/subjects/{subject}``."""
@@ -156,7 +156,7 @@ class _Call:
                 return await self._version(subject, version, "".join(part))
             case "DELETE", ("versions", version):
                 return await self._delete(subject, _version(version))
-        raise SchemaError(404, f"HTTP 404: {method} /subjects/…/{'/'.join(rest):.300} is no call")
+        raise SchemaError(404, f"HTTP 404: {method} /subjects/…/{'/'.join(rest):.300} is not a known endpoint")
 
     # --- reading ---------------------------------------------------------------------------------
 
@@ -185,7 +185,7 @@ class _Call:
         try:
             first, count = (int(self._query.get(key) or -1) for key in ("offset", "limit"))
         except ValueError as error:
-            raise SchemaError(400, "offset and limit are numbers") from error
+            raise SchemaError(400, "offset and limit must be integers") from error
         found = found[max(first, 0) :]
         return found[:count] if count >= 0 else found
 
@@ -208,7 +208,7 @@ class _Call:
         if part == "schema":
             return Text(schemas.records[found.schema_id].text)
         if part:
-            raise SchemaError(404, f"HTTP 404: …/{part:.100} is no call")
+            raise SchemaError(404, f"HTTP 404: …/{part:.100} is not a known endpoint")
         return await self._formatted(self._shown(subject, found), schemas.records[found.schema_id])
 
     async def _by_metadata(self, subject: str) -> Any:
@@ -247,7 +247,7 @@ class _Call:
         if part == "schema":
             return Text(record.text)
         if part:
-            raise SchemaError(404, f"HTTP 404: …/{part:.100} is no call")
+            raise SchemaError(404, f"HTTP 404: …/{part:.100} is not a known endpoint")
         return await self._formatted(_described(record), record)
 
     async def _formatted(self, shown: dict[str, Any], record: SchemaRecord) -> dict[str, Any]:
@@ -288,11 +288,11 @@ class _Call:
         """Decode records: a call of this registry alone. ``{"records": [base64, …]}``."""
         records = self._body().get("records")
         if not isinstance(records, list) or len(records) > _LISTED_MAX:
-            raise SchemaError(400, f"records is a list of up to {_LISTED_MAX:,} texts in base64")
+            raise SchemaError(400, f"records must be a list of up to {_LISTED_MAX:,} base64 strings")
         try:
             payloads = [None if each is None else base64.b64decode(each) for each in records]
         except (binascii.Error, TypeError, ValueError) as error:
-            raise SchemaError(400, f"records: no base64: {error}") from error
+            raise SchemaError(400, f"records: invalid base64: {error}") from error
         found = await self._registry.decode(payloads, self._rights)
         return [None if each is None else each._asdict() for each in found]
 
@@ -335,7 +335,7 @@ class _Call:
         if method == "PUT":
             wanted = self._said(key)
         elif method != "DELETE":
-            raise SchemaError(405, f"HTTP 405: {method} /{kind} is no call")
+            raise SchemaError(405, f"HTTP 405: {method} /{kind} is not a known endpoint")
         elif subject is not None and not self._own(kind, subject):
             raise _no_rule(kind, subject)
 
@@ -358,7 +358,7 @@ class _Call:
         found = body.get(key)
         if not isinstance(found, str) or not found:
             code = 42203 if key == "compatibility" else 42204
-            raise SchemaError(code, f"{key} is missing: give it as a text")
+            raise SchemaError(code, f"{key} is missing: pass it as a string")
         return found.upper()
 
     def _own(self, kind: str, subject: str) -> str:
@@ -395,15 +395,15 @@ class _Call:
         try:
             found = _decode_json(self._ask.body.decode().removeprefix("\N{BYTE ORDER MARK}"))
         except (ValueError, RecursionError) as error:
-            raise SchemaError(400, f"the request is no JSON: {error}") from error
+            raise SchemaError(400, f"the request is not valid JSON: {error}") from error
         if not isinstance(found, dict):
-            raise SchemaError(400, "the request is no JSON object")
+            raise SchemaError(400, "the request is not a JSON object")
         if b"\\ud" in self._ask.body.lower():  # only so can JSON hold half a character
             try:
                 json.dumps(found, ensure_ascii=False).encode()
             except UnicodeEncodeError as error:
                 half = error.object[error.start]
-                detail = f"the request has half a character, {half!a}: no answer could hold it"
+                detail = f"the request has a lone surrogate, {half!a}, which UTF-8 cannot encode"
                 raise SchemaError(400, detail) from error
         return found
 
@@ -434,7 +434,7 @@ def _described(record: SchemaRecord) -> dict[str, Any]:
 def _finite(text: str) -> float:
     """Read a number of a request; no answer could hold ``NaN`` or ``1e999``."""
     if not math.isfinite(number := float(text)):
-        raise ValueError(f"{text:.60} is no finite number")
+        raise ValueError(f"{text:.60} is not a finite number")
     return number
 
 
@@ -472,7 +472,7 @@ def _version(text: str) -> int:
 def _number(text: str, code: int) -> int:
     if text.isascii() and text.isdigit() and 0 < int(text[:11]) < 2**31:
         return int(text[:11])
-    detail = f"{text!r:.60} is no number from 1 to 2,147,483,647"
+    detail = f"{text!r:.60} is not a number from 1 to 2,147,483,647"
     if code == contents.INVALID_VERSION:
         detail += ', nor "latest"'
     raise SchemaError(code, detail)

@@ -62,7 +62,7 @@ def _answer(task: Callable[..., Any], arguments: Sequence[Any]) -> list[Any]:
     except ImportError as error:
         return [MISSING, str(error)]
     except Exception as error:  # noqa: BLE001 - a library that trips over a text costs one request
-        return [INVALID, f"it cannot be read: {error!r:.500}"]
+        return [INVALID, f"parsing failed: {error!r:.500}"]
 
 
 def _limit() -> None:

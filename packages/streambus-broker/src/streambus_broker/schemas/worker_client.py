@@ -58,7 +58,7 @@ class WorkerClient:
             return answer
         if code == INVALID:
             raise SchemaError(42201, f"Invalid schema: {answer}")
-        detail = f"the broker lacks what reads this kind of schema ({answer}): `{_INSTALL}` there"
+        detail = f"the broker lacks the parser for this schema type ({answer}): run `{_INSTALL}` there"
         raise SchemaError(50101, detail)
 
     async def _converse(self, kinds: Collection[str], request: Sequence[Any]) -> Any:
@@ -77,11 +77,11 @@ class WorkerClient:
         self._check_open()
         if unloaded := sorted(set(kinds) - worker.loaded):
             return [MISSING, f"loading it for {unloaded[0]} failed"]
-        return [INVALID, f"it ended what reads schemas, or took more than {ANSWER_S:g} s"]
+        return [INVALID, f"the parser crashed, or took more than {ANSWER_S:g} s"]
 
     def _check_open(self) -> None:
         if self._is_closed:
-            raise SchemaError(50301, "this broker is shutting down: ask another one")
+            raise SchemaError(50301, "this broker is shutting down: use another broker")
 
     def close(self) -> None:
         """Kill the worker, even if it is still starting. The judge refuses all later requests."""

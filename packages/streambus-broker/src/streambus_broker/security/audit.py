@@ -136,7 +136,7 @@ class AuditLog:
             self.lost -= 1
             is_written = self._try("change", facts)
         if not is_written:
-            detail = f"nothing is changed while the audit log cannot be written: {self.problem}"
+            detail = f"changes are rejected while the audit log cannot be written: {self.problem}"
             raise RefusedError(ErrorCode.STORAGE_FULL, detail)
         return self.number
 
@@ -185,7 +185,7 @@ class AuditLog:
             except OSError as error:
                 self._fail(error)
                 self._file = None  # a failed sync may have left a hole: start a new file
-                detail = f"nothing is changed while the audit log cannot be written: {error}"
+                detail = f"changes are rejected while the audit log cannot be written: {error}"
                 raise RefusedError(ErrorCode.STORAGE_FAILED, detail) from error
             self.synced = newest
 
@@ -278,14 +278,14 @@ class AuditLog:
             self._fail(error)
             return False
         if self.problem:
-            self._logger.info("audit", "the audit log is written again", lost=self.lost)
+            self._logger.info("audit", "the audit log is writable again", lost=self.lost)
         self.number, self.seal, self.lost, self.problem = self.number + 1, seal, 0, ""
         return True
 
     def _fail(self, error: OSError) -> None:
         self.lost += 1
         if not self.problem:
-            told = "the audit log cannot be written; nothing is changed until it can"
+            told = "the audit log cannot be written; changes are rejected until it is writable"
             self._logger.error("audit", told, category="storage", error=error)
         self.problem = error.strerror or str(error)
 

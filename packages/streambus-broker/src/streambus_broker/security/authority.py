@@ -159,8 +159,8 @@ class Authority:
             AuthorityError: The authority's own certificate has ended.
         """
         if self._certificate.not_valid_after_utc <= self._clock():
-            advice = "`streambus security rotate` makes a new one"
-            raise AuthorityError(f"the authority's certificate has ended; {advice}")
+            advice = "`streambus security rotate` creates a new CA"
+            raise AuthorityError(f"the CA certificate has expired; {advice}")
 
     def issue(self, kind: str, name: str, hosts: Iterable[str] = ()) -> Pair:
         """Make a key and sign its certificate.
@@ -194,9 +194,9 @@ class Authority:
             key = asked.public_key()
             good = asked.is_signature_valid and isinstance(key, ec.EllipticCurvePublicKey)
         except (ValueError, TypeError, UnsupportedAlgorithm) as exc:
-            raise AuthorityError(f"this is no signing request: {exc}") from exc
+            raise AuthorityError(f"invalid signing request: {exc}") from exc
         if not good:
-            raise AuthorityError("a signing request needs an ECDSA key, and its signature")
+            raise AuthorityError("a signing request needs an ECDSA key and a valid signature")
         assert isinstance(key, ec.EllipticCurvePublicKey)
         return self._sign(key, principal, hosts)
 
@@ -237,12 +237,12 @@ def read_authority(certificate: Path, key: Path, bridge: bytes = b"") -> Authori
         first, *others = x509.load_pem_x509_certificates(read_pem(certificate))
         secret = serialization.load_pem_private_key(read_pem(key), None)
     except (OSError, ValueError, TypeError) as exc:
-        problem = f"{certificate} and {key} are no authority and its key: {exc}"
+        problem = f"{certificate} and {key} are not a CA certificate and its key: {exc}"
         raise AuthorityError(problem) from exc
     if not isinstance(secret, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
         raise AuthorityError(f"{key} is neither an ECDSA nor an RSA key")
     if secret.public_key() != first.public_key():
-        raise AuthorityError(f"{key} is not the key to {certificate}")
+        raise AuthorityError(f"{key} is not the private key of {certificate}")
     return Authority(first, secret, b"".join(map(_pem, others)), bridge)
 
 

@@ -92,9 +92,9 @@ def _end_problem(certificate: x509.Certificate, path: Path, now: dt.datetime) ->
     command = "rotate" if path.stem == "ca" else "renew"
     left = certificate.not_valid_after_utc - now
     if left < dt.timedelta(0):
-        return f"has ended; make a new one with `streambus security {command}`"
+        return f"has expired; replace it with `streambus security {command}`"
     if left < dt.timedelta(days=WARN_DAYS):
-        return f"ends in {left.days} days; make a new one with `streambus security {command}`"
+        return f"expires in {left.days} days; replace it with `streambus security {command}`"
     return ""
 
 
@@ -109,4 +109,4 @@ def _key_problem(certificate: x509.Certificate, path: Path) -> str:
         return "" if path.stem == "ca" else f"its key is missing: {key_path}"
     except (OSError, ValueError, TypeError) as error:
         return f"its key cannot be read: {error}"
-    return "" if key.public_key() == certificate.public_key() else "its key is another one's"
+    return "" if key.public_key() == certificate.public_key() else "its key does not match"

@@ -43,7 +43,7 @@ _STEPS_MAX = 10
 _NOT_BEGUN = 9  # X509_V_ERR_CERT_NOT_YET_VALID
 _HAS_ENDED = 10  # X509_V_ERR_CERT_HAS_EXPIRED
 _RENEW = (
-    "make new ones with `streambus security renew` where the authority's key is, or restore the"
+    "run `streambus security renew` on the machine with the CA private key, or restore the"
     " files"
 )
 _SET_CLOCK = f"set this machine's clock if it is behind; otherwise {_RENEW}"
@@ -155,7 +155,7 @@ class Credentials:
             now_ms: Milliseconds since 1970.
         """
         if end := _near_end(self.authority_expires_s - now_ms / 1000):
-            return f"the authority's certificate {end}: `streambus security rotate`"
+            return f"the CA certificate {end}: `streambus security rotate`"
         if end := _near_end(self.expires_s - now_ms / 1000):
             advice = "`streambus security renew`"
             return f"the broker's certificate {end}, and was not renewed: {advice}"
@@ -218,11 +218,11 @@ class Credentials:
             code = getattr(exc, "verify_code", 0)
             if code == _NOT_BEGUN:
                 raise CredentialsError(self.folder, "they are not valid yet", _SET_CLOCK) from exc
-            problem = f"they do not fit together: {exc}"
+            problem = f"verification failed: {exc}"
             raise CredentialsError(self.folder, problem, has_ended=code == _HAS_ENDED) from exc
         own = principal_of(certificate)
         if own is None or (own.kind, own.name) != (BROKER, str(self._node_id)):
-            whose = "names no broker" if own is None else f"is that of {own}"
+            whose = "names no broker" if own is None else f"belongs to {own}"
             problem = f"{CERTIFICATE} {whose}, and this is broker {self._node_id}"
             raise CredentialsError(self.folder, problem)
         http = self._context(ssl.PROTOCOL_TLS_SERVER)
@@ -256,7 +256,7 @@ class Credentials:
             with pem_file(self._path(CERTIFICATE)) as certificate, pem_file(self._path(KEY)) as key:
                 context.load_cert_chain(certificate, key)
         except (ssl.SSLError, InputError) as exc:
-            problem = f"a file is no certificate, or no key to it: {exc}"
+            problem = f"a certificate is invalid, or its key does not match: {exc}"
             raise CredentialsError(self.folder, problem) from exc
         except OSError as exc:
             problem = f"{AUTHORITY}, {CERTIFICATE} or {KEY} cannot be read: {exc.strerror}"
@@ -285,7 +285,7 @@ def _near_end(left_s: float) -> str:
     """Say when a certificate ends; empty if that needs no warning yet."""
     if left_s >= WARN_S:
         return ""
-    return f"ends in {int(left_s // 86_400)} days" if left_s > 0 else "has ended"
+    return f"expires in {int(left_s // 86_400)} days" if left_s > 0 else "has expired"
 
 
 def made_s(certificate: Mapping[str, Any]) -> float:
@@ -313,4 +313,4 @@ def _greet(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[dict[str, ob
             waiting.remove(end)
         if not waiting:
             return dict(ends[0].getpeercert() or {}), ends[0].getpeercert(True) or b""
-    raise ssl.SSLError("the handshake does not end")
+    raise ssl.SSLError("the handshake did not complete")

@@ -50,10 +50,10 @@ class TokenText(NamedTuple):
         """
         parts = text.strip().split(".")
         if len(parts) != 4 or parts[0] != _MARK:
-            raise ValueError("holds no token: it begins with sb1. and has four parts")
+            raise ValueError("holds no token: a token begins with sb1. and has four parts")
         _, authorities, token_id, secret = parts
         if len(authorities) != 64 or len(secret) != 2 * _SECRET_BYTES or not token_id:
-            raise ValueError("holds a token that was cut off")
+            raise ValueError("holds a truncated token")
         return cls(authorities, token_id, bytes.fromhex(secret))
 
 

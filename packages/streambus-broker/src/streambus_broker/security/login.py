@@ -121,7 +121,7 @@ class _Scram:
 class _Plain:
     def __init__(self, mechanism: str, checks: Checks, channel: Channel, nonce: str) -> None:  # noqa: ARG002 - as all have them
         if not channel.is_encrypted:
-            raise SaslError("PLAIN shows the password to everybody on the way: use it with TLS")
+            raise SaslError("PLAIN sends the password in cleartext: use it with TLS")
         self._keys = checks.passwords
 
     def step(self, message: bytes) -> bytes | Passed | Slow:
@@ -141,9 +141,9 @@ class _Plain:
 class _Bearer:
     def __init__(self, mechanism: str, checks: Checks, channel: Channel, nonce: str) -> None:  # noqa: ARG002 - as all have them
         if not channel.is_encrypted:
-            raise SaslError("a token is as good as a password on the way: use it with TLS")
+            raise SaslError("OAUTHBEARER sends the token in cleartext: use it with TLS")
         if checks.tokens is None:
-            raise SaslError("this broker takes no tokens: see its settings oauth_*")
+            raise SaslError("this broker does not accept tokens: see the oauth_* settings")
         self._judge = checks.tokens
 
     def step(self, message: bytes) -> bytes | Passed | Slow:
@@ -153,7 +153,7 @@ class _Bearer:
         def judge() -> Passed:
             passed = self._judge(token)
             if name not in ("", passed.user):
-                raise SaslError("a login may not act under another name than its own")
+                raise SaslError("the authorization ID must match the token's user")
             return passed
 
         return Slow(judge, asks_others=True)
@@ -193,5 +193,5 @@ def begin(mechanism: str, checks: Checks, channel: Channel, nonce: str) -> Login
     make = _MECHANISMS.get(mechanism)
     if make is None:
         # Its name is not repeated: people write passwords into the wrong field.
-        raise SaslError(f"this mechanism is not served; use one of {', '.join(_MECHANISMS)}")
+        raise SaslError(f"this mechanism is not supported; use one of {', '.join(_MECHANISMS)}")
     return make(mechanism, checks, channel, nonce)

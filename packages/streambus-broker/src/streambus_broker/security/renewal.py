@@ -32,13 +32,13 @@ def owner_of(certificate: bytes) -> tuple[Principal, list[str]]:
         read = x509.load_pem_x509_certificate(certificate)
         found = read.extensions.get_extension_for_oid(ExtensionOID.SUBJECT_ALTERNATIVE_NAME)
     except (ValueError, x509.ExtensionNotFound) as exc:
-        raise AuthorityError(f"this is no certificate of a cluster: {exc}") from exc
+        raise AuthorityError(f"not a StreamBus certificate: {exc}") from exc
     names = found.value
     assert isinstance(names, x509.SubjectAlternativeName)
     uris = names.get_values_for_type(x509.UniformResourceIdentifier)
     owner = parse_uri(uris[0]) if len(uris) == 1 else None
     if owner is None:
-        raise AuthorityError("this certificate names nobody of a cluster")
+        raise AuthorityError("this certificate names no StreamBus user or broker")
     hosts = names.get_values_for_type(x509.DNSName)
     return owner, [*hosts, *map(str, names.get_values_for_type(x509.IPAddress))]
 
@@ -63,7 +63,7 @@ def renew_folder(authority: Authority, folder: Path, *, is_new: bool = False) ->
             continue
         owner, hosts = owner_of(read_pem(path))
         if owner.domain != authority.domain:
-            raise AuthorityError(f"{path} is of another cluster's authority")
+            raise AuthorityError(f"{path} was issued by another cluster's CA")
         pair = authority.issue(owner.kind, owner.name, hosts)
         files[CERTIFICATE_FILE] = authority.trusted
         files |= {f"{stem}.crt": pair.certificate, f"{stem}.key": pair.key}

@@ -112,7 +112,7 @@ class IssuerKeys:
         except (http.client.HTTPException, RecursionError) as exc:
             raise TokensError(self._place, f"holds no keys: {type(exc).__name__}") from exc
         if not keys:
-            raise TokensError(self._place, "holds no public key that can sign a token")
+            raise TokensError(self._place, "holds no public key that can verify a token")
         return keys
 
 
@@ -160,16 +160,16 @@ class Tokens:
                 },
             )
         except TokensError as exc:
-            raise SaslError("the keys of the tokens' issuer cannot be read at the moment") from exc
+            raise SaslError("the token issuer's keys cannot be read at the moment") from exc
         except (jwt.PyJWTError, ValueError, TypeError, AttributeError, RecursionError) as exc:
-            raise SaslError(f"the token is not good: {type(exc).__name__}") from None
+            raise SaslError(f"the token is invalid: {type(exc).__name__}") from None
         now_s = self._clock_ms() / 1000
         ends_s = _time(claims, "exp", 0.0)
         if ends_s <= now_s or _time(claims, "nbf", now_s) > now_s + _SLOW_CLOCKS_S:
-            raise SaslError("the token counts no more, or not yet")
+            raise SaslError("the token has expired or is not valid yet")
         user = claims[self._claim]
         if not isinstance(user, str) or not is_name(user) or user == _ADMIN:
-            raise SaslError(f"the token's claim {self._claim!r} is no name that a user may have")
+            raise SaslError(f"the token's claim {self._claim!r} is not an allowed user name")
         return Passed(user, ends_ms=int(ends_s * 1000))
 
 
@@ -181,7 +181,7 @@ def _time(claims: dict[str, Any], name: str, missing: float) -> float:
     """
     found = claims.get(name, missing)
     if type(found) not in (int, float) or not 0 <= found < 1e11:
-        raise SaslError(f"the token's claim {name!r} is no time")
+        raise SaslError(f"the token's claim {name!r} is not a valid time")
     return float(found)
 
 
@@ -193,7 +193,7 @@ def fetch(url: str) -> bytes:
     """
     parts = urlsplit(url)
     if parts.scheme != "https" or not parts.hostname:
-        raise ValueError("only https is spoken")
+        raise ValueError("only https is supported")
     ends_s = time.monotonic() + _FETCH_S
     connection = http.client.HTTPSConnection(parts.hostname, parts.port, timeout=_FETCH_S)
     try:
@@ -201,12 +201,12 @@ def fetch(url: str) -> bytes:
         connection.request("GET", f"{path}?{parts.query}" if parts.query else path)
         answer = connection.getresponse()
         if answer.status != http.client.OK:
-            raise ValueError(f"the answer is {answer.status}")
+            raise ValueError(f"the HTTP status is {answer.status}")
         pieces = b""
         while piece := answer.read1(_KEYS_BYTES_MAX):
             pieces += piece
             if len(pieces) > _KEYS_BYTES_MAX or time.monotonic() > ends_s:
-                raise ValueError("the answer is too long, or takes too long")
+                raise ValueError("the response is too large or too slow")
         return pieces
     finally:
         connection.close()

@@ -35,13 +35,13 @@ class SimulatedBucket:
         """Let time pass, and fail where that is due."""
         await asyncio.sleep(self.answers_s * self._random.random())
         if self._random.random() < self.failing:
-            raise OSError(f"the bucket fails: {name}")
+            raise OSError(f"simulated bucket failure: {name}")
 
     async def create(self, name: str, data: bytes | memoryview) -> None:
         """See `streambus_broker.environment.ObjectStore`."""
         if self._random.random() < self.failing / 2:
             self.objects.setdefault(name, bytes(data))
-            raise OSError(f"the bucket has stored {name}, and does not say so")
+            raise OSError(f"the bucket has stored {name}, but the response was lost")
         await self._serve(name)
         if name in self.objects:
             raise FileExistsError(name)

@@ -213,7 +213,7 @@ class SimulatedCluster:
         ends_s = self.now_s + _READY_S
         while not all(map(_serves, self.machines.values())):
             if self.now_s > ends_s:
-                raise SimulationError(f"seed {self.seed}: not every broker serves")
+                raise SimulationError(f"seed {self.seed}: not every broker is ready")
             await asyncio.sleep(_LOOK_S)
 
     # --- a broker's life -----------------------------------------------------------------------

@@ -111,7 +111,7 @@ def _whole(text: str, what: str) -> int:
     if not text.strip():
         return -1
     if not text.strip().isdecimal() or len(text) > 18:
-        raise _wrong(f"{what} is a whole number, not {text!r:.60}")
+        raise _wrong(f"{what} must be a whole number, not {text!r:.60}")
     return int(text)
 
 
@@ -147,7 +147,7 @@ def _check(results: tuple[object, ...]) -> None:
     [result] = results
     error = getattr(result, "error", 0)
     if error:
-        raise RefusedError(ErrorCode(error), str(getattr(result, "detail", "") or "it was refused"))
+        raise RefusedError(ErrorCode(error), str(getattr(result, "detail", "") or "request rejected"))
 
 
 # --- topics --------------------------------------------------------------------------------------
@@ -167,7 +167,7 @@ async def _create_topic(visit: Visit, given: Mapping[str, str], sure: bool) -> O
     words += [f"--replication-factor {factor}"] if factor > 0 else []
     words += [f"--config {shell_word(f'{key}={value}')}" for key, value in settings.items()]
     many = (
-        "as many partitions as topics have here"
+        "the default number of partitions"
         if partitions < 0
         else counted(partitions, "partition")
     )
@@ -182,7 +182,7 @@ async def _alter_topic(visit: Visit, given: Mapping[str, str], sure: bool) -> Ou
         key: value or None for key, value in _settings(given["settings"]).items()
     }
     if partitions < 0 and not settings:
-        raise _wrong("say what is to change: partitions, or settings")
+        raise _wrong("nothing to change: enter partitions or settings")
     request = AlterTopicsRequest(
         (TopicAlteration(name, partitions, settings),), _TIMEOUT_MS, validate_only=not sure
     )
@@ -207,7 +207,7 @@ async def _delete_topic(visit: Visit, given: Mapping[str, str], sure: bool) -> O
     topic = visit.topic_of(name)
     request = DeleteTopicsRequest((name,), _TIMEOUT_MS, not sure, (topic.topic_id,))
     _check((await visit.visitor.ask(request, DeleteTopicsResponse)).topics)
-    says = f"Deletes the topic {name} with all its records, for good."
+    says = f"Deletes the topic {name} with all its records, permanently."
     return Outcome(says, f"streambus topic delete {shell_word(name)}", "./")
 
 
@@ -229,7 +229,7 @@ async def _write(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
         leader = topic.partitions[partition].leader
         answer = await visit.ask_at(leader, request, ProduceResponse)
         _check(answer.partitions)
-    says = f"Writes a record of {counted(len(value), 'byte')} to {where}, for all who read it."
+    says = f"Writes a record of {counted(len(value), 'byte')} to {where}, visible to all consumers."
     flags = f"-p {partition}" + (f" --key {shell_word(given['key'])}" if key else "")
     produce = f"streambus produce {shell_word(name)} -i whole {flags}"
     command = f"printf %s {shell_word(text)} | {produce}"
@@ -246,7 +246,7 @@ async def _reset_group(visit: Visit, given: Mapping[str, str], sure: bool) -> Ou
     extents = await visit.reader.extents(topic, None if partition is None else (partition,))
     broken = next((each for each in extents if each.problem), None)
     if broken is not None:
-        raise _wrong(f"{topic.name}[{broken.partition}] cannot be asked: {broken.problem}")
+        raise _wrong(f"{topic.name}[{broken.partition}] is unavailable: {broken.problem}")
     goal, digits = to, "".join(to.split())  # pages write offsets with thin spaces
     if digits.isdecimal():
         offset = _whole(digits, "the offset")
@@ -265,7 +265,7 @@ async def _reset_group(visit: Visit, given: Mapping[str, str], sure: bool) -> Ou
         silent = next((each for each in extents if each.partition not in places), None)
         if silent is not None:
             where = f"{topic.name}[{silent.partition}]"
-            raise _wrong(f"{where} cannot be asked: its leader does not look up the time")
+            raise _wrong(f"{where} is unavailable: the timestamp lookup failed on its leader")
         to = f"@{at_ms}"
     offsets = tuple(GroupOffset(topic.name, *each) for each in sorted(places.items()))
     await _alter_group(
@@ -274,7 +274,7 @@ async def _reset_group(visit: Visit, given: Mapping[str, str], sure: bool) -> Ou
     where, chosen = f"{counted(len(offsets), 'partition')} of {topic.name}", topic.name
     if partition is not None:
         where, chosen = f"{topic.name}[{partition}]", f"{topic.name}:{partition}"
-    says = f"Has the group {name} go on at {goal} in {where}."
+    says = f"Resets the group {name} to {goal} in {where}."
     words = ["streambus group reset", shell_word(name), "--to", shell_word(to)]
     command = " ".join((*words, "-t", shell_word(chosen)))
     return Outcome(says, command, f"group?{urlencode({'name': name})}")
@@ -287,19 +287,19 @@ def _at_offset(topic: str, extents: Sequence[Extent], offset: int) -> dict[int, 
         RefusedError: Several partitions are chosen, or the offset lies outside the partition.
     """
     if len(extents) != 1:
-        raise _wrong("an offset means another record in each partition: name its partition")
+        raise _wrong("an offset applies to one partition: enter the partition")
     [extent] = extents
     end = extent.stop + extent.held_count
     if not extent.start <= offset <= end:
         where = f"{topic}[{extent.partition}]"
-        raise _wrong(f"readers of {where} can go on at {extent.start} to {end}, not at {offset}")
+        raise _wrong(f"the offset of {where} must be from {extent.start} to {end}, not {offset}")
     return {extent.partition: offset}
 
 
 async def _delete_group(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
     name = given["name"]
     await _alter_group(visit, AlterGroupRequest(name, (), delete=True, validate_only=not sure))
-    says = f"Forgets the group {name} and how far it was, for good."
+    says = f"Deletes the group {name} and its committed offsets, permanently."
     return Outcome(says, f"streambus group delete {shell_word(name)}", "./")
 
 
@@ -334,19 +334,19 @@ async def _alter_grants(
         await visit.visitor.ask(AlterGrantsRequest(user, (), ()), AlterGrantsResponse)
     parse_grant(right)  # the preview has not sent it
     words = " ".join(map(shell_word, (user, *right.split(" "))))
-    says = f"Takes “{right}” from {user}." if takes else f"Lets {user} {right}."
+    says = f"Revokes “{right}” from {user}." if takes else f"Lets {user} {right}."
     option = " --remove" if takes else ""
     return Outcome(says, f"streambus grant {words}{option}", "access")
 
 
-_LINES = "one NAME=VALUE a line, such as retention_ms=7d"
+_LINES = "one NAME=VALUE per line, such as retention_ms=7d"
 ACTIONS: dict[str, Action] = {
     "create-topic": Action(
         "New topic",
         (
             Field("name", "Name"),
-            Field("partitions", "Partitions", "empty: as topics have here"),
-            Field("replicas", "Replicas", "empty: as topics have here"),
+            Field("partitions", "Partitions", "empty: cluster default"),
+            Field("replicas", "Replicas", "empty: cluster default"),
             Field("settings", "Settings", _LINES, is_long=True),
         ),
         _create_topic,
@@ -354,9 +354,9 @@ ACTIONS: dict[str, Action] = {
     "alter-topic": Action(
         "Change topic",
         (
-            Field("partitions", "Partitions", "empty: as it is; there can only be more"),
+            Field("partitions", "Partitions", "empty: unchanged; can only be increased"),
             Field(
-                "settings", "Settings", f"{_LINES}; nothing behind = is the default", is_long=True
+                "settings", "Settings", f"{_LINES}; an empty value restores the default", is_long=True
             ),
         ),
         _alter_topic,
@@ -372,13 +372,13 @@ ACTIONS: dict[str, Action] = {
         _write,
     ),
     "reset-group": Action(
-        "Move group",
+        "Reset offsets",
         (
             Field("topic", "Topic"),
             Field("partition", "Partition", "empty: all"),
             Field(
                 "to",
-                "Go on at",
+                "Reset to",
                 "start, end, an offset, or a time: 14:00, -2h, 2026-12-17 14:00 (UTC)",
             ),
         ),
@@ -386,11 +386,11 @@ ACTIONS: dict[str, Action] = {
     ),
     "delete-group": Action("Delete group", (), _delete_group, is_final=True),
     "grant": Action(
-        "Grant", (Field("name", "User"), Field("right", "Right", "such as read orders")), _grant
+        "Grant", (Field("name", "User"), Field("right", "Permission", "such as read orders")), _grant
     ),
     "revoke": Action(
-        "Take a right",
-        (Field("name", "User"), Field("right", "Right", "as it is listed")),
+        "Revoke",
+        (Field("name", "User"), Field("right", "Permission", "as it is listed")),
         _revoke,
     ),
 }

@@ -99,7 +99,7 @@ class _Endpoints:
                 except (NotFoundError, RefusedError, ProtocolError) as error:
                     code = getattr(error, "code", ErrorCode.UNKNOWN_TOPIC)
                     status = _STATUS.get(code, 503)
-                    context = {"title": "Not here", "problem": str(error), "command": ""}
+                    context = {"title": "Not available", "problem": str(error), "command": ""}
                     text = self._console.render("problem", visit, context)
             return HTMLResponse(text, status, {**_SAFE, "Cache-Control": "no-store"})
 

@@ -40,7 +40,7 @@ async def audit_page(visit: Visit) -> Context:
     answers = await asyncio.gather(*map(ask, brokers), return_exceptions=True)
     for broker_id, answer in zip(brokers, answers, strict=True):
         if isinstance(answer, PeerError | RefusedError):
-            problems.append(f"Broker {broker_id} does not tell: {answer}")
+            problems.append(f"Cannot read the audit log of broker {broker_id}: {answer}")
         elif isinstance(answer, BaseException):
             raise answer
         elif answer.error:

@@ -94,10 +94,10 @@ def _action(visit: Visit, name: str) -> Action:
         RefusedError: The console only reads, or there is no such change.
     """
     if not visit.broker.node.config.console_writes:
-        detail = "this console only reads; the setting console_writes = true lets it change things"
+        detail = "this console is read-only; set console_writes = true to allow changes"
         raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
     if name not in ACTIONS:
-        raise RefusedError(ErrorCode.INVALID_REQUEST, f"there is no change {name!r:.60}")
+        raise RefusedError(ErrorCode.INVALID_REQUEST, f"unknown action {name!r:.60}")
     return ACTIONS[name]
 
 
@@ -116,7 +116,7 @@ async def _form(request: Request) -> dict[str, str]:
     try:
         return dict(parse_qsl(body.decode("utf-8"), keep_blank_values=True, max_num_fields=30))
     except ValueError as error:
-        raise RefusedError(ErrorCode.INVALID_REQUEST, f"this is no form: {error}") from None
+        raise RefusedError(ErrorCode.INVALID_REQUEST, f"invalid form data: {error}") from None
 
 
 def _check_origin(visit: Visit, secret: str) -> None:
@@ -138,7 +138,7 @@ def _check_origin(visit: Visit, secret: str) -> None:
     if is_open(visit.broker) and not is_address(host):
         # Without authentication, another site could resolve its own name to this address.
         detail = (
-            f"anybody may have given this broker the name {host!a:.300}, and it has no"
+            f"the host name {host!a:.300} is untrusted, because this broker has no"
             " certificates: open the console by its IP address, or use `streambus security init`"
         )
         raise RefusedError(ErrorCode.NOT_ALLOWED, detail)

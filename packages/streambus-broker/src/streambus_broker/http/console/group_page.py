@@ -52,7 +52,7 @@ def _stay(member: GroupMember) -> str:
         topic, partition, offset, _ = member.busy_at[0]
         where = f"offset {number(offset)} of {topic}[{partition}]"
     elif count:
-        where = f"one of {number(count)} records that it took together"
+        where = f"one of {number(count)} records of one batch"
     return f"has been at {where} for {lasting(member.busy_ms)}"
 
 
@@ -98,18 +98,18 @@ def verdict(group: Group) -> str:
         return f"{waiting} behind {_open_transactions(group)}."
     if not group.known.member_count:
         if group.lag:
-            return f"Nobody reads: the group has no members, and {waiting}."
-        return "The group has no members, and nothing waits for it."
+            return f"The group has no members, and {waiting}."
+        return "The group has no members and no lag."
     nobody = [each for each in group.partitions if each.lag and each.holder is None]
     if nobody:
-        return f"Records wait in {counted(len(nobody), 'partition')} without a reader."
+        return f"Records wait in {counted(len(nobody), 'partition')} without a consumer."
     if not group.lag:
         return "The group has read everything."
     if group.slow:
         member = max(group.slow, key=lambda each: each.busy_ms)
         return f"{_named(member)} {_stay(member)}; {waiting}."
     age = f", the oldest for {lasting(group.lag_ms)}" if group.lag_ms else ""
-    return f"The group reads; {waiting}{age}."
+    return f"The group is consuming; {waiting}{age}."
 
 
 async def group_page(visit: Visit) -> Context:

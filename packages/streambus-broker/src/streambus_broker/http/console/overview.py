@@ -135,11 +135,11 @@ def _row(visit: Visit, topic: TopicRecord, is_troubled: bool) -> TopicRow:
 def _calm(visit: Visit) -> str:
     """The sentence for a cluster without problems."""
     if not visit.may("describe", "cluster"):  # the problems of brokers are hidden
-        return "Nothing that you may see needs you."
+        return "No problems in the topics and groups that you may see."
     count = len(visit.broker.node.state.brokers)
     if count == 1:
-        return "The broker works; nothing needs you."
-    return f"All {count} brokers are in sync; nothing needs you."
+        return "The broker is healthy; no action is needed."
+    return f"All {count} brokers are in sync; no action is needed."
 
 
 def _worry(found: HealthProblem) -> Alert:

@@ -146,7 +146,7 @@ def _tokens(line: str) -> list[_Token]:
         if match is None:
             at = position + len(line[position:]) - len(line[position:].lstrip())
             quote = line[at] in "\"'"
-            problem = "the text in quotes does not end" if quote else f"{line[at]!r} has no meaning"
+            problem = "a quote is not closed" if quote else f"{line[at]!r} is not allowed here"
             raise QueryError(problem, at)
         kind = str(match.lastgroup)
         found.append(_Token(kind, match[kind], match.start(kind)))
@@ -170,7 +170,7 @@ class _Parser:
         found = self._some()
         rest = self._peek()
         if rest.kind != "end":
-            raise QueryError("this bracket closes nothing", rest.position)
+            raise QueryError("unmatched closing bracket", rest.position)
         return found
 
     def _peek(self, ahead: int = 0) -> _Token:
@@ -224,7 +224,7 @@ class _Parser:
                 raise QueryError("a bracket is not closed", token.position)
             return inner
         if token.kind == "end":
-            raise QueryError("something is missing at the end", token.position)
+            raise QueryError("a condition is missing at the end", token.position)
         if token.kind in ("op", "bracket"):
             raise QueryError(f"a field or a text is missing before {token.text}", token.position)
         follows = self._peek()
@@ -301,19 +301,19 @@ def _field(token: _Token) -> Field:
     """Read a field and the steps into it."""
     root = re.split(r"[.\[]", token.text, maxsplit=1)[0]
     if root not in _ROOTS:
-        problem = f"{token.text!r:.60} is no field: write value.{token.text:.60}, or one of "
+        problem = f"{token.text!r:.60} is not a field: write value.{token.text:.60}, or one of "
         raise QueryError(problem + ", ".join(_ROOTS), token.position)
     rest, path = token.text[len(root) :], []
     while rest:
         step = _STEP.match(rest)
         if step is None:
-            raise QueryError(f"{rest!r:.60} leads nowhere: write value.name[0]", token.position)
+            raise QueryError(f"{rest!r:.60} is not a valid path: write value.name[0]", token.position)
         path.append(int(step[3]) if step[3] is not None else step[1] or step[2])
         rest = rest[step.end() :]
     if root in _NUMBERS and path:
         raise QueryError(f"{root} is a number and has no parts", token.position)
     if root == "header":
         if not path:
-            raise QueryError("which header? write header.NAME", token.position)
+            raise QueryError("the header name is missing: write header.NAME", token.position)
         path = [token.text.removeprefix("header.").strip('"')]  # a header's name may have dots
     return Field(root, tuple(path))

@@ -162,7 +162,7 @@ class Reader:
         node = self._node
         record = node.state.brokers.get(broker_id)
         if record is None or record.fenced:
-            raise PeerError(f"broker {broker_id} is away")
+            raise PeerError(f"broker {broker_id} is offline")
         return await connect(
             record.host,
             record.port,

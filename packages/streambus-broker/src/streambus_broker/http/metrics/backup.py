@@ -24,28 +24,28 @@ def backup_metrics(broker: BrokerView) -> Iterator[Metric]:
         return
     yield GaugeMetricFamily(
         "streambus_backup_failing",
-        "1 while the backup cannot go on, or its last check has failed.",
+        "1 while the backup is blocked, or its last check has failed.",
         value=float(conductor.problem is not None),
     )
     for name, text, time_ms in (
         (
             "streambus_backup_age_seconds",
-            "Age of the newest moment that can be restored.",
+            "Age of the latest restore point.",
             conductor.last_ms,
         ),
         (
             "streambus_backup_exact_age_seconds",
-            "Age of the newest moment with whole transactions; without one, of the first moment.",
+            "Age of the latest exact restore point, or of the first if none is exact.",
             conductor.exact_ms,
         ),
         (
             "streambus_backup_verified_age_seconds",
-            "Age of the newest moment of which a part was read back and compared.",
+            "Age of the latest restore point that was verified by sampling.",
             conductor.verified_ms,
         ),
         (
             "streambus_backup_restored_age_seconds",
-            "Age of the newest moment that was restored as a rehearsal.",
+            "Age of the latest restore point that passed a restore test.",
             conductor.restored_ms,
         ),
     ):

@@ -212,10 +212,10 @@ def _requests(broker: BrokerView) -> Iterator[Metric]:
     served = {api: one.requests for api, one in stats.items()}
     failed = {api: one.errors for api, one in stats.items()}
     yield _labelled("requests", "Requests served.", "api", served)
-    yield _labelled("request_errors", "Requests answered with an error as a whole.", "api", failed)
+    yield _labelled("request_errors", "Requests that failed with a top-level error.", "api", failed)
     family = HistogramMetricFamily(
         "streambus_request_handling_seconds",
-        "Time in the handler, waiting for records or for durability not included.",
+        "Time in the handler, excluding waits for records or durability.",
         labels=["api"],
     )
     for api, one in stats.items():
@@ -237,18 +237,18 @@ def _buckets(stats: ApiStats) -> list[tuple[str, float]]:
 def _network(broker: BrokerView) -> Iterator[Metric]:
     server = broker.node.server
     yield _gauge("connections", "Open connections.", len(server.connections))
-    yield _counter("connections_accepted", "Connections let in.", server.accepted)
+    yield _counter("connections_accepted", "Connections accepted.", server.accepted)
     refused, closed = server.refused, server.closed_for
     yield _labelled("connections_refused", "Connections over a limit.", "limit", refused)
     yield _labelled("connections_closed", "Connections closed by the broker.", "reason", closed)
-    yield _labelled("logins", "Logins that have ended.", "outcome", server.logins)
+    yield _labelled("logins", "Completed authentication attempts.", "outcome", server.logins)
     yield _counter("received_bytes", "Bytes received.", server.bytes_in)
     yield _counter("sent_bytes", "Bytes sent.", server.bytes_out)
-    yield _counter("bad_requests", "Requests that could not be read.", server.bad_requests)
-    yield _counter("unexpected_errors", "Errors of the broker's own.", server.unexpected_errors)
+    yield _counter("bad_requests", "Malformed requests.", server.bad_requests)
+    yield _counter("unexpected_errors", "Internal broker errors.", server.unexpected_errors)
     yield _gauge("unfinished_frame_bytes", "Bytes of unfinished requests.", server.held_bytes)
     yield _counter(
-        "reading_paused", "Times that a client was not read from.", server.reading_paused
+        "reading_paused", "Times that reading from a client was paused.", server.reading_paused
     )
 
 
@@ -262,7 +262,7 @@ def _records(broker: BrokerView) -> Iterator[Metric]:
     yield _labelled("rejected_batches", "Batches refused.", "error", rejected)
     yield _counter("fetched_bytes", "Bytes of batches sent to consumers.", fetch.record_bytes)
     yield _counter("fetch_waits", "Fetches that had to wait.", fetch.waited)
-    yield _gauge("fetches_waiting", "Fetches that wait now.", node.waits.count)
+    yield _gauge("fetches_waiting", "Fetches currently waiting.", node.waits.count)
     reads = {"memory": node.store.tail_reads, "tree": node.store.tree_reads}
     yield _labelled("log_reads", "Reads of a partition, by where they were served.", "from", reads)
     deleted = node.retention_deleted_bytes
@@ -276,7 +276,7 @@ def _storage(broker: BrokerView) -> Iterator[Metric]:
     queue = node.durability
     syncs = HistogramMetricFamily(
         "streambus_fsync_seconds",
-        "From asking for a sync of the records until its waiters are told.",
+        "Time from requesting an fsync of records until its waiters are notified.",
         labels=["tree"],
     )
     syncs.add_metric(["data"], [("+Inf", queue.syncs)], queue.sync_ns_total / 1e9)
@@ -292,8 +292,8 @@ def _storage(broker: BrokerView) -> Iterator[Metric]:
     failed = float(node.storage.error is not None)
     yield _gauge("storage_failed", "1 while writes fail.", failed)
     disk = shutil.disk_usage(node.config.data_dir)
-    yield _gauge("disk_free_bytes", "Room that is left on the disk of the records.", disk.free)
-    yield _gauge("disk_bytes", "Size of that disk.", disk.total)
+    yield _gauge("disk_free_bytes", "Free space on the data disk.", disk.free)
+    yield _gauge("disk_bytes", "Total size of the data disk.", disk.total)
     yield from _trees(broker)
 
 
@@ -303,7 +303,7 @@ _TREE_GAUGES = {
     "memtable_bytes": "Memory of the active memtable.",
     "frozen_memtables": "Memtables that wait for their flush.",
     "log_segments": "Live segments of the write-ahead log.",
-    "level0_depth": "Tables of level 0 that overlap where most do.",
+    "level0_depth": "Maximum number of overlapping level-0 tables.",
     "write_amplification": "Bytes written for each byte stored, since the start.",
     "cache_bytes": "Decoded blocks in the cache.",
 }
@@ -313,11 +313,11 @@ _TREE_COUNTERS = {
     "flush_bytes": "Bytes of flushed tables.",
     "compaction_bytes": "Bytes that compaction wrote.",
     "flushes": "Memtables flushed.",
-    "merges": "Compactions that read and wrote.",
+    "merges": "Compactions that rewrote tables.",
     "moves": "Tables that changed level without being read.",
     "dropped_tables": "Tables dropped unread.",
     "syncs": "Syncs of the write-ahead log.",
-    "stalls": "Writes that met a stall.",
+    "stalls": "Stalled writes.",
     "cache_hits": "Blocks found in the cache.",
     "cache_misses": "Blocks read from the disk.",
 }
@@ -352,8 +352,8 @@ def _broker(broker: BrokerView) -> Iterator[Metric]:
         "Longest delay of the event loop in the last 10 s.",
         lag.recent_max_s,
     )
-    yield _counter("loop_lag_seconds", "Delays of the event loop, summed up.", lag.total_s)
-    yield _counter("loop_turns", "Delays that were measured.", lag.turns)
+    yield _counter("loop_lag_seconds", "Total event loop delay.", lag.total_s)
+    yield _counter("loop_turns", "Event loop delay samples.", lag.turns)
     yield _counter("log_events_dropped", "Events that were not logged.", broker.logs_dropped)
     yield _gauge("ready", "1 if clients should be sent here.", float(health.ready))
     yield _gauge("uptime_seconds", "Time since the data port opened.", health.uptime_ms / 1000)

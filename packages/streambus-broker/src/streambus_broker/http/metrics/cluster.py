@@ -33,11 +33,11 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
     yield _gauge("raft_term", "Term of the metadata quorum.", status.term)
     yield _gauge("raft_commit_index", "Committed metadata entries.", status.commit)
     yield _gauge("raft_applied_index", "Metadata entries applied.", node.state.index)
-    level = "Which commands and formats the brokers may use."
+    level = "Cluster version: gates the commands and formats that brokers may use."
     yield _gauge("cluster_level", level, node.state.cluster.level)
     yield _gauge(
         "cluster_level_possible",
-        "The level that `streambus cluster upgrade --finalize` can reach.",
+        "The cluster version that `streambus cluster upgrade --finalize` can reach.",
         highest(node.state),
     )
     states = Counter(member_state(each) for each in node.state.brokers.values())
@@ -53,7 +53,7 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
     problems = Counter(each.problem for each in troubles(node.state))
     yield _labelled(
         "troubled_partitions",
-        "Partitions of the whole cluster that need attention, by the worst of it.",
+        "Partitions of the whole cluster that need attention, by most severe problem.",
         "problem",
         problems,
         PROBLEMS,
@@ -64,19 +64,19 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
     yield _gauge("followers", "Connections of followers.", len(node.fetch_sessions))
     yield _gauge(
         "replica_lag_records_max",
-        "The most records that a follower is behind in a partition led here.",
+        "Maximum follower lag in records, over the partitions that this broker leads.",
         max((lag for _, _, lag in _lags(broker)), default=0),
     )
     copied = [each for _, each in _copies(broker)]
     yield _gauge("copied_replicas", "Replicas that are copied from this broker now.", len(copied))
     yield _gauge(
         "copied_replicas_missing_bytes",
-        "Bytes that these still lack.",
+        "Bytes that replicas still have to copy from this broker.",
         sum(each.total_bytes - each.copied_bytes for each in copied),
     )
     yield _gauge(
         "copied_replicas_bytes_per_second",
-        "How fast they are copied, all together, over the last ten seconds.",
+        "Total rate of replica copies from this broker, over the last ten seconds.",
         sum(each.bytes_per_s for each in copied),
     )
     yield _gauge(
@@ -98,7 +98,7 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
     yield from _scrubbing(broker)
     yield CounterMetricFamily(
         "streambus_preferred_elections",
-        "Leaders given back to preferred replicas by this broker as the controller.",
+        "Preferred leader elections run by this broker as the controller.",
         value=broker.control.elections,
     )
 
@@ -111,14 +111,14 @@ def _scrubbing(broker: BrokerView) -> Iterator[Metric]:
     age_s = (broker.node.clock_ms() - scrubber.done_ms) / 1000
     yield _gauge(
         "scrub_age_seconds",
-        "Since everything stored here was last read, checked and compared with other brokers.",
+        "Time since the last complete scrub, including the comparison with other brokers.",
         max(0.0, age_s),
     )
-    yield _gauge("damaged_places", "Damage on disk that is not mended yet.", len(scrubber.wounds))
+    yield _gauge("damaged_places", "Corrupt ranges not yet repaired.", len(scrubber.wounds))
     counters = {
-        "scrub_read_bytes": ("Bytes read to look for damage.", scrubber.read_bytes),
-        "damage_found": ("Damaged places that were found on disk.", scrubber.found),
-        "damage_mended": ("Damaged places repaired from other brokers.", scrubber.mended),
+        "scrub_read_bytes": ("Bytes read by the scrubber.", scrubber.read_bytes),
+        "damage_found": ("Corrupt ranges found on disk.", scrubber.found),
+        "damage_mended": ("Corrupt ranges repaired from other brokers.", scrubber.mended),
     }
     for name, (meaning, value) in counters.items():
         yield CounterMetricFamily(f"streambus_{name}", meaning, value=value)
@@ -129,14 +129,14 @@ def _reads(broker: BrokerView) -> Iterator[Metric]:
     fetch = broker.handlers.fetch
     counters = {
         "preferred_read_replica_answers": (
-            "Fetches that were sent on to a replica in the consumer's rack, by partition.",
+            "Fetches redirected to a replica in the consumer's rack, by partition.",
             fetch.sent_on,
         ),
         "follower_reads": (
-            "Answers with records, by partition, that this broker gave as a follower.",
+            "Responses with records, by partition, that this broker sent as a follower.",
             fetch.follower_reads,
         ),
-        "follower_read_bytes": ("Bytes of batches in them.", fetch.follower_read_bytes),
+        "follower_read_bytes": ("Bytes served as a follower.", fetch.follower_read_bytes),
         "follower_refusals": (
             "Fetches, by partition, that this broker refused as a follower.",
             fetch.follower_refusals,

@@ -20,10 +20,10 @@ def group_metrics(broker: BrokerView) -> Iterator[Metric]:
     offsets = GaugeMetricFamily(
         f"{_PREFIX}current_offset", "Next offset to be read.", None, partition
     )
-    lags = GaugeMetricFamily(f"{_PREFIX}lag", "Records that are not done.", None, partition)
+    lags = GaugeMetricFamily(f"{_PREFIX}lag", "Unprocessed records.", None, partition)
     topic = ["consumergroup", "topic"]
-    offset_sums = GaugeMetricFamily(f"{_PREFIX}current_offset_sum", "Over partitions.", None, topic)
-    lag_sums = GaugeMetricFamily(f"{_PREFIX}lag_sum", "Over partitions.", None, topic)
+    offset_sums = GaugeMetricFamily(f"{_PREFIX}current_offset_sum", "Sum of the group's offsets in a topic.", None, topic)
+    lag_sums = GaugeMetricFamily(f"{_PREFIX}lag_sum", "Total lag of the group in a topic.", None, topic)
     members = GaugeMetricFamily(f"{_PREFIX}members", "Members.", None, ["consumergroup"])
     for group in broker.coordinators.groups():
         members.add_metric([group.name], len(group.members))

@@ -14,10 +14,10 @@ if TYPE_CHECKING:
     from streambus_broker.http.view import BrokerView
 
 _HELP = {
-    "lag_records": "Offsets of the source that the copies led here lack, at its last answer.",
-    "lag_bytes": "Bytes of the source that the copies led here lack, at its last answer.",
-    "lag_seconds": "Time since all copies led here held everything that the source had.",
-    "failing": "1 while this broker cannot do its part of a link, and tries again.",
+    "lag_records": "Lag in offsets of the copies that this broker leads, at the last fetch.",
+    "lag_bytes": "Lag in bytes of the copies that this broker leads, at the last fetch.",
+    "lag_seconds": "Time since all copies that this broker leads were last caught up.",
+    "failing": "1 while the link is failing on this broker and being retried.",
     "stopped_topics": "Topics that a link does not copy until an operator acts.",
 }
 

@@ -19,7 +19,7 @@ def security_metrics(broker: BrokerView) -> Iterator[Metric]:
     if credentials is not None:
         now_s = node.clock_ms() / 1000
         family = GaugeMetricFamily(
-            "streambus_certificate_expires_seconds", "Time until it ends.", labels=["kind"]
+            "streambus_certificate_expires_seconds", "Time until the certificate expires.", labels=["kind"]
         )
         family.add_metric(["broker"], credentials.expires_s - now_s)
         family.add_metric(["authority"], credentials.authority_expires_s - now_s)
@@ -28,8 +28,8 @@ def security_metrics(broker: BrokerView) -> Iterator[Metric]:
         name = "streambus_audit_entries"
         yield CounterMetricFamily(name, "Entries in the audit log.", value=audit.number)
         name = "streambus_audit_problem"
-        help_text = "1 while the audit log cannot be written, and nothing is changed."
+        help_text = "1 while the audit log cannot be written, and changes are rejected."
         yield GaugeMetricFamily(name, help_text, value=float(bool(audit.problem)))
     name = "streambus_quota_pauses"
-    help_text = "Answers that told a client over its quota to wait."
+    help_text = "Responses that throttled a client over its quota."
     yield CounterMetricFamily(name, help_text, value=node.server.quota_pauses)

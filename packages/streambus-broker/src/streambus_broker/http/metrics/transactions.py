@@ -21,7 +21,7 @@ def transaction_metrics(broker: BrokerView) -> Iterator[Metric]:
     began_ms = [each.began_ms for each in unsettled if each.state is State.OPEN]
     states = GaugeMetricFamily(
         "streambus_transactions",
-        "Transactions that are open, or whose partitions do not all know how they ended.",
+        "Transactions that are open, or whose markers are not all written yet.",
         labels=["state"],
     )
     states.add_metric(["open"], len(began_ms))
@@ -31,7 +31,7 @@ def transaction_metrics(broker: BrokerView) -> Iterator[Metric]:
     if began_ms:
         oldest_s = max(0.0, (broker.node.own_time_ms() - min(began_ms)) / 1000)
     yield GaugeMetricFamily(
-        "streambus_transaction_open_seconds_max", "Age of the oldest open one.", value=oldest_s
+        "streambus_transaction_open_seconds_max", "Age of the oldest open transaction.", value=oldest_s
     )
     ended = CounterMetricFamily(
         "streambus_transactions_ended", "Transactions that have ended.", labels=["outcome"]
@@ -41,6 +41,6 @@ def transaction_metrics(broker: BrokerView) -> Iterator[Metric]:
     yield ended
     yield CounterMetricFamily(
         "streambus_transactions_timed_out",
-        "Transactions that were aborted because they were open for too long.",
+        "Transactions that were aborted because they timed out.",
         value=coordinators.markers.timed_out,
     )

@@ -78,7 +78,7 @@ def _read(text: str, names: _Names) -> AvroSchema:
     except AvroException as error:
         raise InvalidSchemaError(str(error)) from error
     except (ValueError, TypeError, AttributeError, KeyError) as error:
-        raise InvalidSchemaError(f"no Avro schema: {error}") from error
+        raise InvalidSchemaError(f"not an Avro schema: {error}") from error
     return AvroSchema(schema, written, defined)
 
 
@@ -111,14 +111,14 @@ def objection(parsed: AvroSchema) -> str:
     types = [parsed.schema]
     for schema in parsed.defined:
         if not all(map(_NAME.fullmatch, schema.fullname.split("."))):
-            return f"{schema.fullname!r:.200} is no name of a type: use A-Z a-z 0-9 _ and dots"
+            return f"{schema.fullname!r:.200} is not a valid type name: use A-Z a-z 0-9 _ and dots"
         for field in schema.fields if isinstance(schema, avro.schema.RecordSchema) else ():
             if not _NAME.fullmatch(field.name):
-                return f"{field.name!r:.200} is no name of a field: use A-Z a-z 0-9 _"
+                return f"{field.name!r:.200} is not a valid field name: use A-Z a-z 0-9 _"
             if field.has_default and not _takes(field.type, field.default):
                 return (
                     f"the default of field {field.name!r:.200}, {json.dumps(field.default):.200},"
-                    f" is no {_named(field.type)}"
+                    f" is not a valid {_named(field.type)}"
                 )
             types.append(field.type)
     return "a union names one type twice" if any(map(_repeats, types)) else ""
@@ -244,7 +244,7 @@ def decode(parsed: AvroSchema, data: bytes) -> str:
         value = _Reader(schema, schema).read(avro.io.BinaryDecoder(stream))
         left = len(data) - stream.tell()
         if left:
-            raise ValueError(f"{left} bytes are left behind the record")
+            raise ValueError(f"{left} bytes are left after the record")
     except (AvroException, ArithmeticError, AssertionError, LookupError, TypeError) as error:
-        raise ValueError(f"the bytes are no such record: {error}") from error
+        raise ValueError(f"the record does not match the schema: {error}") from error
     return to_json(value)

@@ -157,7 +157,7 @@ class _Comparison:
             if lost is None:
                 yield f"only {_text(listed)} is allowed, and other values were"
             elif lost:
-                yield f"{_text(lost)} is allowed no more"
+                yield f"{_text(lost)} is no longer allowed"
         for key, (kind, _) in BOUNDS.items():
             limit = wanted.get(key)
             counts = kind in types or (kind == "number" and "integer" in types)
@@ -167,12 +167,12 @@ class _Comparison:
         if "string" in types and pattern is not None and pattern not in way.all("pattern"):
             texts = [each for each in values or () if isinstance(each, str)]
             if values is None or not all(matches(pattern, each) for each in texts):
-                yield f"pattern is {_text(pattern)}, and was not"
+                yield f"pattern is {_text(pattern)}, which is new or has changed"
         step = wanted.get("multipleOf")
         if step and types & {"number", "integer"}:
             steps = way.all("multipleOf") + [1] * ("number" not in types)
             if not any(abs(each / step - round(each / step)) < 1e-9 for each in steps):
-                yield f"multipleOf is {step}, and was not"
+                yield f"multipleOf is {step}, which is new or has changed"
         if "array" in types and wanted.get("uniqueItems") and True not in way.all("uniqueItems"):
             yield "items have to be unique now"
         for key in self._conditions.broken(reader, way, types):
@@ -187,14 +187,14 @@ class _Comparison:
         properties = wanted.get("properties", {})
         always = {name for each in way.all("required") for name in each}
         found = [
-            (f"{path}/required", f"{name!r} has to be there now, and has no default")
+            (f"{path}/required", f"{name!r} is now required, and has no default")
             for name in wanted.get("required", ())
             if name not in always and "default" not in _object(properties.get(name))
         ]
         for name, needed in wanted.get("dependentRequired", {}).items():
             said = [each.get(name, ()) for each in way.all("dependentRequired")]
             if not any(set(needed) <= {*always, *each} for each in [*said, ()]):
-                found.append((path, f"{name!r} needs {_text(needed)} beside it now"))
+                found.append((path, f"{name!r} now requires {_text(needed)}"))
         known = {name for each in way.all("properties") for name in each}
         for name in dict.fromkeys([*properties, *sorted(known)]):
             theirs = tuple(each for part in way.parts for each in part.property(name))

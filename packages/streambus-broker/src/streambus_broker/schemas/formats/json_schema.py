@@ -72,7 +72,7 @@ def _resource(text: str) -> SchemaResource:
     try:
         written = json.loads(text)
     except ValueError as error:
-        raise InvalidSchemaError(f"no JSON: {error}") from error
+        raise InvalidSchemaError(f"not valid JSON: {error}") from error
     if not isinstance(written, (dict, bool)):
         raise InvalidSchemaError("a JSON Schema is an object, true or false")
     named = written.get("$schema") if isinstance(written, dict) else None
@@ -141,7 +141,7 @@ def _check_references(root: SchemaResource, resolver: Any) -> None:
             try:
                 base.lookup(wanted)
             except (Unresolvable, ValueError) as error:
-                detail = f"$ref {wanted!r:.300} leads nowhere"
+                detail = f"$ref {wanted!r:.300} cannot be resolved"
                 if not wanted.startswith("#"):
                     detail += (
                         ": nothing is fetched; register that schema, and name it in the"

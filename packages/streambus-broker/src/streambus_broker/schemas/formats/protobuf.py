@@ -161,7 +161,7 @@ def _compile(text: str, others: Iterable[tuple[str, str]]) -> ProtobufSchema:
     imports = {}
     for name, content in (*known, *others):
         if not _NAME.fullmatch(name) or ".." in name:
-            raise InvalidSchemaError(f"{name!r:.200} is no name to import: use a/b.proto")
+            raise InvalidSchemaError(f"{name!r:.200} is not a valid import path: use a/b.proto")
         descriptor = _descriptor(content)
         written = _rooted(content) if descriptor is None else to_text(descriptor)
         imports[os.path.normpath(name)] = written
@@ -190,7 +190,7 @@ def _compile_entries(text: str, imports: Mapping[str, str]) -> ProtobufSchema:
     try:
         parsed.pool()
     except TypeError as error:
-        raise InvalidSchemaError(f"map_entry is set on no entry of a map: {error}") from error
+        raise InvalidSchemaError(f"map_entry is set on a message that is not a map entry: {error}") from error
     return parsed
 
 
@@ -251,7 +251,7 @@ def decode(parsed: ProtobufSchema, data: bytes) -> str:
         message = message_factory.GetMessageClass(kind)()
         message.ParseFromString(data[place:])
     except (IndexError, DecodeError) as error:
-        raise ValueError(f"the bytes are no such message: {error}") from error
+        raise ValueError(f"the message does not match the schema: {error}") from error
     text: str = json_format.MessageToJson(
         message,
         indent=None,
@@ -273,12 +273,12 @@ def _indexes(data: bytes) -> tuple[int, list[int]]:
     """Read where a message stands in its file; a single 0 is the first one."""
     place, count = _varint(data, 0)
     if not 0 <= count <= len(data):
-        raise ValueError("the bytes do not say which message they are")
+        raise ValueError("the message index is invalid")
     found = []
     for _ in range(count):
         place, index = _varint(data, place)
         if index < 0:
-            raise ValueError("the bytes do not say which message they are")
+            raise ValueError("the message index is invalid")
         found.append(index)
     return place, found or [0]
 
@@ -294,4 +294,4 @@ def _varint(data: bytes, place: int) -> tuple[int, int]:
         value |= (byte & 0x7F) << shift
         if byte < 0x80:
             return place, value >> 1 ^ -(value & 1)
-    raise ValueError("the bytes do not say which message they are")
+    raise ValueError("the message index is invalid")

@@ -105,7 +105,7 @@ def _message(reader: DescriptorProto, writer: DescriptorProto, name: str) -> Ite
     for choice, members in mine.members.items():
         met = [each for each in members if each in known]
         if len(met) > 1 and len({theirs.of.get(each, each) for each in met}) > 1:
-            yield f"{name}: fields that could be there together share oneof {choice} now"
+            yield f"{name}: fields that could be set together share oneof {choice} now"
 
 
 class _Oneofs:

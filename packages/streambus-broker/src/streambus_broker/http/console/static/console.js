@@ -1,4 +1,4 @@
-// What the pages do beyond links and forms: keys, new records as they come, curves, copying.
+// Keyboard shortcuts, live records, charts and copy buttons.
 // Without this file everything can still be read. htmx refreshes parts by itself.
 "use strict";
 
@@ -29,7 +29,7 @@
     find("#stale").hidden = false;
   }
 
-  document.addEventListener("htmx:error", () => tellStale("The broker does not answer."));
+  document.addEventListener("htmx:error", () => tellStale("The broker does not respond."));
   document.addEventListener("htmx:after:request", (event) => {
     const { response, text } = event.detail.ctx;
     if (response.status < 400) {
@@ -37,7 +37,7 @@
       find("#stale").hidden = true;
       return;
     }
-    event.preventDefault(); // the answer is a whole page, ours or a proxy's
+    event.preventDefault(); // the response is a whole page, ours or a proxy's
     const problem = new DOMParser().parseFromString(text, "text/html").querySelector("#problem");
     tellStale(problem?.textContent ?? `The answer is HTTP ${response.status}.`);
   });
@@ -211,7 +211,7 @@
   }
 
   if (curves) {
-    const again = () => refresh().catch(() => {}); // the broker is away: the next look will tell
+    const again = () => refresh().catch(() => {}); // the next refresh retries
     again();
     setInterval(again, 5000);
     matchMedia("(prefers-color-scheme: dark)").addEventListener("change", again);
@@ -228,10 +228,10 @@
     setTimeout(() => (button.textContent = "Copy"), 1500);
   });
 
-  // Only what takes long is worth a sign; the style waits 300 ms before it shows.
+  // The style sheet delays the busy indicator by 300 ms, so only slow requests show it.
   document.addEventListener("submit", (event) => {
     document.body.classList.add("waiting");
-    if (event.submitter) setTimeout(() => (event.submitter.disabled = true)); // once is enough
+    if (event.submitter) setTimeout(() => (event.submitter.disabled = true)); // no double submit
   });
   addEventListener("pageshow", () => {
     document.body.classList.remove("waiting");
