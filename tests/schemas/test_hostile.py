@@ -142,7 +142,7 @@ def test_half_a_character_is_refused_and_spoils_no_list(rest: Rest) -> None:
     ):
         told = rest.call("POST", "/subjects/half/versions", good | more)
         assert told.code == 400
-        assert "half a character" in told.body["message"]
+        assert "a lone surrogate" in told.body["message"]
     whole = {"metadata": {"properties": {"a": "\N{GRINNING FACE}"}}}
     assert rest.call("POST", "/subjects/half/versions", good | whole).status == 200
     assert "half" in {each["subject"] for each in rest.get("/schemas")}
@@ -160,7 +160,9 @@ def test_half_a_character_is_refused_without_an_escape_too(rest: Rest, encoding:
 @pytest.mark.parametrize("number", [b"NaN", b"-Infinity", b"1e999"])
 def test_a_number_that_json_cannot_hold_is_refused(rest: Rest, number: bytes) -> None:
     body = b'{"schema": "\\"int\\"", "metadata": {"a": %s}}' % number
-    assert "no finite number" in rest.call("POST", "/subjects/odd/versions", body).body["message"]
+    assert (
+        "not a finite number" in rest.call("POST", "/subjects/odd/versions", body).body["message"]
+    )
 
 
 def test_an_unknown_method_is_refused(rest: Rest) -> None:

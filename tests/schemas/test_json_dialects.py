@@ -51,7 +51,7 @@ def test_another_validator_agrees(rest: Rest, dialect: str) -> None:
     ("schema", "said"),
     [
         ({"properties": {"a": {"minimum": "3"}}}, "(at $.properties.a.minimum)"),
-        ({"items": {"$ref": "#/definitions/none"}}, "leads nowhere"),
+        ({"items": {"$ref": "#/definitions/none"}}, "cannot be resolved"),
         ({"$schema": "http://127.0.0.1:1/own"}, "2020-12 are known"),
         ({"$schema": ["draft-07"]}, "2020-12 are known"),
         ({"type": "x" * 100_000}, "(at $.type)"),

@@ -108,7 +108,7 @@ def test_all_that_a_schema_brings_counts_against_the_limit(heavy: dict[str, Any]
     schemas, sent = Schemas(), Sent("AVRO", '"int"', **heavy)
     for number in range(255):
         schemas.adopt(register(schemas, "s", sent, b"%d" % number, sent.text)[0])
-    with pytest.raises(SchemaError, match="all schemas together"):
+    with pytest.raises(SchemaError, match="the registry is limited to"):
         register(schemas, "s", sent, b"last", sent.text)
     for permanent in (False, True):
         schemas.adopt(delete_subject(schemas, "s", permanent=permanent)[0])

@@ -25,7 +25,7 @@ def test_broker_and_check_advise_a_rotation_before_the_authority_ends(tmp_path: 
     certificates = Certificates(tmp_path / "certificates")
     certificates.authority = Authority.load(tmp_path)
     folder, now_ms = certificates.broker(1), int(time.time() * 1000) + 1000
-    advice = "the authority's certificate ends in 9 days: `streambus security rotate`"
+    advice = "the CA certificate expires in 9 days: `streambus security rotate`"
     assert Credentials(folder, 1).problem(now_ms) == advice
     own, authority = check_folder(certificates.path, dt.datetime.now(dt.UTC))
     assert not own.problem

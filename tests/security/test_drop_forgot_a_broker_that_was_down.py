@@ -57,7 +57,7 @@ def test_the_old_authority_stays_while_a_broker_is_down(
 
         with pytest.raises(typer.Exit):
             rotate(certificates.path, drop=True, brokers=cluster.bootstrap)
-        assert "nothing was changed: broker 3 does not answer" in capsys.readouterr().err
+        assert "nothing was changed: broker 3 does not respond" in capsys.readouterr().err
         assert (folder / "ca.crt").read_bytes() == trusted
     finally:
         cluster.stop_all()

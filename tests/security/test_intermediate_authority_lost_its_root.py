@@ -66,7 +66,7 @@ def test_its_end_is_announced_although_its_root_lasts(company: Path) -> None:
     certificates = Certificates(company / "certificates")
     certificates.authority = found_authority(company / "chain.crt", company / "mid.key")
     later_ms = int(time.time() + 20.5 * 86_400) * 1000  # openssl gives it 30 days
-    advice = "the authority's certificate ends in 9 days: `streambus security rotate`"
+    advice = "the CA certificate expires in 9 days: `streambus security rotate`"
     assert Credentials(certificates.broker(1), 1).problem(later_ms) == advice
     certificates.authority = certificates.authority.succeeded()
     assert not Credentials(certificates.broker(1), 1).problem(later_ms)

@@ -116,6 +116,6 @@ def test_the_brokers_check_compares_every_byte_with_the_log() -> None:
         body = bytearray(await place.read(saved.name))
         body[-1] ^= 1
         wrong = saved._replace(name="wrong", digest=await place.create("wrong", bytes(body)))
-        assert "other records" in str((await check(BackupCheckRequest(1, URL, wrong))).detail)
+        assert "differs from" in str((await check(BackupCheckRequest(1, URL, wrong))).detail)
 
     cluster.run(program)

@@ -98,7 +98,7 @@ def test_a_missing_volume_before_the_horizon_is_found() -> None:
         return (await verify(place, 1.0, Random(2), lambda _: None)).problems
 
     [problem] = asyncio.run(problems())
-    assert "the offsets 0 to 127 of t[0] are in no object" in problem
+    assert "the offsets 0 to 127 of t[0] are missing from the backup" in problem
 
 
 def test_a_rehearsal_plans_with_the_newest_volumes_alone() -> None:

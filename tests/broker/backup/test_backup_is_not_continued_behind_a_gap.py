@@ -36,7 +36,7 @@ async def test_the_place_is_emptied_under_a_running_backup(site: Site, *_: Site)
     await save_one(site)
     site.bucket.objects.clear()
     await asyncio.sleep(CHECK_S)
-    assert "begin again" in str((await site.admin.backup_status()).problem)
+    assert "start again" in str((await site.admin.backup_status()).problem)
     await start_again(site)
 
 

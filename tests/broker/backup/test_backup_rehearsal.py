@@ -57,9 +57,7 @@ def test_a_rehearsal_restores_the_newest_moment_and_notices_a_lost_object(tmp_pa
         oldest = next(iter(plan.objects))
         (folder / oldest.name).unlink()
         status = status_when(admin, lambda now: now.problem)
-        assert f"the rehearsal of a restore has failed: file://{folder}/{oldest.name}" in str(
-            status.problem
-        )
+        assert f"the restore test failed: file://{folder}/{oldest.name}" in str(status.problem)
 
 
 def test_a_sample_restores_a_stretch_of_the_records_within_its_bytes() -> None:

@@ -87,6 +87,6 @@ def test_the_command_names_the_last_exact_moment(capfd: pytest.CaptureFixture[st
     inexact = replace(exact, exact_ms=now_ms - 3_600_000, is_exact=False)
     assert f"exact     {when(inexact.exact_ms)}, 1:0" in shown(inexact)
     assert "--inexact" in shown(inexact)
-    assert "exact     no moment\n" in shown(replace(inexact, exact_ms=None))
+    assert "exact     no restore point\n" in shown(replace(inexact, exact_ms=None))
     fields = json.loads(shown(inexact, Output.json))
     assert (fields["is_exact"], fields["exact_ms"]) == (False, inexact.exact_ms)

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.skipif(not CHROMIUM, reason="no Chromium here: apt-get install chromium")
 TIMEOUT_MS = 30_000
-STATE = re.compile("needs? you")
+STATE = re.compile("needs? attention|no action is needed")
 """Nothing does, unless a busy machine keeps the broker waiting."""
 expect.set_options(timeout=TIMEOUT_MS)
 PAGES: tuple[tuple[str, dict[str, object]], ...] = (
@@ -157,7 +157,7 @@ def test_a_page_says_when_it_cannot_be_refreshed(browser: Browser, tmp_path: Pat
                 admin.delete_topic("t")
             expect(page.locator("#stale")).to_contain_text("There is no topic 't'")
             expect(page.locator("header")).to_have_count(1)
-        expect(page.locator("#stale")).to_contain_text("The broker does not answer.")
+        expect(page.locator("#stale")).to_contain_text("The broker does not respond.")
 
 
 def violations(page: Page, **options: object) -> list[str]:
@@ -192,7 +192,7 @@ def test_a_topic_is_made_with_the_keyboard_alone(page: Page, tmp_path: Path) -> 
         page.keyboard.type("made-here")
         page.keyboard.press("Enter")
         expect(page.locator(".verdict")).to_contain_text("Creates the topic made-here")
-        page.get_by_role("button", name="Do it").focus()
+        page.get_by_role("button", name="Apply").focus()
         page.keyboard.press("Enter")
         expect(page.locator("h1")).to_have_text("made-here")
         expect(page.locator(".empty").first).to_contain_text("The topic is empty")
@@ -291,6 +291,6 @@ def test_back_keeps_a_value_as_it_was_typed(browser: Browser, tmp_path: Path) ->
         page = context.new_page()
         page.goto(Site(str(broker.http_address)).url("change", do="write", name="t"))
         page.get_by_label("Value").fill("\nsecond line\n")
-        page.get_by_role("button", name="Show what it does").press("Enter")
+        page.get_by_role("button", name="Preview").press("Enter")
         page.get_by_role("button", name="Back").press("Enter")
         assert page.get_by_label("Value").input_value() == "\nsecond line\n"

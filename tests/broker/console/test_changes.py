@@ -139,7 +139,7 @@ def test_records_are_written_and_groups_are_moved(
         consumer.commit()
     assert read == [b"one", HOSTILE.encode(), b"line\nline"]
     preview = browser.send("reset-group", name="billing", topic="orders", to="start")
-    assert "go on at start in 1 partition of orders" in preview.text
+    assert " to start in 1 partition of orders" in preview.text
     moved = browser.send("reset-group", name="billing", topic="orders", to="start", sure="1")
     assert moved.status == 303
     with Admin(writing.address) as admin:
@@ -282,7 +282,7 @@ def test_a_group_is_moved_in_all_partitions_or_in_none(tmp_path: Path) -> None:
             answer = browser.send("reset-group", name="g", topic="t", to="-1h")
         finally:
             second.end(signal.SIGKILL)
-        assert "cannot be asked" in answer.text
+        assert "is unavailable" in answer.text
 
 
 def test_back_leaves_a_deletion_and_keeps_what_was_typed(
@@ -290,7 +290,7 @@ def test_back_leaves_a_deletion_and_keeps_what_was_typed(
 ) -> None:
     form = browser.send("create-topic", name="new", partitions="7", sure="1", back="1")
     assert 'name="partitions" value="7"' in form.source
-    assert "Show what it does" in form.text
+    assert "Preview" in form.text
     assert "new" not in topics(writing)
     browser.send("create-topic", name="new", sure="1")
     assert "topic?name=new" in browser.open("delete-topic", "new").links
@@ -311,12 +311,12 @@ def test_a_group_skips_one_record_of_one_partition(
             return [each.offset for each in admin.describe_group("g").partitions]
 
         admin.reset_group("g", {TopicPartition("t", 0): 0, TopicPartition("t", 1): 0})
-        assert "name its partition" in move(to="0").text
+        assert "enter the partition" in move(to="0").text
         assert "has the partitions 0 to 1" in move(partition="2", to="0").text
         for beyond in ("4", "1\u202f000", "1000000000"):  # the last one would also be a time
-            assert "t[1] can go on at 0 to 3" in move(partition="1", to=beyond, sure="1").text
+            assert "t[1] must be from 0 to 3" in move(partition="1", to=beyond, sure="1").text
         preview = move(partition="1", to="1")
-        assert "go on at offset 1 in t[1]" in preview.text
+        assert " to offset 1 in t[1]" in preview.text
         assert offsets() == [0, 0]
         run_line(f"{command_of(preview)} -y", writing.address)
         assert offsets() == [0, 1]

@@ -145,8 +145,8 @@ def test_the_overview_names_the_problem_of_another_broker(tmp_path: Path) -> Non
             admin.start_backup(folder.as_uri())
             folder.rename(tmp_path / "unmounted")
             folder.touch()
-            wait_until(lambda: "is no folder" in site.get("broker", id=1).text)
-            assert re.search("The backup: .* is no folder", site.get("").text)
+            wait_until(lambda: "is not a folder" in site.get("broker", id=1).text)
+            assert re.search("The backup: .* is not a folder", site.get("").text)
 
 
 def test_a_topic_does_not_look_unread_while_its_coordinator_is_away(tmp_path: Path) -> None:
@@ -160,7 +160,8 @@ def test_a_topic_does_not_look_unread_while_its_coordinator_is_away(tmp_path: Pa
             wait_until(lambda: "g no members" in site.get("topic", name="t").text)
             first.stop()
             page, overview = site.get("topic", name="t"), site.get("")
-    assert "No group reads" not in page.text + overview.text
+    assert "No group reads" not in page.text
+    assert "There are no consumer groups" not in overview.text
     assert re.search("Some groups have no coordinator|Groups of broker 1 are missing", page.text)
 
 

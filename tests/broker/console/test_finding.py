@@ -287,7 +287,7 @@ def test_a_search_whose_browser_has_left_is_not_carried_out(tmp_path: Path) -> N
         for _ in range(20):
             with socket.create_connection((host, int(port))) as browser:
                 browser.sendall(request.encode())
-        assert "No record fits" in site.get("topic", name="t", q=line).text
+        assert "No record matches" in site.get("topic", name="t", q=line).text
         with urlopen(f"http://{broker.http_address}/metrics", timeout=60) as answer:
             [fetched] = re.findall(rb"\nstreambus_fetched_bytes_total\S* (\S+)", answer.read())
         assert float(fetched) < 15 * 900_000

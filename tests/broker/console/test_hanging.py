@@ -174,7 +174,7 @@ def test_a_program_that_fails_at_a_record_and_restarts_is_named_between_its_runs
     wait_until(is_stalled_after_a_run)
     follow_links(broker, "its program may fail at that record")
     monkeypatch.setattr(groups, "RESTART_MS", 0)
-    assert "nothing needs you" in site.get("").text, "nobody starts it any more"
+    assert "no action is needed" in site.get("").text, "nobody starts it any more"
 
 
 def test_a_group_that_was_stopped_before_its_records_came_is_not_stalled(
@@ -187,8 +187,8 @@ def test_a_group_that_was_stopped_before_its_records_came_is_not_stalled(
     with Producer(broker.address) as producer:
         producer.send("t", b"late")
     time.sleep(groups.STALLED_MS / 1000)  # the record is now as old as one that a member hangs on
-    assert "Nobody reads" in site.get("group", name="g").text
-    assert "nothing needs you" in site.get("").text
+    assert "The group has no members, and" in site.get("group", name="g").text
+    assert "no action is needed" in site.get("").text
 
 
 @pytest.mark.parametrize("data", [b"", b"\xff" * 40, b"\0\0\0\0\0\1\0\1t\xff\xff\xff\xff"])

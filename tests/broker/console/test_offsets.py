@@ -57,7 +57,7 @@ def test_markers_and_aborted_records_do_not_wait_for_a_group(broker: EmbeddedBro
     wait_until(lambda: "4 offsets" in site.get("topic", name="t").text)
     with Admin(broker.address) as admin:
         admin.reset_group("g", {TopicPartition("t", 0): 1})
-    assert "nothing waits for it" in site.get("group", name="g").text
+    assert "no members and no lag" in site.get("group", name="g").text
 
 
 def test_a_backlog_of_transactions_counts_only_their_records(broker: EmbeddedBroker) -> None:

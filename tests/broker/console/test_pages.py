@@ -75,7 +75,9 @@ def test_the_front_leads_browsers_to_the_console(shop: EmbeddedBroker) -> None:
 
 def test_the_overview_says_that_nothing_needs_anybody_and_lists_everything(site: Site) -> None:
     page = site.get("")
-    assert re.search("needs? you", page.text)  # nothing does, unless the machine is busy
+    assert re.search(
+        "needs? attention|no action is needed", page.text
+    )  # depends on the machine's load
     assert "shop-production" in page.text
     assert 'class="band production"' in page.source
     assert {"topic?name=orders", "group?name=billing", "broker?id=1"} <= set(page.links)
@@ -126,7 +128,7 @@ def test_a_search_is_one_line(site: Site) -> None:
     assert offsets(by_time) == [(2, 39), (1, 39), (0, 39)]
     by_time = site.get("topic", name="orders", q="until 1797528600002")
     assert offsets(by_time) == [(1, 0), (0, 0)]
-    assert "No record fits" in site.get("topic", name="orders", q="nobody").text
+    assert "No record matches" in site.get("topic", name="orders", q="nobody").text
     wrong = site.get("topic", name="orders", q="user = bob")
     assert "write value.user" in wrong.text
     assert offsets(wrong) == []
@@ -140,8 +142,8 @@ def test_one_record_is_shown_at_length(site: Site) -> None:
     assert "7b 22 69 64" in site.get("topic", name="orders", at="1-7", **{"as": "hex"}).text
     assert "offsets 0 to 39" in site.get("topic", name="orders", at="1-40").text
     assert "no partition 9" in site.get("topic", name="orders", at="9-0").text
-    assert "is no place" in site.get("topic", name="orders", at="x").text
-    assert "is no place" in site.get("topic", name="orders", at="0-" + "9" * 5000).text
+    assert "is not a record position" in site.get("topic", name="orders", at="x").text
+    assert "is not a record position" in site.get("topic", name="orders", at="0-" + "9" * 5000).text
     assert "No value" in site.get("topic", name="odd", at="0-2").text
     with urllib.request.urlopen(site.url("value", name="odd", at="0-3"), timeout=60) as answer:
         assert answer.read() == bytes(range(256))

@@ -94,8 +94,8 @@ def test_everybody_sees_what_they_were_granted(town: Town) -> None:
 def test_only_a_caller_who_sees_the_brokers_is_told_that_they_work(town: Town) -> None:
     """The page hides a broker that is away from other callers."""
     overview = town.site("reader").get("").text
-    assert "Nothing that you may see needs you." in overview
-    assert "The broker works" not in overview
+    assert "No problems in the topics and groups that you may see." in overview
+    assert "The broker is healthy" not in overview
 
 
 def test_a_groups_page_names_no_topic_that_the_caller_may_not_see(town: Town) -> None:
@@ -103,7 +103,7 @@ def test_a_groups_page_names_no_topic_that_the_caller_may_not_see(town: Town) ->
     page = town.site("reader").get("group", name="billing")
     assert "orders[0]" in page.text
     assert "payments" not in page.source
-    assert "nothing waits" not in page.text, "the hidden topic may have records"
+    assert "no lag" not in page.text, "the hidden topic may have records"
     assert "No record is known to wait" in page.text
 
 

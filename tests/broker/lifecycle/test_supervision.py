@@ -97,7 +97,7 @@ def test_a_supervisor_that_is_gone_ends_no_broker(
 ) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "nobody"))
     notify("READY=1")
-    assert "could not be told READY=1" in caplog.text
+    assert "cannot send READY=1 to systemd" in caplog.text
     name = f"streambus-{os.getpid()}-{threading.get_ident()}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
         supervisor.bind(f"\0{name}")

@@ -119,7 +119,7 @@ def test_a_wrong_login_is_heard_of_however_late_the_broker_answers(
         guesses = list(pool.map(refusal, [administer] * 4, ["password"] * 4))
         late = list(pool.map(refusal, [administer, administer_async], ["password", "token"]))
     assert all("the name or the password is wrong" in said for said in (*guesses, late[0]))
-    assert "takes no tokens" in late[1]
+    assert "does not accept tokens" in late[1]
 
 
 def test_an_address_that_the_certificate_does_not_have_is_named(tmp_path: Path) -> None:

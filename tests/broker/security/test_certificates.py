@@ -176,7 +176,7 @@ def test_health_and_log_tell_of_a_certificate_that_was_not_renewed(tmp_path: Pat
     certificates = Certificates(tmp_path, ago=dt.timedelta(days=BROKER_DAYS - 10))
     credentials = Credentials(certificates.broker(1), 1)
     now_ms = int(dt.datetime.now(dt.UTC).timestamp() * 1000)
-    assert "ends in 9 days" in credentials.problem(now_ms)
+    assert "expires in 9 days" in credentials.problem(now_ms)
     assert credentials.is_due(now_ms)
     assert not credentials.problem(now_ms - 10 * 86_400_000)
 
@@ -246,7 +246,7 @@ def test_a_new_authority_cuts_nobody_off_until_the_old_one_is_dropped(
         reload()
         with pytest.raises(typer.Exit):
             rotate(tmp_path / "data", drop=True, brokers=broker.address)
-        assert "broker 1 still has a certificate of the old authority" in capsys.readouterr().err
+        assert "broker 1 still has a certificate from the old CA" in capsys.readouterr().err
         write_files(folder, serving)
         reload()
         new = Certificates(tmp_path / "new")

@@ -415,7 +415,7 @@ def test_a_broker_starts_with_its_own_whole_certificates_alone(
 ) -> None:
     folder = certificates.broker(7)
     assert Credentials(folder, 7).own.name == "7"
-    with pytest.raises(CredentialsError, match="is that of broker 7, and this is broker 8"):
+    with pytest.raises(CredentialsError, match="belongs to broker 7, and this is broker 8"):
         Credentials(folder, 8)
     (tmp_path / "security").mkdir()
     (tmp_path / "security" / "broker.crt").write_text("half")
@@ -443,7 +443,7 @@ def test_new_files_are_taken_over_and_bad_ones_are_not(tmp_path: Path) -> None:
     credentials.look(int(credentials.expires_s * 1000) - 86_400_000, logger)
     said = [json.loads(line) for line in log.getvalue().splitlines()]
     assert [each["level"] for each in said] == ["info", "error", "warning"]
-    assert "ends in 1 days" in said[-1]["event"]
+    assert "expires in 1 days" in said[-1]["event"]
 
 
 def test_an_address_for_others_needs_certificates_or_the_word_insecure() -> None:

@@ -219,7 +219,7 @@ def test_any_message_is_a_token_or_refused(data: bytes) -> None:
 def test_a_clock_four_years_ahead_takes_no_old_token(keys_file: Path) -> None:
     config = BrokerConfig(**settings_of(keys_file))  # type: ignore[arg-type]  # by keyword
     ahead = Tokens(config, lambda: int((time.time() + 4 * YEAR_S) * 1000))
-    with pytest.raises(SaslError, match="counts no more"):
+    with pytest.raises(SaslError, match="has expired"):
         ahead.judge(token_of())
     assert ahead.judge(token_of(exp=int(time.time()) + 4 * YEAR_S + 60)).user == "shop"
 
@@ -264,7 +264,7 @@ def issuer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[st
 def test_keys_come_by_https_from_the_named_place_alone(issuer: tuple[str, Any]) -> None:
     address, _ = issuer
     assert json.loads(fetch(f"{address}/keys"))["keys"]
-    for path, problem in (("/moved", "302"), ("/long", "too long")):
+    for path, problem in (("/moved", "302"), ("/long", "too large")):
         with pytest.raises(ValueError, match=problem):
             fetch(address + path)
     for url in ("file:///etc/passwd", address.replace("https", "http"), "https:///keys"):

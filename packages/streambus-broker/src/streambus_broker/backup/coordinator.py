@@ -302,7 +302,9 @@ class BackupCoordinator:
             self._forget()
             backup = self._node.state.backup
             self._problem = f"{error}; run `streambus backup start` with a new URL"
-            raise BackupError(backup.url if backup else "", str(error), "start a new backup") from error
+            raise BackupError(
+                backup.url if backup else "", str(error), "start a new backup"
+            ) from error
         except OSError as error:
             place = self._place
             self._forget()

@@ -58,7 +58,8 @@ class Writer:
         if not self._knows(ledger.writer):
             problem = (
                 "was continued by another copy of this cluster, as from a copied or older data"
-                " directory; this cluster saves nothing, and the latest restore points are the copy's"
+                " directory; this cluster saves nothing, and the latest restore"
+                " points are the copy's"
             )
             remedy = "run `streambus backup start` with a new URL, or `streambus backup stop`"
             raise BackupError(url, problem, remedy)

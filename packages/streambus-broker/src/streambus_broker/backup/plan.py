@@ -228,4 +228,6 @@ class Planner:
 
 def _missing(part: Part, start: int, stop: int) -> MissingRecordsError:
     where = f"{part.topic}[{part.number}]"
-    return MissingRecordsError(f"the offsets {start} to {stop - 1} of {where} are missing from the backup")
+    return MissingRecordsError(
+        f"the offsets {start} to {stop - 1} of {where} are missing from the backup"
+    )

@@ -96,7 +96,9 @@ async def read_planner(place: Repository, at_ms: int, volumes_max: int = 0) -> P
     except DamagedObjectError as error:
         if planner.last_ms < 0:
             raise
-        way_out = f"`restore --at '{moment_text(planner.last_ms)}'` uses the last restore point before it"
+        way_out = (
+            f"`restore --at '{moment_text(planner.last_ms)}'` uses the last restore point before it"
+        )
         raise DamagedObjectError(error.name, f"{error.problem}; {way_out}") from error
     return planner
 

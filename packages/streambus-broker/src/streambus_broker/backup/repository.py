@@ -86,7 +86,9 @@ class Repository:
             raise BackupError(self.url, f"cannot be read: {exc}", remedy) from exc
         except (ValueError, KeyError, TypeError) as exc:
             remedy = "choose another URL"
-            raise BackupError(self.url, f"holds data that is not a backup: {exc!r}", remedy) from exc
+            raise BackupError(
+                self.url, f"holds data that is not a backup: {exc!r}", remedy
+            ) from exc
         except OSError as exc:
             raise self.failed(exc) from exc
 
@@ -122,7 +124,8 @@ class Repository:
         if owner is None:
             problem = "is empty for this broker, although a backup was started there"
             remedy = (
-                "mount the folder on every broker, or use a bucket; if the saved data is permanently"
+                "mount the folder on every broker, or use a bucket; if the saved"
+                " data is permanently"
                 f" lost, start again: `streambus backup start {self.url}`"
             )
             raise BackupError(self.url, problem, remedy)

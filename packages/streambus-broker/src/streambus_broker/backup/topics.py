@@ -197,7 +197,9 @@ async def _unfinished(plan: Plan, admin: AsyncAdmin, names: dict[str, str]) -> P
         known, waits = config.get("imported_from") or "", config.get("importing") == "true"
         if waits and (other := other_moment(known, source)):
             remedy = f"resume with --at '{other}', or delete this topic first"
-            raise BackupError(f"topic {name!r}", "has an unfinished restore from another restore point", remedy)
+            raise BackupError(
+                f"topic {name!r}", "has an unfinished restore from another restore point", remedy
+            )
         if known != source:
             raise BackupError(f"topic {name!r}", "exists", _TAKEN)
         if waits:

@@ -92,7 +92,9 @@ class Uploader:
         """BACKUP_ENDS."""
         node = self._node
         if node.closing or node.lapsed():
-            return BackupEndsResponse(ErrorCode.NOT_LEADER, "this broker may have lost leadership", 0, ())
+            return BackupEndsResponse(
+                ErrorCode.NOT_LEADER, "this broker may have lost leadership", 0, ()
+            )
         known = self._told if request.token == self._token else {}
         self._token = self._token + 1 if self._token else 1 + node.random.getrandbits(60)
         self._told, changed = {}, []

@@ -45,9 +45,7 @@ class _Quantities:
 app = typer.Typer(
     no_args_is_help=True, help="Back up the cluster continuously, and verify backups."
 )
-Key = Annotated[
-    str, typer.Option("--key", metavar="FILE", help="Key file of an encrypted backup.")
-]
+Key = Annotated[str, typer.Option("--key", metavar="FILE", help="Key file of an encrypted backup.")]
 Url = Annotated[str, typer.Argument(metavar="[URL]", help="The backup's URL. [the cluster's own]")]
 
 
@@ -60,7 +58,8 @@ def start(
         str, typer.Option(metavar="TIME", help="How far back you can restore: 30d. [everything]")
     ] = "",
     throttle: Annotated[
-        str, typer.Option(metavar="BYTES", help="Upload limit per broker per second: 50MiB. [no limit]")
+        str,
+        typer.Option(metavar="BYTES", help="Upload limit per broker per second: 50MiB. [no limit]"),
     ] = "",
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = _TIMEOUT_S,
@@ -184,7 +183,8 @@ def verify_backup(
 @app.command()
 def key(
     file: Annotated[
-        str, typer.Argument(parser=options.optional_path, metavar="FILE", help="Key file to create.")
+        str,
+        typer.Argument(parser=options.optional_path, metavar="FILE", help="Key file to create."),
     ],
 ) -> None:
     """Make a key for encrypted backups.

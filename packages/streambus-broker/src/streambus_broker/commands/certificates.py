@@ -94,9 +94,7 @@ def renew(data_dir: DataDir = DEFAULT_DATA_DIR, profile: Profile = "default") ->
 
 def rotate(
     data_dir: DataDir = DEFAULT_DATA_DIR,
-    drop: Annotated[
-        bool, typer.Option("--drop", help="Stop trusting the old CAs.")
-    ] = False,
+    drop: Annotated[bool, typer.Option("--drop", help="Stop trusting the old CAs.")] = False,
     force: Annotated[
         bool, typer.Option("--force", help="With --drop, skip checking the brokers' certificates.")
     ] = False,
@@ -117,7 +115,8 @@ def rotate(
         if former.has_predecessor and not drop:  # a certificate carries one bridge, not two
             _fail(
                 "nothing was changed: the last rotation is not finished, and another one would cut"
-                " off all clients that use the old CA's files; run `streambus security rotate --drop`"
+                " off all clients that use the old CA's files; run `streambus"
+                " security rotate --drop`"
                 " first"
             )
         authority = former.alone() if drop else former.succeeded()
@@ -126,12 +125,16 @@ def rotate(
         renew_folder(authority, folder, is_new=True)
     except (BrokerError, ClientError, OSError) as exc:
         _fail(str(exc))
-    what = "is now the only trusted CA" if drop else "signs from now on; the old CA is still trusted"
+    what = (
+        "is now the only trusted CA" if drop else "signs from now on; the old CA is still trusted"
+    )
     typer.echo(f"the new CA {what}")
     if drop:
         typer.echo("keep this broker running: the others fetch the change from it within 30 s")
     else:
-        typer.echo("renew all user certificates before `rotate --drop`; brokers renew within ten minutes")
+        typer.echo(
+            "renew all user certificates before `rotate --drop`; brokers renew within ten minutes"
+        )
 
 
 def _check_renewed(authority: Authority, servers: str, timeout_s: float) -> None:

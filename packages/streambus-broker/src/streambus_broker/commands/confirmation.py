@@ -17,6 +17,8 @@ def confirm(question: str, *, yes: bool) -> None:
     if yes:
         return
     if not sys.stdin.isatty():
-        raise typer.BadParameter("cannot prompt: stdin is not a terminal; pass --yes", param_hint="--yes")
+        raise typer.BadParameter(
+            "cannot prompt: stdin is not a terminal; pass --yes", param_hint="--yes"
+        )
     if not typer.confirm(question, err=True):
         raise typer.Exit(1)

@@ -69,7 +69,9 @@ def rehearse(place: Repository, folder: Path, bytes_max: int, volumes_max: int) 
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(mode=0o700)
     if shutil.disk_usage(folder).free < _ROOM_FACTOR * plan.size_bytes + _ROOM_BYTES:
-        raise BackupError(str(folder), "has too little free space", "lower `backup_rehearsal_bytes`")
+        raise BackupError(
+            str(folder), "has too little free space", "lower `backup_rehearsal_bytes`"
+        )
     security = _secure(folder)
     with EmbeddedBroker(data_dir=str(folder)) as broker:
         asyncio.run(_restore(place, plan, broker.address, security))

@@ -41,7 +41,10 @@ _STEPPED_BACK = "note     the last seconds are inexact, and left out; --inexact 
 def restore(
     url: Annotated[str, typer.Argument(metavar="URL", help="The backup's URL.")],
     at: Annotated[
-        str, typer.Option(metavar="TIME", help="'2026-12-17 14:03:20', or -5m. [the latest restore point]")
+        str,
+        typer.Option(
+            metavar="TIME", help="'2026-12-17 14:03:20', or -5m. [the latest restore point]"
+        ),
     ] = "",
     topic: Annotated[
         str, typer.Option("--topic", metavar="PATTERN", help="Only these topics: 'orders.*'.")
@@ -115,7 +118,10 @@ async def _review_access(place: Repository, plan: Plan, *, keep_revocations: boo
         heading = "note     access has changed since this restore point:"
     else:
         lines = await revoked_later(place, plan)
-        heading = "warning  access that was revoked later is restored, unless you pass --keep-revocations:"
+        heading = (
+            "warning  access that was revoked later is restored, unless you pass"
+            " --keep-revocations:"
+        )
     if lines:
         typer.echo("\n  ".join([heading, *lines]))
     return plan

@@ -70,7 +70,8 @@ def init(
         ),
     ] = None,
     ca_key: Annotated[
-        Path | None, typer.Option(parser=options.path, metavar="FILE", help="Private key of that CA.")
+        Path | None,
+        typer.Option(parser=options.path, metavar="FILE", help="Private key of that CA."),
     ] = None,
 ) -> None:
     """Make everything that an encrypted cluster needs: once, on the first machine.
@@ -189,7 +190,9 @@ def check(
         each for each in (data_dir / "security", Security.folder_of(profile)) if each.exists()
     ]
     if not folders:
-        _fail(f"{data_dir} has no certificates; `streambus security init` creates them", EXIT_FAILED)
+        _fail(
+            f"{data_dir} has no certificates; `streambus security init` creates them", EXIT_FAILED
+        )
     now = dt.datetime.now(dt.UTC)
     found = [each for folder in folders for each in check_folder(folder, now)]
     found += [*check_data(data_dir), *check_password(Security.folder_of(profile))]

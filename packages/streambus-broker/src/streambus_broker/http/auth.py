@@ -76,7 +76,9 @@ class AuthMiddleware:
         header = dict(scope.get("headers", ())).get(b"authorization")
         caller = await self._identify(header)
         if caller is None:
-            detail = "present a client certificate of this cluster, or log in with a user's password\n"
+            detail = (
+                "present a client certificate of this cluster, or log in with a user's password\n"
+            )
             app = PlainTextResponse(detail, status_code=401, headers=_ASK)
             self._note("http without a login", None)
         elif scope["path"].lstrip("/").partition("/")[0] in OWN_RIGHTS:

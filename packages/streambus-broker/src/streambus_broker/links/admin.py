@@ -125,7 +125,8 @@ def _check_still_open(state: ClusterState, name: str) -> None:
     for topic in state.topics.values():
         if topic.copy is not None and topic.copy.link == name and topic.overrides.get("importing"):
             raise _invalid(
-                f"the link was promoted before, and topic {topic.name!r} was closed since: reverse the"
+                f"the link was promoted before, and topic {topic.name!r} was closed"
+                " since: reverse the"
                 f" link, or open it with `streambus topic alter {topic.name} --unset importing`"
             )
 
@@ -135,7 +136,8 @@ def _check_not_rewinding(state: ClusterState, link: Link) -> None:
     for topic, copy in link.copies(state):
         if copy.state == REWINDING and any(cut.shortens for cut in copy.cuts.values()):
             raise _invalid(
-                f"the link has just truncated topic {topic.name!r}, whose groups would skip new records: let"
+                f"the link has just truncated topic {topic.name!r}, whose groups"
+                " would skip new records: let"
                 f" the reversal finish, or end it with `streambus link promote {link.name} --now`"
             )
 
@@ -165,7 +167,9 @@ async def _verified(node: Node, name: str, record: LinkRecord) -> LinkRecord:
     """See that a link can work; give it with the source's identity."""
     answer = await _ask(node, record._replace(brokers=()), LinkTopicsRequest(record.topics))
     if answer.cluster_id == node.state.cluster.cluster_id:
-        raise _invalid(f"{record.source} is this cluster: run the command on the destination cluster")
+        raise _invalid(
+            f"{record.source} is this cluster: run the command on the destination cluster"
+        )
     link, listing = Link(name, record), Listing(answer)
     commands, problems = plan_for(node, link, listing)
     if record.reverses and any(each.forks for each in commands):

@@ -157,7 +157,9 @@ def _conflict(state: ClusterState, link: Link, here: TopicRecord, source: Source
     if not link.record.reverses:
         return "the source holds its promoted copy: follow that with `streambus link reverse`"
     if len(here.partitions) > len(source.leaders):
-        return f"it has {len(here.partitions)} partitions here: add partitions to the source to match"
+        return (
+            f"it has {len(here.partitions)} partitions here: add partitions to the source to match"
+        )
     return ""
 
 

@@ -105,7 +105,9 @@ class SchemaCopier:
             is_there = counterpart(schemas, subject, sent) is not None
             own = localized(schemas, subject, sent, versions)
             if own is None:
-                detail = "a referenced schema was not copied; check that the link's user may read it"
+                detail = (
+                    "a referenced schema was not copied; check that the link's user may read it"
+                )
                 raise SchemaError(changes.NOT_PERMITTED, detail)
             content = (own.kind, own.text, own.references)
             if is_there and record and (record.kind, record.text, record.references) == content:

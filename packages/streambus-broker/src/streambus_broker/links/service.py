@@ -176,7 +176,8 @@ class LinkService:
         for group in list(coordinator.shard.groups.values()):
             if common.keys() & group.claims and _has_members(coordinator, group):
                 detail = (
-                    f"a reversal has truncated records: stop the consumers of group {group.name!r} here"
+                    "a reversal has truncated records: stop the consumers of group"
+                    f" {group.name!r} here"
                 )
                 raise RefusedError(ErrorCode.GROUP_NOT_EMPTY, detail)
             coordinator.store(set_back(group, common))

@@ -92,7 +92,8 @@ class SourceHandlers:
             if link is None or link.state != PROMOTED:
                 raise RefusedError(
                     ErrorCode.UNKNOWN_LINK,
-                    f"the cluster has no promoted link {request.promoted_link!r:.120}: promote the link"
+                    f"the cluster has no promoted link {request.promoted_link!r:.120}:"
+                    " promote the link"
                     " there first, or pass --topics if it was deleted",
                 )
             patterns, groups = link.topics, link.groups

@@ -133,7 +133,9 @@ def register(
     if record is None or not record.text:
         record = SchemaRecord(schema_id, sent.kind, digest, text, sent.references, sent.more)
     if schemas.size_bytes + record.size_bytes > SIZE_BYTES_MAX:
-        detail = f"the registry is limited to {SIZE_BYTES_MAX:,} bytes: permanently delete some schemas"
+        detail = (
+            f"the registry is limited to {SIZE_BYTES_MAX:,} bytes: permanently delete some schemas"
+        )
         raise SchemaError(42209, detail)
     before = schemas.subjects.get(subject) or SubjectRecord()
     number = sent.version or before.next_version

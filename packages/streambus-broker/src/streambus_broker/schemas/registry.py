@@ -215,7 +215,9 @@ class Registry:
         if not directions or not records:
             return []
         if others:
-            return [f"version {others[0]} has another schemaType, and the compatibility level is {rule}"]
+            return [
+                f"version {others[0]} has another schemaType, and the compatibility level is {rule}"
+            ]
         source = contents.source_of(schemas, sent.text, sent.references)
         found = await self._judge.ask(
             [sent.kind],

@@ -109,7 +109,10 @@ class _Call:
             if is_current or not (_is_missing(error) or (is_by_id and error.code == FORBIDDEN)):
                 raise
         if not await registry.refresh(patient=True):
-            detail = "this broker may be behind, and cannot reach the controller: retry, or use another broker"
+            detail = (
+                "this broker may be behind, and cannot reach the controller: retry,"
+                " or use another broker"
+            )
             raise SchemaError(50301, detail)
         return await self._route()
 
@@ -137,7 +140,9 @@ class _Call:
                 return await self._rules(method, kind, "".join(subject) or None)
             case "POST", ("decode",):
                 return await self._decode()
-        raise SchemaError(404, f"HTTP 404: {ask.method} /{'/'.join(ask.path):.300} is not a known endpoint")
+        raise SchemaError(
+            404, f"HTTP 404: {ask.method} /{'/'.join(ask.path):.300} is not a known endpoint"
+        )
 
     async def _subject(self, method: str, subject: str, rest: tuple[str, ...]) -> Any:
         """Serve the paths below ``/subjects/{subject}``."""
@@ -156,7 +161,9 @@ class _Call:
                 return await self._version(subject, version, "".join(part))
             case "DELETE", ("versions", version):
                 return await self._delete(subject, _version(version))
-        raise SchemaError(404, f"HTTP 404: {method} /subjects/…/{'/'.join(rest):.300} is not a known endpoint")
+        raise SchemaError(
+            404, f"HTTP 404: {method} /subjects/…/{'/'.join(rest):.300} is not a known endpoint"
+        )
 
     # --- reading ---------------------------------------------------------------------------------
 
@@ -288,7 +295,9 @@ class _Call:
         """Decode records: a call of this registry alone. ``{"records": [base64, …]}``."""
         records = self._body().get("records")
         if not isinstance(records, list) or len(records) > _LISTED_MAX:
-            raise SchemaError(400, f"records must be a list of up to {_LISTED_MAX:,} base64 strings")
+            raise SchemaError(
+                400, f"records must be a list of up to {_LISTED_MAX:,} base64 strings"
+            )
         try:
             payloads = [None if each is None else base64.b64decode(each) for each in records]
         except (binascii.Error, TypeError, ValueError) as error:

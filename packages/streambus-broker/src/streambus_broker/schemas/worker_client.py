@@ -58,7 +58,9 @@ class WorkerClient:
             return answer
         if code == INVALID:
             raise SchemaError(42201, f"Invalid schema: {answer}")
-        detail = f"the broker lacks the parser for this schema type ({answer}): run `{_INSTALL}` there"
+        detail = (
+            f"the broker lacks the parser for this schema type ({answer}): run `{_INSTALL}` there"
+        )
         raise SchemaError(50101, detail)
 
     async def _converse(self, kinds: Collection[str], request: Sequence[Any]) -> Any:

@@ -43,8 +43,7 @@ _STEPS_MAX = 10
 _NOT_BEGUN = 9  # X509_V_ERR_CERT_NOT_YET_VALID
 _HAS_ENDED = 10  # X509_V_ERR_CERT_HAS_EXPIRED
 _RENEW = (
-    "run `streambus security renew` on the machine with the CA private key, or restore the"
-    " files"
+    "run `streambus security renew` on the machine with the CA private key, or restore the files"
 )
 _SET_CLOCK = f"set this machine's clock if it is behind; otherwise {_RENEW}"
 

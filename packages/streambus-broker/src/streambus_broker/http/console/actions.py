@@ -147,7 +147,9 @@ def _check(results: tuple[object, ...]) -> None:
     [result] = results
     error = getattr(result, "error", 0)
     if error:
-        raise RefusedError(ErrorCode(error), str(getattr(result, "detail", "") or "request rejected"))
+        raise RefusedError(
+            ErrorCode(error), str(getattr(result, "detail", "") or "request rejected")
+        )
 
 
 # --- topics --------------------------------------------------------------------------------------
@@ -167,9 +169,7 @@ async def _create_topic(visit: Visit, given: Mapping[str, str], sure: bool) -> O
     words += [f"--replication-factor {factor}"] if factor > 0 else []
     words += [f"--config {shell_word(f'{key}={value}')}" for key, value in settings.items()]
     many = (
-        "the default number of partitions"
-        if partitions < 0
-        else counted(partitions, "partition")
+        "the default number of partitions" if partitions < 0 else counted(partitions, "partition")
     )
     says = f"Creates the topic {name} with {many}."
     return Outcome(says, " ".join(words), f"topic?{urlencode({'name': name})}")
@@ -356,7 +356,10 @@ ACTIONS: dict[str, Action] = {
         (
             Field("partitions", "Partitions", "empty: unchanged; can only be increased"),
             Field(
-                "settings", "Settings", f"{_LINES}; an empty value restores the default", is_long=True
+                "settings",
+                "Settings",
+                f"{_LINES}; an empty value restores the default",
+                is_long=True,
             ),
         ),
         _alter_topic,
@@ -386,7 +389,9 @@ ACTIONS: dict[str, Action] = {
     ),
     "delete-group": Action("Delete group", (), _delete_group, is_final=True),
     "grant": Action(
-        "Grant", (Field("name", "User"), Field("right", "Permission", "such as read orders")), _grant
+        "Grant",
+        (Field("name", "User"), Field("right", "Permission", "such as read orders")),
+        _grant,
     ),
     "revoke": Action(
         "Revoke",

@@ -307,7 +307,9 @@ def _field(token: _Token) -> Field:
     while rest:
         step = _STEP.match(rest)
         if step is None:
-            raise QueryError(f"{rest!r:.60} is not a valid path: write value.name[0]", token.position)
+            raise QueryError(
+                f"{rest!r:.60} is not a valid path: write value.name[0]", token.position
+            )
         path.append(int(step[3]) if step[3] is not None else step[1] or step[2])
         rest = rest[step.end() :]
     if root in _NUMBERS and path:

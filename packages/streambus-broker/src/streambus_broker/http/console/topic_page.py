@@ -221,7 +221,10 @@ async def record_of(visit: Visit, topic: TopicRecord, extents: Sequence[Extent])
     at = visit.text("at")
     partition, _, offset = at.partition("-")
     if not (partition.isdecimal() and offset.isdecimal() and len(at) <= _PLACE_CHARACTERS_MAX):
-        return {"at": at, "problem": f"{at!r:.60} is not a record position: write PARTITION-OFFSET."}
+        return {
+            "at": at,
+            "problem": f"{at!r:.60} is not a record position: write PARTITION-OFFSET.",
+        }
     extent = next((each for each in extents if each.partition == int(partition)), None)
     if extent is None:
         return {"at": at, "problem": f"The topic has no partition {partition:.20}."}

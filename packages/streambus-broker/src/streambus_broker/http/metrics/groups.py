@@ -22,8 +22,12 @@ def group_metrics(broker: BrokerView) -> Iterator[Metric]:
     )
     lags = GaugeMetricFamily(f"{_PREFIX}lag", "Unprocessed records.", None, partition)
     topic = ["consumergroup", "topic"]
-    offset_sums = GaugeMetricFamily(f"{_PREFIX}current_offset_sum", "Sum of the group's offsets in a topic.", None, topic)
-    lag_sums = GaugeMetricFamily(f"{_PREFIX}lag_sum", "Total lag of the group in a topic.", None, topic)
+    offset_sums = GaugeMetricFamily(
+        f"{_PREFIX}current_offset_sum", "Sum of the group's offsets in a topic.", None, topic
+    )
+    lag_sums = GaugeMetricFamily(
+        f"{_PREFIX}lag_sum", "Total lag of the group in a topic.", None, topic
+    )
     members = GaugeMetricFamily(f"{_PREFIX}members", "Members.", None, ["consumergroup"])
     for group in broker.coordinators.groups():
         members.add_metric([group.name], len(group.members))

@@ -19,7 +19,9 @@ def security_metrics(broker: BrokerView) -> Iterator[Metric]:
     if credentials is not None:
         now_s = node.clock_ms() / 1000
         family = GaugeMetricFamily(
-            "streambus_certificate_expires_seconds", "Time until the certificate expires.", labels=["kind"]
+            "streambus_certificate_expires_seconds",
+            "Time until the certificate expires.",
+            labels=["kind"],
         )
         family.add_metric(["broker"], credentials.expires_s - now_s)
         family.add_metric(["authority"], credentials.authority_expires_s - now_s)

@@ -31,7 +31,9 @@ def transaction_metrics(broker: BrokerView) -> Iterator[Metric]:
     if began_ms:
         oldest_s = max(0.0, (broker.node.own_time_ms() - min(began_ms)) / 1000)
     yield GaugeMetricFamily(
-        "streambus_transaction_open_seconds_max", "Age of the oldest open transaction.", value=oldest_s
+        "streambus_transaction_open_seconds_max",
+        "Age of the oldest open transaction.",
+        value=oldest_s,
     )
     ended = CounterMetricFamily(
         "streambus_transactions_ended", "Transactions that have ended.", labels=["outcome"]

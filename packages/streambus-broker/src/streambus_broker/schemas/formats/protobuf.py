@@ -190,7 +190,9 @@ def _compile_entries(text: str, imports: Mapping[str, str]) -> ProtobufSchema:
     try:
         parsed.pool()
     except TypeError as error:
-        raise InvalidSchemaError(f"map_entry is set on a message that is not a map entry: {error}") from error
+        raise InvalidSchemaError(
+            f"map_entry is set on a message that is not a map entry: {error}"
+        ) from error
     return parsed
 
 
