@@ -15,7 +15,7 @@ import pytest
 from streambus_client import Admin
 from streambus_client.errors import BrokerUnreachableError, ClientError, TopicExistsError
 from tests.client.both import Shell, ready, run_on
-from tests.client.test_transactions import block
+from tests.client.producer.test_transactions import block
 from tests.support.ports import free_ports
 
 if TYPE_CHECKING:

@@ -50,7 +50,7 @@ with Consumer(address, "library", group="g", start="earliest") as consumer:
 assert sorted(values) == sorted([b"async", b"small", *[large] * 8])
 """
 SEVERAL_SOCKETS = """
-from streambus_client._blocking._flight import _wait_readable
+from streambus_client._blocking._pending_fetch import _wait_readable
 (quiet, _), (busy, other) = socket.socketpair(), socket.socketpair()
 numbers = [quiet.fileno(), busy.fileno()]
 assert _wait_readable(numbers, 0.01) == set()

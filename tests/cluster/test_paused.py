@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
 from streambus_client import Admin
-from streambus_client._consumer.quick_fetch import FetchTemplate
+from streambus_client._consumer.fast_fetch import FetchTemplate
 from streambus_client.errors import ClientError
 from streambus_protocol import (
     EARLIEST,

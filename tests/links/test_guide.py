@@ -16,7 +16,7 @@ from streambus_broker.http.metrics.broker import Metrics
 from streambus_client import Admin, Producer, TopicPartition
 from streambus_client.errors import NotAllowedError
 from tests.broker.secured import Certificates
-from tests.client.test_command_line import streambus
+from tests.client.cli.test_command_line import streambus
 from tests.links.test_processes import patiently
 from tests.repository.conftest import ROOT
 from tests.repository.test_command_guide import run_line

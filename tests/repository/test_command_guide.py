@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker import EmbeddedBroker
-from tests.client.test_command_line import Done, streambus
+from tests.client.cli.test_command_line import Done, streambus
 from tests.repository.conftest import ROOT
 
 if TYPE_CHECKING:

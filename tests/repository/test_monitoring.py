@@ -20,7 +20,7 @@ from streambus_broker.http.metrics.broker import Metrics
 from streambus_broker.http.metrics.cluster import PROBLEMS
 from streambus_broker.kubernetes.command import manifests
 from streambus_client import Admin, Producer
-from tests.client.test_command_line import streambus
+from tests.client.cli.test_command_line import streambus
 from tests.repository.conftest import ROOT
 from tools import monitoring_files
 from tools.monitoring_table import TABLE

@@ -13,7 +13,7 @@ import pytest
 from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, Producer
 from streambus_client._network.operations import Call
-from tests.client.test_transactions import values
+from tests.client.producer.test_transactions import values
 from tests.support.waiting import wait_until
 
 

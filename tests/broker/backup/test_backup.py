@@ -17,7 +17,7 @@ from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Consumer, Importer, Producer, TopicPartition
 from tests.broker.conftest import config_for
 from tests.broker.object_stores import bucket
-from tests.client.test_command_line import Done, streambus
+from tests.client.cli.test_command_line import Done, streambus
 from tests.repository.conftest import ROOT
 from tests.repository.test_command_guide import run_line
 from tests.support.waiting import wait_until

@@ -16,7 +16,7 @@ from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, AsyncAdmin, AsyncImporter, Producer
 from tests.broker.backup.test_backup import batches, ran, saved
 from tests.broker.conftest import config_for
-from tests.client.test_command_line import streambus
+from tests.client.cli.test_command_line import streambus
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -18,7 +18,7 @@ from streambus_client import Admin, Producer
 from tests.broker.backup.test_backup import batches, fill, ran
 from tests.broker.conftest import config_for
 from tests.broker.object_stores import FAULTS, Proxy, bucket
-from tests.client.test_command_line import streambus
+from tests.client.cli.test_command_line import streambus
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:

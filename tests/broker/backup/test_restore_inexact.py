@@ -15,7 +15,7 @@ from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin
 from tests.broker.backup.test_backup import ran
 from tests.broker.conftest import config_for
-from tests.client.test_command_line import streambus
+from tests.client.cli.test_command_line import streambus
 from tests.cluster.backup.test_backup import URL
 from tests.cluster.backup.test_backup_faults import create_on, roles
 from tests.links.sites import TOPIC, Site

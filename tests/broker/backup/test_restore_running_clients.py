@@ -8,7 +8,7 @@ from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, ClientError, Consumer, Producer
 from tests.broker.backup.test_backup import ran, saved
 from tests.broker.conftest import config_for
-from tests.client.test_command_line import streambus
+from tests.client.cli.test_command_line import streambus
 from tests.support.waiting import wait_until
 from tests.transactions.test_kafka import PATIENCE_S, values
 

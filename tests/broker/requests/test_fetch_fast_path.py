@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._consumer.quick_fetch import FetchTemplate
+from streambus_client._consumer.fast_fetch import FetchTemplate
 from streambus_protocol import (
     DeleteTopicsRequest,
     ErrorCode,

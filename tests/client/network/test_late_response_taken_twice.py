@@ -11,7 +11,7 @@ from random import Random
 
 from streambus_client._addresses import Address
 from streambus_client._blocking._connection import BlockingConnection
-from streambus_client._blocking._flight import Flight, readable
+from streambus_client._blocking._pending_fetch import Flight, readable
 from streambus_client._consumer.fetcher import FetchCall
 from streambus_client._network.connection import Arrival
 from streambus_client._options import ClientOptions

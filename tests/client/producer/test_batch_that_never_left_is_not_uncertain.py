@@ -10,8 +10,8 @@ from streambus_client._producer.idempotence import Sequencer
 from streambus_client._types import TopicPartition
 from streambus_client.errors import BrokerUnreachableError
 from streambus_protocol import ProduceResponse
-from tests.client.test_idempotence import LossyRun
-from tests.client.test_sender import learn
+from tests.client.producer.test_idempotence import LossyRun
+from tests.client.producer.test_sender import learn
 
 
 def test_it_is_written_under_a_new_number() -> None:

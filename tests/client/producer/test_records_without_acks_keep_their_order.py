@@ -16,7 +16,7 @@ import pytest
 
 from streambus_broker import BrokerConfig, EmbeddedBroker
 from streambus_client import Admin, Producer
-from tests.client.test_idempotence import SwallowingProxy, values_of
+from tests.client.producer.test_idempotence import SwallowingProxy, values_of
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
 

@@ -8,7 +8,7 @@ import pytest
 
 from streambus_broker.controller import commands as c
 from streambus_client import Admin, TopicPartition
-from tests.client.test_command_line import streambus
+from tests.client.cli.test_command_line import streambus
 from tests.cluster.conftest import running_cluster
 from tests.cluster.controller import test_state as metadata
 

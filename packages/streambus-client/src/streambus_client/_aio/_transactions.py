@@ -13,8 +13,8 @@ import anyio
 
 from streambus_client._aio._member import AsyncMemberClient
 from streambus_client._aio._producer_io import AsyncSendingClient
-from streambus_client._group.consumption import Consumption
 from streambus_client._group.dead_letters import ELSEWHERE, DeadLetterInput, dead_letter_options
+from streambus_client._group.transaction_input import Consumption
 from streambus_client._group.workers import dead_letter_headers
 from streambus_client._producer.transactions import (
     NOTHING,

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, TypeVar
 
 from streambus_client._arguments import partitions_of
 from streambus_client._blocking._driver import Client
-from streambus_client._blocking._flight import FastFetch, Flight, readable
+from streambus_client._blocking._pending_fetch import FastFetch, Flight, readable
 from streambus_client._consumer.core import ConsumerCore, all_offsets
-from streambus_client._consumer.quick_fetch import FetchTemplate
+from streambus_client._consumer.fast_fetch import FetchTemplate
 from streambus_client._network.connection import Arrival
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (

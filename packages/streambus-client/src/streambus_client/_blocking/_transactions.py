@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Self
 from streambus_client._blocking._background import Background
 from streambus_client._blocking._member import MemberClient
 from streambus_client._blocking._producer_io import SendingClient
-from streambus_client._group.consumption import Consumption
 from streambus_client._group.dead_letters import ELSEWHERE, DeadLetterInput, dead_letter_options
+from streambus_client._group.transaction_input import Consumption
 from streambus_client._group.workers import dead_letter_headers
 from streambus_client._producer.transactions import (
     HOLD_S,

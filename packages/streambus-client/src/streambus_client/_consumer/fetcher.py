@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING
 
 from streambus_client._consumer.fetch_buffer import CONTROL, FetchBuffer
 from streambus_client._consumer.partition_reader import PartitionReader
-from streambus_client._consumer.read_place import ReadReplica
+from streambus_client._consumer.read_replica import ReadReplica
 from streambus_client._network.metadata import NO_NODE, OUTDATED_CODES
 from streambus_client._network.operations import OVERDUE_S, connect_patience_s, response_timeout_s
 from streambus_client._types import Record

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from streambus_client._backoff import Backoff
-    from streambus_client._consumer.read_place import ReadReplica
+    from streambus_client._consumer.read_replica import ReadReplica
     from streambus_client._options import Start
     from streambus_client._types import TopicPartition
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_client._group.consumption import Consumption
 from streambus_client._group.core import Span
+from streambus_client._group.transaction_input import Consumption
 from streambus_client._options import ProducerOptions
 from streambus_client.errors import PartitionLostError, TransactionUncertainError
 

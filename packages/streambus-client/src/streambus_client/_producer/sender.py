@@ -29,7 +29,7 @@ from streambus_client._network.operations import (
 )
 from streambus_client._options import REQUEST_OVERHEAD_BYTES, ProducerOptions
 from streambus_client._producer.idempotence import SEQUENCE_CODES, Verdict, judge
-from streambus_client._producer.moving import move
+from streambus_client._producer.reroute import move
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
     ClientError,

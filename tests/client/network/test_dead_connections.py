@@ -14,7 +14,7 @@ import pytest
 
 from streambus_client import Admin, AsyncConsumer, Producer
 from tests.client.both import Shell, ready, run_on
-from tests.client.test_idempotence import SwallowingProxy, proxied, values_of
+from tests.client.producer.test_idempotence import SwallowingProxy, proxied, values_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -14,7 +14,7 @@ import pytest
 from streambus_client import Admin, AsyncConsumer, Consumer
 from streambus_client.errors import ClientClosedError, InvalidArgumentError, TopicNotFoundError
 from tests.client.both import Shell, ready, run_on
-from tests.client.test_groups import PATIENCE_S, fill
+from tests.client.group.test_groups import PATIENCE_S, fill
 from tests.client.test_lifetime import in_child
 from tests.support.waiting import wait_until
 

@@ -18,11 +18,11 @@ from streambus_client.errors import (
     TransactionAbortedError,
     TransactionStateError,
 )
+from tests.client.blocking.test_interruptions import steps
 from tests.client.both import Shell, ready, run_on
+from tests.client.group.test_groups import PATIENCE_S, fill
 from tests.client.interrupting import interrupted
-from tests.client.test_groups import PATIENCE_S, fill
-from tests.client.test_interruptions import steps
-from tests.client.test_transactions import block, values
+from tests.client.producer.test_transactions import block, values
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from streambus_client.errors import TransactionStateError
 from streambus_protocol import AlterGroupRequest, GroupOffset
 from tests.broker.raw import RawClient
 from tests.client.both import SHELLS, Shell, ready, run_on
-from tests.client.test_groups import PATIENCE_S, fill, gather, group_name, some
-from tests.client.test_transactions import OurError, block
+from tests.client.group.test_groups import PATIENCE_S, fill, gather, group_name, some
+from tests.client.producer.test_transactions import OurError, block
 
 if TYPE_CHECKING:
     from collections.abc import Callable

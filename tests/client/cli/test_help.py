@@ -11,7 +11,7 @@ import pytest
 from streambus_client._cli import BUILT_IN, elsewhere
 from streambus_client._cli._help import subcommands
 from streambus_client._cli._running import load_command
-from tests.client.test_command_line import streambus
+from tests.client.cli.test_command_line import streambus
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

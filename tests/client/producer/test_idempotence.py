@@ -38,7 +38,7 @@ from streambus_protocol import (
     read_batch_header,
 )
 from tests.client.both import SHELLS, Shell, ready, run_on
-from tests.client.test_sender import Clock, learn
+from tests.client.producer.test_sender import Clock, learn
 from tests.support.ports import free_ports
 
 if TYPE_CHECKING:

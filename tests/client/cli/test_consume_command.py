@@ -17,7 +17,7 @@ from streambus_broker import BrokerConfig, EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer
 from streambus_client._cli._reading import batches_until
 from streambus_client.errors import TopicNotFoundError
-from tests.client.test_command_line import TIMEOUT_S, Done, end, start, streambus
+from tests.client.cli.test_command_line import TIMEOUT_S, Done, end, start, streambus
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -12,9 +12,9 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from streambus_client._blocking._connection import BlockingConnection
+    from streambus_client._consumer.fast_fetch import FetchTemplate
     from streambus_client._consumer.fetcher import FetchCall
     from streambus_client._consumer.partition_reader import PartitionReader
-    from streambus_client._consumer.quick_fetch import FetchTemplate
     from streambus_client._network.connection import Arrival
     from streambus_protocol import PlainFetched
 

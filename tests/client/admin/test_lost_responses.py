@@ -7,7 +7,7 @@ import pytest
 from streambus_client.errors import TopicExistsError, TopicNotFoundError
 from streambus_protocol import ApiKey
 from tests.client.both import SHELLS, Shell, ready, run_on
-from tests.client.test_idempotence import SwallowingProxy, proxied
+from tests.client.producer.test_idempotence import SwallowingProxy, proxied
 
 __all__ = ["proxied"]  # the fixture
 

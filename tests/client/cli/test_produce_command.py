@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_client import Consumer, Record
-from tests.client.test_command_line import streambus
+from tests.client.cli.test_command_line import streambus
 
 if TYPE_CHECKING:
     from pathlib import Path

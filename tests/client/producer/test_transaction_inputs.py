@@ -10,8 +10,8 @@ import pytest
 from streambus_client import Consumer, Producer
 from streambus_client.errors import InvalidArgumentError, TransactionStateError
 from tests.client.both import SHELLS, ready, run_on
-from tests.client.test_groups import PATIENCE_S, fill, group_name
-from tests.client.test_transactions import OurError, block, values
+from tests.client.group.test_groups import PATIENCE_S, fill, group_name
+from tests.client.producer.test_transactions import OurError, block, values
 from tests.support.waiting import wait_until
 
 

@@ -10,7 +10,7 @@ from rich.console import Console
 from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer
 from streambus_client._cli.commands.top import Screen, render
-from tests.client.test_command_line import streambus
+from tests.client.cli.test_command_line import streambus
 
 
 def test_what_is_written_is_seen_at_topic_and_broker() -> None:

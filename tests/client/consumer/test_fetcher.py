@@ -9,8 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from streambus_client._addresses import Address
+from streambus_client._consumer.fast_fetch import FetchTemplate
 from streambus_client._consumer.fetcher import FetchCall, Fetcher
-from streambus_client._consumer.quick_fetch import FetchTemplate
 from streambus_client._network.operations import Session
 from streambus_client._options import ClientOptions, ConsumerOptions, Start
 from streambus_client._types import TopicPartition

@@ -18,7 +18,7 @@ from streambus_client.errors import (
     TransactionStateError,
 )
 from tests.client.both import SHELLS, Shell, ready, run_on
-from tests.client.test_groups import PATIENCE_S, fill, group_name
+from tests.client.group.test_groups import PATIENCE_S, fill, group_name
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:

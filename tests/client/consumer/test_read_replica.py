@@ -10,7 +10,7 @@ from streambus_client import Consumer
 from streambus_client._types import TopicPartition
 from streambus_client.errors import ConnectionLostError, InvalidArgumentError
 from streambus_protocol import ErrorCode, FetchedPartition, FetchResponse
-from tests.client.test_fetcher import batch, learn, make, only
+from tests.client.consumer.test_fetcher import batch, learn, make, only
 
 if TYPE_CHECKING:
     from streambus_client._consumer.fetcher import FetchCall, Fetcher
