@@ -227,13 +227,13 @@ class ForeignStorageError(StorageError):
     """The directory has the log of another node or cluster. Nothing was changed."""
 
     def __init__(
-        self, path: str, found_node: int, bootstrap_cluster: str, node: int, cluster: str
+        self, path: str, found_node: int, found_cluster: str, node: int, cluster: str
     ) -> None:
         self.path = path
         self.found_node = found_node
-        self.bootstrap_cluster = bootstrap_cluster
+        self.found_cluster = found_cluster
         super().__init__(
-            f"{path} belongs to node {found_node} of {bootstrap_cluster!r},"
+            f"{path} belongs to node {found_node} of {found_cluster!r},"
             f" not to node {node} of {cluster!r}"
         )
 
